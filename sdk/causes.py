@@ -10,6 +10,7 @@ from opcode import opmap
 
 from perdure.sdk import errors
 from perdure.sdk.errors import OutsideStep, PauseForPeople, RetryLater, TerminalError, text_of
+from perdure.sdk.responses import is_about_recorded
 from perdure.sdk.source_location import is_users
 
 _RAISE = opmap["RAISE_VARARGS"]
@@ -107,7 +108,7 @@ def _errors_in(error: BaseException) -> Iterator[BaseException]:
 
 
 def _repeats_itself(error: BaseException) -> bool:
-    return isinstance(error, errors.results) or _is_timeout(error)
+    return isinstance(error, errors.results) or _is_timeout(error) or is_about_recorded(error)
 
 
 def _is_timeout(error: BaseException) -> bool:

@@ -9,9 +9,13 @@ from typing import Any, get_args, get_type_hints
 from perdure.sdk.copies import find_change
 from perdure.sdk.kept import codec_of_own
 from perdure.sdk.payloads import PayloadCodec
+from perdure.sdk.responses import is_response, with_responses
 from perdure.sdk.signature import advise, codec_for
 from perdure.sdk.sizes import check_size
 from perdure.sdk.types import ONE_TYPE, Ambiguous, Codec, codec_of
+
+UNTYPED = with_responses(codec_of_own(Any, is_result=True))
+"""The codec for results whose type isn't declared."""
 
 _BUILTINS = (str, int, float, dict, list, tuple, set, frozenset, bytes)
 
@@ -34,13 +38,17 @@ def result_codec(function: Callable[..., Any]) -> Codec | None:
             hint = get_type_hints(holder, globalns=names)["return"]
         except (NameError, AttributeError, TypeError):
             return None
+    if hint is Any or hint is inspect.Parameter.empty:
+        return UNTYPED
+    if is_response(hint):
+        return with_responses(codec_of(Any), hint)
     try:
         return codec_for(function, "the result", hint, partial(codec_of_own, is_result=True))
     except NameError:
         return None
     except TypeError:
         if _is_open(hint):
-            return codec_of(Any)
+            return UNTYPED
         raise
 
 

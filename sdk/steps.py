@@ -49,10 +49,10 @@ from perdure.sdk.retries import TRIES_OF_MISTAKES, tries_before
 from perdure.sdk.source_location import describe_function
 from perdure.sdk.step_options import StepOptions
 from perdure.sdk.step_result import StepResult
-from perdure.sdk.step_values import check_unchanged, encode_result, result_codec
+from perdure.sdk.step_values import UNTYPED, check_unchanged, encode_result, result_codec
 from perdure.sdk.stream_address import StepPieces, step_pieces
 from perdure.sdk.threads import are_computing
-from perdure.sdk.types import Codec, codec_of
+from perdure.sdk.types import Codec
 from perdure.sdk.wire import Failure
 
 P = ParamSpec("P")
@@ -138,7 +138,7 @@ class Step(Generic[P, R]):
         if has_copies:
             args = read_iterators(args, kwargs)
         if self._codec is None:  # its type was declared after it
-            self._codec = result_codec(self.function) or codec_of(Any)
+            self._codec = result_codec(self.function) or UNTYPED
         journal = invocation.journal
         if self.is_once:
             invocation.steps.announce(self.name)

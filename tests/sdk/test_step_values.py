@@ -353,8 +353,8 @@ def test_result_that_cannot_be_recorded_is_refused_where_it_is_declared(hint: An
 
 
 def test_function_of_a_library_gets_another_advice() -> None:
-    with pytest.raises(TypeError, match=r"get \(.*Response.*Call it in a function of your own"):
-        step(httpx.get)
+    with pytest.raises(TypeError, match=r"build_request \(.*Request.*in a function of your own"):
+        step(httpx.Client.build_request)
 
 
 def test_handler_that_returns_a_secret_is_refused() -> None:
