@@ -7,7 +7,7 @@ the same ones each time, so that a failure is caused by the change under test.
 import gc
 import logging
 import os
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 
 import pytest
 from hypothesis import settings
@@ -60,11 +60,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items.sort(key=lambda item: (item.path not in slow, item.path.parent.name not in _LONGEST))
 
 
-@pytest.fixture
-def restored_logging() -> Iterator[None]:
-    """Resets the logging that a test configured, so that pytest captures logs of later tests."""
-    yield
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown() -> None:
+    """Resets the logging that a test has configured, so that pytest captures that of later ones."""
     root = logging.getLogger(structured_logging.ROOT)
-    root.handlers.clear()
-    root.setLevel(logging.NOTSET)
-    root.propagate = True
+    if not root.propagate:
+        root.handlers.clear()
+        root.setLevel(logging.NOTSET)
+        root.propagate = True

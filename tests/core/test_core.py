@@ -248,7 +248,7 @@ def elsewhere(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     time.tzset()
 
 
-@pytest.mark.usefixtures("restored_logging", "elsewhere")
+@pytest.mark.usefixtures("elsewhere")
 def test_json_log_format(capsys: pytest.CaptureFixture[str]) -> None:
     slow, failed = (json.loads(line) for line in log_lines(capsys, "json"))
     assert (slow["level"], slow["event"], slow["path"]) == ("INFO", "wal.slow", "/a b")
@@ -257,7 +257,7 @@ def test_json_log_format(capsys: pytest.CaptureFixture[str]) -> None:
     assert abs(datetime.fromisoformat(slow["timestamp"]).timestamp() - time.time()) < 3600
 
 
-@pytest.mark.usefixtures("restored_logging", "elsewhere")
+@pytest.mark.usefixtures("elsewhere")
 def test_text_log_formats(capsys: pytest.CaptureFixture[str]) -> None:
     slow, failed, *trace = log_lines(capsys, "pretty")
     stamp, rest = slow.split(" ", 1)
@@ -270,7 +270,6 @@ def test_text_log_formats(capsys: pytest.CaptureFixture[str]) -> None:
     assert failed.endswith('Z ERROR wal.failed seq=4 exception="OSError: disk"')
 
 
-@pytest.mark.usefixtures("restored_logging")
 @pytest.mark.parametrize(
     ("environment", "setting", "has_colours"),
     [

@@ -190,7 +190,6 @@ def test_control_plane_costs() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("restored_logging")
 def test_runner_prints_and_shrinks_failures(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
