@@ -65,6 +65,10 @@ _SYMBOLIC = ("realpath", "resolve")  # they look at files only to find a name
 # Functions of ``time`` that read the clock if they get so many arguments.
 _CLOCKS = {"asctime": 0, "ctime": 0, "gmtime": 0, "localtime": 0, "strftime": 1}
 _CHANCE = ("urandom", "getrandom", "generate_time_safe")  # the last one is of ``uuid.uuid1``
+_NOW = ("now", "utcnow", "today")  # of ``datetime``
+_TIME = ("time", "time_ns")
+_DRAWS = ("getrandbits", "getstate", "random", "seed", "setstate")  # of a ``Random``
+_WATCHED = frozenset(("sleep", *_UNAUDITED, *_CLOCKS, *_CHANCE, *_NOW, *_TIME, *_DRAWS))
 _BUILDERS = ("attr", "pydantic")  # they call the defaults of fields for the code that makes a value
 # Functions whose result differs in a replay, with their replacement.
 _REPLACEMENTS = {
@@ -174,6 +178,8 @@ def _watch(frame: FrameType, event: str, function: Any) -> None:
             found = function  # what it returns
             _resources.update(map(str, getattr(found, "_paths", [found])))
         return
+    if getattr(function, "__name__", "") not in _WATCHED:  # nearly always
+        return
     module, name = _name_of(function)
     if (module, name) == ("time", "sleep"):  # before Python 3.13 it has no audit event
         _refuse(_EFFECTS["time.sleep"])
@@ -214,9 +220,9 @@ def _builds(frame: FrameType) -> bool:
 def _kind_of(function: Any, caller: FrameType) -> str | None:
     owner = getattr(function, "__self__", None)
     if owner is datetime or owner is date:
-        return "datetime" if function.__name__ in ("now", "utcnow", "today") else None
+        return "datetime" if function.__name__ in _NOW else None
     module, name = _name_of(function)
-    if module == "time" and (name in ("time", "time_ns") or _reads_clock(name, caller)):
+    if module == "time" and (name in _TIME or _reads_clock(name, caller)):
         return "datetime"
     is_unseeded = caller.f_code is _SEED and caller.f_locals.get("a") is None
     return "random" if owner is _SHARED_RANDOM or name in _CHANCE or is_unseeded else None
