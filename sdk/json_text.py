@@ -9,7 +9,7 @@ whitespace, which other readers ignore.
 
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import chain, islice
@@ -38,7 +38,8 @@ _DECODER = json.JSONDecoder()
 def to_usual(value: Any) -> Any:
     """Returns a value of a derived class as that of Python, which equals it.
 
-    Templates have such text, numpy such numbers, pendulum such times, and asyncpg such UUIDs.
+    Templates have such text, numpy such numbers, pendulum such times, asyncpg such UUIDs, and
+    SQLAlchemy such mappings.
 
     Raises:
         TypeError: there is none.
@@ -65,6 +66,8 @@ def to_usual(value: Any) -> Any:
             found = UUID(int=value.int)
         case bytes():
             return bytes(value)
+        case Mapping():
+            return dict(value)
         case _ if getattr(value, "dtype", None) == "bool" and not value.shape:
             return bool(value)
     if found is None or (found != value and value == value):

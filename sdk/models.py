@@ -37,6 +37,7 @@ from perdure.sdk.types import (
     make_record,
 )
 from perdure.sdk.unions import is_ambiguous
+from perdure.sdk.unset_fields import mark_unset
 
 _FORMS: tuple[dict[str, bool], ...] = (
     {},
@@ -53,7 +54,7 @@ _IN_BASE64 = (
 )
 _FIELDS = ("model-field", "typed-dict-field", "dataclass-field")
 _HOLDERS = ("definitions", "model", "dataclass", "custom-error", *_FIELDS)
-_ANY: Any = pydantic.TypeAdapter(Any)
+_ANY: Any = pydantic.TypeAdapter(Any, config=pydantic.ConfigDict(ser_json_inf_nan="constants"))
 
 
 def model_codec(hint: Any) -> Codec:
@@ -106,11 +107,14 @@ def _codec_of(adapter: Any) -> Codec:
     )
     schema = cache(partial(_find_schema, adapter))
     codec = Codec(record, decode, JSON, schema, write, has_secret=has_secret)
+    if has_part(adapter.core_schema, _has_default):
+        write_given = partial(adapter.serializer.to_json, warnings=False, exclude_unset=True)
+        codec = mark_unset(codec, write_given)
     if not has_part(adapter.core_schema, is_iterable):
         return codec
     return codec._replace(
-        record=lambda value: record(read_iterators(value)),
-        write=lambda value: write(read_iterators(value)),
+        record=lambda value: codec.record(read_iterators(value)),
+        write=lambda value: codec.write(read_iterators(value)),
     )
 
 
@@ -230,6 +234,11 @@ def _is_object(schema: dict[str, Any]) -> bool:
     if kind in _HOLDERS:
         return schema.get("required", True) and _is_object(schema["schema"])
     return kind in ("callable", "is-instance", "is-subclass")
+
+
+def _has_default(schema: dict[str, Any]) -> bool:
+    """Returns whether this is a field of a model that may be unset."""
+    return bool(schema["type"] == "model-field" and schema["schema"]["type"] == "default")
 
 
 def _reveal(value: Any) -> Any:

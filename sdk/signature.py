@@ -30,6 +30,7 @@ from perdure.sdk.types import (
     codec_of,
     codec_of_field,
 )
+from perdure.sdk.unset_fields import without_marks
 from perdure.sdk.wrappers import find_passed
 
 _BAD_REQUEST = 400
@@ -232,13 +233,17 @@ def encode_result(codec: Codec, function: Callable[..., Any], result: Any) -> by
     """Returns the payload for the result of a handler.
 
     Callers outside of Python can read what doesn't fit the annotation, or would come back as
-    another type. So only development and tests refuse it.
+    another type. So only development and tests refuse it. People read results, so they have no
+    marks of unset fields.
 
     Raises:
         TypeError: it can't be encoded.
     """
     try:
-        return codec.write(result) if type(result) is codec.plain else codec.encode(result)
+        if type(result) is codec.plain:
+            return codec.write(result)
+        content = codec.encode(result)
+        return without_marks(content) if codec.content_type == JSON else content
     except (TypeError, ValueError) as error:
         where = f"{describe_function(function)}: {function.__name__}"
         if isinstance(error, Unreadable | Ambiguous) and DurableLoop.watch is None:

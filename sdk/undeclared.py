@@ -15,6 +15,7 @@ from perdure.sdk.journal import Notification
 from perdure.sdk.json_text import BASE64, URL_SAFE, add_form, to_usual
 from perdure.sdk.results import read_result
 from perdure.sdk.types import Codec, Untyped, codec_of
+from perdure.sdk.unset_fields import add_marks
 
 _SIMPLE = (str, int, bool)
 _PLAIN = (bytes, bytearray)
@@ -45,7 +46,7 @@ def encode_undeclared(value: Any) -> bytes:
             if b"null" in content:  # maybe for NaN
                 builtins = msgspec.to_builtins(value, str_keys=True, enc_hook=_as_json_has_it)
                 content = _ANY.write(builtins)
-            return add_form(content, URL_SAFE)
+            return add_form(add_marks(value, content), URL_SAFE)
     try:
         return codec_of(type(value)).encode(value)
     except Untyped as failure:  # its receiver declares the type, as for a generic dataclass

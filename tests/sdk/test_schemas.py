@@ -135,7 +135,7 @@ class Calendar(BaseModel):
         (
             Plan,
             Plan(stops=[], days={}, next=Plan(stops=[Planet.MARS], days={Size.SMALL: None})),
-            b'{"stops":[],"days":{},"next":{"stops":[[0.64,3.39]],"days":{"1":null},"next":null}}',
+            b'{"stops":[],"days":{},"next":{"stops":[[0.64,3.39]],"days":{"1":null},"next"\t:null}}',
         ),
     ],
 )

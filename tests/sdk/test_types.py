@@ -2,12 +2,13 @@
 
 import sys
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from math import isnan, nan
 from pathlib import Path
+from types import MappingProxyType
 from typing import Annotated, Any, NewType
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -151,6 +152,7 @@ class Mean(float):
         (list[float | None], [Mean(1.5), None, float("inf")]),
         (Item, Item(Markup("tea"))),
         (Any, {"mean": Mean(1.5)}),
+        (Mapping[str, int], MappingProxyType({"a": 1})),
     ],
 )
 def test_derived_text_and_numbers_come_back_equal(hint: Any, value: object) -> None:
@@ -315,7 +317,7 @@ def test_model_with_bytes_that_are_no_text_is_told_how_to_write_them() -> None:
 @pytest.mark.parametrize(
     ("hint", "value", "content"),
     [
-        (Named, Named(user_id=7), b'{"user_id":7,"nickname":null,"label":"#7"}'),
+        (Named, Named(user_id=7), b'{"user_id":7,"nickname"\t:null,"label":"#7"}'),
         (Item | None, Item("tea"), b'{"name":"tea","cents":100}'),
         (list[float | None], [1.0, None], b"[1.0,null]"),
         (datetime, datetime(2026, 1, 2, tzinfo=UTC), b'"2026-01-02T00:00:00Z"'),
