@@ -21,7 +21,7 @@ from perdure.embed.check.journals import Comparison, describe, load
 from perdure.embed.testing.engine_in_test import FAILURES_MAX, EngineInTest
 from perdure.embed.testing.outside_waits import Wait
 from perdure.embed.testing.runs import ReplayDiffers, Run
-from perdure.embed.testing.service_link import Interruption, Loss
+from perdure.embed.testing.service_link import Interruption
 from perdure.embed.testing.services import ServicesInTest, call_by_name, send_signals
 from perdure.embed.testing.stubs import Replaceable, Stub
 from perdure.proto.automatic_keys import PREFIX
@@ -133,7 +133,7 @@ class Durable:
         promise, to deliver it. It may take the ``Run``.
         """
         call = partial(self._start, handler, args, kwargs)
-        return self._interrupt(call, meanwhile, Loss.ENTRY_AND_REST, self._crash)
+        return self._interrupt(call, meanwhile, self._crash, is_crash=True)
 
     @overload
     def cancels(
@@ -155,7 +155,7 @@ class Durable:
         The last run isn't cancelled. ``meanwhile``: as of ``crashes``.
         """
         call = partial(self._start, handler, args, kwargs)
-        return self._interrupt(call, meanwhile, Loss.NOTHING, self._cancel_run)
+        return self._interrupt(call, meanwhile, self._cancel_run, is_crash=False)
 
     def stub(
         self,
@@ -357,8 +357,8 @@ class Durable:
         self,
         call: Callable[[], Coroutine[Any, Any, Run[Any]]],
         meanwhile: Callable[..., Any] | None,
-        loss: Loss,
         act: Callable[[], None],
+        is_crash: bool,
     ) -> Iterator[Run[Any]]:
         """Makes a call again and again, each time on a new engine, and interrupts it somewhere.
 
@@ -371,7 +371,7 @@ class Durable:
         gc.set_threshold(_GARBAGE_MAX, *thresholds[1:])
         try:
             for place in count(1):
-                interruption = Interruption(place, loss, act)
+                interruption = Interruption(place, is_crash, act)
                 yield self._run_anew(interruption, call, meanwhile)
                 if not interruption.has_happened:
                     return

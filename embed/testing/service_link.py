@@ -1,11 +1,11 @@
 """The way from services to the engine of a test: what they send may be lost or delayed.
 
-A journal has places, one for each entry that services record. ``Interruption`` chooses one.
+A journal has places, one for each entry that services record. ``Interruption`` chooses one. For a
+crash, the place of a step is its result: the step has had its effect then, and runs again.
 """
 
 import random
 from collections.abc import Callable
-from enum import Enum
 from functools import partial
 
 import msgspec
@@ -17,19 +17,14 @@ from perdure.web.in_process import ClientSide, InProcessServer
 from perdure.web.request_stream import RequestStream, StreamListener
 
 
-class Loss(Enum):
-    """The part of what services send that an interruption keeps from the engine."""
-
-    ENTRY_AND_REST = 0
-    REST = 1
-    NOTHING = 2
-
-
 class Interruption(msgspec.Struct):
-    """Calls ``act`` when services send the entry with the number ``place``, counted from 1."""
+    """Calls ``act`` when services send the entry with the number ``place``, counted from 1.
+
+    ``is_crash``: the engine gets neither this entry nor what follows.
+    """
 
     place: int
-    loss: Loss
+    is_crash: bool
     act: Callable[[], None]
     has_happened: bool = False
 
@@ -78,8 +73,9 @@ class ServiceLink(InProcessServer):
         if self._is_down:
             return
         if data and self.interruption is not None and client not in self._helpers:
-            cut = self._find_cut(data, self.interruption)
-            if cut is not None:
+            cut = self._find_place(data, self.interruption.is_crash)
+            if cut is not None and self.interruption.is_crash:
+                self._is_down = True
                 event = partial(client.on_body, data[:cut])
         if self._dice is None and not self.is_held:
             super().pass_on(client, event)
@@ -113,16 +109,14 @@ class ServiceLink(InProcessServer):
         self.interruption.act()
         return True
 
-    def _find_cut(self, data: bytes, interruption: Interruption) -> int | None:
-        """Returns where the data ends for the engine, if it is interrupted here."""
+    def _find_place(self, data: bytes, is_crash: bool) -> int | None:
+        """Counts the places in some frames. Returns where that of the interruption begins."""
         at = 0
         while at < len(data):
             kind, size = int.from_bytes(data[at : at + 2]), int.from_bytes(data[at + 4 : at + 8])
-            end = at + HEADER_BYTES + size
             is_entry = is_command(kind) or kind == MessageType.PROPOSE_RUN_COMPLETION
-            if is_entry and self.reach_place():
-                self._is_down = interruption.loss is Loss.ENTRY_AND_REST
-                cuts = {Loss.ENTRY_AND_REST: at, Loss.REST: end, Loss.NOTHING: len(data)}
-                return cuts[interruption.loss]
-            at = end
+            is_place = is_entry and not (is_crash and kind == MessageType.RUN_COMMAND)
+            if is_place and self.reach_place():
+                return at
+            at += HEADER_BYTES + size
         return None

@@ -55,6 +55,11 @@ async def travel(trip: str) -> str:
 
 
 @trips.handler
+async def book_and_cancel(trip: str) -> None:
+    await cancel(await book(trip))
+
+
+@trips.handler
 async def count_payments() -> int:
     return await signal("paid", int) + await signal("paid", int)
 
@@ -106,11 +111,20 @@ def test_handler_survives_crashes_everywhere(durable: Durable) -> None:
     assert repeated
 
 
+def test_each_step_runs_again_in_one_crash(durable: Durable) -> None:
+    durable.serve(trips)
+    runs = durable.crashes(book_and_cancel, "Rome")
+    tries = [(run.tries("book"), run.tries("cancel")) for run in runs]
+    assert tries == [(2, 1), (1, 2), (1, 1), (1, 1)]  # then at the output, and without a crash
+
+
 @pytest.mark.slow
 def test_crash_ends_steps_that_publish(durable: Durable) -> None:
     ended: list[BaseException] = []
 
     async def publish(trip: str) -> str:
+        if trip == "Oslo":  # its result is the place of a crash
+            return trip
         try:
             async with streams.open() as writer:
                 await writer.send(trip)
@@ -120,8 +134,8 @@ def test_crash_ends_steps_that_publish(durable: Durable) -> None:
         return trip
 
     durable.stub(book, publish)
-    for run in durable.crashes(race, ["Rome"]):
-        assert (run.result, set(run.published)) == (["Rome"], {"Rome"})
+    for run in durable.crashes(race, ["Rome", "Oslo"]):
+        assert (set(run.result), set(run.published)) == ({"Rome", "Oslo"}, {"Rome"})
     assert ended
     assert {type(error) for error in ended} == {asyncio.CancelledError}
 

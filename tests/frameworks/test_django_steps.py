@@ -41,7 +41,7 @@ def tables(database: None) -> None:
 def test_each_crash_leaves_one_row(durable: Durable) -> None:
     for number, run in enumerate(durable.crashes(buy, "tea"), 1):
         assert run.result == Order.objects.count() == len(calls) == number
-    assert number > 4
+    assert number == 4
 
 
 def test_failed_step_leaves_nothing(durable: Durable) -> None:

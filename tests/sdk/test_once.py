@@ -109,7 +109,7 @@ def test_each_crash_leaves_one_row(durable: Durable, how: str) -> None:
         with closing(connect()) as db:
             db.executescript("delete from orders; delete from perdure_steps")
         calls.clear()
-    assert runs > 4
+    assert runs == 4  # at the announcement, the result and the output, and without a crash
 
 
 def test_failed_step_leaves_nothing(durable: Durable) -> None:
