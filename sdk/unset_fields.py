@@ -7,6 +7,7 @@ them. The name of an unset one is followed by a tab, which other readers of JSON
 import json
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from perdure.sdk.differences import field_names
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 
 _MARK = b'"\t:'
 _UNSET = "\ud800"  # ends such a name in a parsed document; pydantic writes no text that has it
+_ENCODE = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
 
 
 def mark_unset(codec: "Codec", write_given: Callable[[Any], bytes]) -> "Codec":
@@ -38,13 +40,13 @@ def mark_unset(codec: "Codec", write_given: Callable[[Any], bytes]) -> "Codec":
 
 def add_marks(value: Any, content: bytes) -> bytes:
     """Returns the JSON of a value with marks for the unset fields of all models in it."""
-    document = json.loads(content)
+    document = json.loads(content.decode())
     for model, written, names in [*_find_models(value, document)]:
-        unset = {key for name, key in names.items() if name not in model.model_fields_set}
+        given = model.model_fields_set
         for key in [*written]:  # in their order
-            written[key + _UNSET if key in unset else key] = written.pop(key)
-    text = json.dumps(document, ensure_ascii=False, separators=(",", ":"))
-    return text.replace(f'{_UNSET}":', _MARK.decode()).encode()
+            is_unset = key in names and names[key] not in given
+            written[key + _UNSET if is_unset else key] = written.pop(key)
+    return _ENCODE(document).replace(f'{_UNSET}":', _MARK.decode()).encode()
 
 
 def without_marks(content: bytes) -> bytes:
@@ -57,18 +59,19 @@ def _unset(value: Any, content: bytes) -> Any:
     if _MARK in content:
         document = json.loads(content.decode().replace(_MARK.decode(), f'{_UNSET}":'))
         for model, _, names in _find_models(value, document):
-            unset = (name for name, key in names.items() if key.endswith(_UNSET))
+            unset = (name for key, name in names.items() if key.endswith(_UNSET))
             model.model_fields_set.difference_update(unset)
     return value
 
 
 def _find_models(value: Any, document: Any) -> Iterator[tuple[Any, dict[str, Any], dict[str, str]]]:
-    """Yields the models in a value, each with its JSON object and the keys of its fields there."""
+    """Yields the models in a value, each with its JSON object and its fields by their keys."""
     pairs = [(value, document)]
     for part, written in pairs:
         if not isinstance(written, list | dict):
             continue
-        if getattr(part, "__pydantic_root_model__", False):
+        kind: Any = type(part)
+        if getattr(kind, "__pydantic_root_model__", False):
             pairs.append((part.root, written))
         elif isinstance(written, list):
             if isinstance(part, list | tuple | deque):
@@ -78,19 +81,16 @@ def _find_models(value: Any, document: Any) -> Iterator[tuple[Any, dict[str, Any
             values = map(written.get, part) if is_text else written.values()
             pairs += zip(part.values(), values, strict=False)
         else:
-            names = _find_keys(type(part), written)
-            pairs += [(getattr(part, name, None), written[key]) for name, key in names.items()]
-            if hasattr(part, "model_fields_set"):
+            names = _find_names(kind, tuple(written))
+            pairs += [(getattr(part, name, None), written[key]) for key, name in names.items()]
+            if hasattr(kind, "model_fields_set"):
                 yield part, written, names
 
 
-def _find_keys(kind: Any, written: dict[str, Any]) -> dict[str, str]:
-    """Returns the keys that the fields of a class have in a JSON object."""
-    found, fields = dict[str, str](), getattr(kind, "model_fields", {})
-    for name in field_names(kind) or ():
-        alias = getattr(fields.get(name), "serialization_alias", None) or name
-        for key in (name, name + _UNSET, alias, alias + _UNSET):
-            if key in written:
-                found[name] = key
-                break
-    return found
+@lru_cache(maxsize=4096)
+def _find_names(kind: Any, keys: tuple[str, ...]) -> dict[str, str]:
+    """Returns the fields of a class that a JSON object has, by their keys in it."""
+    fields = getattr(kind, "model_fields", {})
+    aliases = {each.serialization_alias: name for name, each in fields.items()}
+    names = aliases | {name: name for name in field_names(kind) or ()}
+    return {key: name for key in keys if (name := names.get(key.removesuffix(_UNSET)))}
