@@ -58,7 +58,7 @@ quick: install  ## Tests of the rooms, without slow ones: under a minute (ROOM=e
 
 # Slow tests often wait, for a timeout or another process.
 test: PROCESSES := 4
-test: install  ## The test suite, with SDKs, kill -9 and a cluster: 9 minutes on two cores.
+test: install  ## The test suite, with SDKs, kill -9 and a cluster: 10 minutes on two cores.
 	$(PYTEST) -m 'not long'
 
 test-slow: install  ## The rest: long runs, further versions, tests of the tests.
