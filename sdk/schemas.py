@@ -2,7 +2,7 @@
 
 It writes the values of an enum as usual, and finds no member for what it has written. An
 ``Iterable`` would be an iterator, which is empty the second time. For fields of a base such as
-``Page[date]`` it has no type.
+``Page[date]`` it has no type. With ``name: str = None`` it writes a ``null`` that it refuses.
 """
 
 import re
@@ -145,10 +145,19 @@ def _is_unread(schema: dict[str, Any]) -> bool:
     """Returns whether pydantic doesn't read all values of a type as it has written them."""
     if schema["type"] == "model":  # a table of SQLModel takes what it gets: text for a date
         return schema["cls"].model_config.get("table") is True
+    if schema["type"] == "default":
+        return schema.get("default", ...) is None and not _may_read_null(schema["schema"])
     if schema["type"] not in ("enum", "literal") or schema.get("sub_type"):
         return is_iterable(schema)
     values = [each.value if isinstance(each, Enum) else each for each in _members(schema)]
     return not all(type(each) is str for each in values)
+
+
+def _may_read_null(schema: dict[str, Any]) -> bool:
+    kind: str = schema["type"]
+    if kind == "function-after":
+        return _may_read_null(schema["schema"])
+    return kind in ("any", "none", "nullable") or kind.startswith("function-")
 
 
 def _with_forms(schema: dict[str, Any]) -> Any:
@@ -157,6 +166,8 @@ def _with_forms(schema: dict[str, Any]) -> Any:
         return schema
     if is_iterable(schema):
         return {**schema, "type": "list"}
+    if schema["type"] == "default":
+        return {**schema, "schema": {"type": "nullable", "schema": schema["schema"]}}
     ref = schema.pop("ref", None)
     if schema["type"] == "model":
         return no_info_plain_validator_function(schema["cls"].model_validate, ref=ref)

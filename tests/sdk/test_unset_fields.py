@@ -3,11 +3,11 @@
 import json
 from dataclasses import dataclass
 from math import inf
-from typing import Any
+from typing import Annotated, Any
 from uuid import UUID, uuid4
 
 import pytest
-from pydantic import BaseModel, Field, RootModel, SecretStr, TypeAdapter
+from pydantic import AfterValidator, BaseModel, Field, RootModel, SecretStr, TypeAdapter
 from typing_extensions import TypedDict
 
 from perdure import Object, Service, handler, signal, state, step
@@ -27,6 +27,14 @@ class Account(BaseModel, serialize_by_alias=True):
     notes: dict[str, Any] = {}
     limit: float = inf
     password: SecretStr = SecretStr("none")
+
+
+class Loose(BaseModel):
+    """None is the default, though the types lack it."""
+
+    name: str = None
+    age: Annotated[int, AfterValidator(abs)] = None
+    patch: Patch = None
 
 
 class Picture(BaseModel):
@@ -57,6 +65,7 @@ def _find_given(hint: Any, value: Any) -> Any:
         (list[Patch], [Patch(name="a"), Patch(age=None), Patch(name="b", age=1)]),
         (dict[int, tuple[str, Patch]], {2: ("a", Patch(age=1)), 1: ("b", Patch())}),
         (RootModel[list[Patch]], RootModel[list[Patch]]([Patch(age=1)])),
+        (list[Loose], [Loose(), Loose(name="a"), Loose(age=1, patch=Patch(age=2))]),
         (Change, Change(Patch(age=1))),
         (Changes, {"second": Patch(age=1), "first": Patch(name="a")}),
         (Account, Account(Owner=Patch(age=1), password="secret")),
