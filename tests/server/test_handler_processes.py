@@ -164,7 +164,8 @@ def test_a_rolling_update_stops_at_a_program_that_cannot_be_imported(tmp_path: P
         assert {first.call("Shop/version") for _ in range(20)} == {"v1"}
         write_program(tmp_path, "v2")
         _until_ready(first)
-        assert first.call("Shop/version") == "v2"
+        # A busy node passes calls on to the others, which still have the old code.
+        wait_for(lambda: first.call("Shop/version"), lambda found: found == "v2")
 
 
 def _states(node: Server) -> list[str]:
