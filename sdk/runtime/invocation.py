@@ -61,7 +61,7 @@ class Invocation:
     _reported = NO_STEPS  # what the server knows about the steps
     _report_timer: asyncio.TimerHandle | None = None
     _progress_sent_at = -inf
-    _long_timer_turn = -1  # the last turn that started one
+    _long_timer = -1  # the completion id of the latest one
 
     def __init__(
         self,
@@ -373,7 +373,7 @@ class Invocation:
         self.journal.add(commands.sleep(completion, due_ms))
         self._timers[timer] = completion
         if delay_s * 1000 > LONG_TIMER_MS:
-            self._long_timer_turn = self.turns
+            self._long_timer = completion
 
         def fire(_: Notification) -> None:
             if self._timers.pop(timer, None) is not None:
@@ -433,7 +433,7 @@ class Invocation:
                 # The results of quick steps travel with the commands.
                 self.loop.outer.call_soon(self._flush)
                 return
-            elif self._long_timer_turn == self.turns and len(self._results) == len(self._timers):
+            elif self._long_timer in self._results and len(self._results) == len(self._timers):
                 self.note_waiting(0)  # so that the server can suspend the attempt right away
         self._flush()
 

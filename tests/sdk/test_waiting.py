@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from tests.sdk.simulated_server import LocalStep
 
-from perdure import Service, awakeable, signal, step
+from perdure import Service, awakeable, now, signal, step
 from perdure.core.clock import SystemClock
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import FrameReader, MessageType, encode_frame
@@ -155,6 +155,20 @@ def test_sleep_after_a_cancelled_wait_awaits_only_its_timer(
     assert kind == MessageType.AWAITING_ON
     awaited = pb.AwaitingOnMessage.FromString(payload).awaiting_on
     assert show(awaited) == (_ANY, [invocation.journal.last_completion, 1], [])
+    invocation.on_connection_lost()
+
+
+def test_long_sleep_is_announced_again_after_an_acknowledgement() -> None:
+    """The server forgets an announcement when it sends something."""
+
+    async def main() -> None:
+        await asyncio.sleep(86_400 - now().second)
+
+    invocation, sent = begin(main)
+    sent.frames.clear()
+    ack = pb.ProposeRunCompletionAckMessage(completion_id=1).SerializeToString()
+    invocation.feed(encode_frame(MessageType.PROPOSE_RUN_COMPLETION_ACK, ack))
+    assert [kind for kind, _ in sent.frames] == [MessageType.AWAITING_ON]
     invocation.on_connection_lost()
 
 
