@@ -23,6 +23,7 @@ from perdure.core.limits import SNAPSHOT_TRANSFERS_MAX, TRIM_DELAY_MS, TRIM_NEW_
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.partition.processor import Processor
+from perdure.node.runtime.compaction_policy import reserve_bytes
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 from perdure.node.snapshots.policy import SnapshotPolicy
@@ -235,6 +236,7 @@ class NodeSnapshots:
                 hold=hold,
                 copy_thread=self._copy_thread,
                 free_bytes=context.disk.free_bytes,
+                reserve_bytes=lambda: reserve_bytes(env.usage for env in context.envs.values()),
                 clock=context.clock,
                 is_single_node=not config.is_clustered,
             )

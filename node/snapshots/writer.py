@@ -15,7 +15,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign, SnapshotsUnavailable
 from perdure.core.executor import Executor, submit_to_executor
 from perdure.core.ids import PartitionId
-from perdure.core.limits import DISK_FREE_BYTES_MIN, MIB, SNAPSHOT_GRACE_MS, SNAPSHOT_PRUNE_MS
+from perdure.core.limits import MIB, SNAPSHOT_GRACE_MS, SNAPSHOT_PRUNE_MS
 from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.consistent_cut import HeldPartition, Hold
 from perdure.node.snapshots.policy import Published
@@ -28,14 +28,16 @@ class SnapshotWriterPorts(msgspec.Struct, frozen=True, kw_only=True):
     """Resources of a snapshot writer.
 
     ``hold``: holds a partition's tables as they are now. ``copy_thread``: copies tables, one at a
-    time. ``free_bytes``: of the disk for the copies. ``on_archived``: gets a partition's archived
-    LSN. ``is_single_node``: True if no other node publishes snapshots of this cluster.
+    time. ``free_bytes``: of the disk for the copies. ``reserve_bytes``: the part of it that copies
+    must leave free. ``on_archived``: gets a partition's archived LSN. ``is_single_node``: True if
+    no other node publishes snapshots of this cluster.
     """
 
     repository: SnapshotRepository
     hold: Hold
     copy_thread: Executor
     free_bytes: Callable[[], int]
+    reserve_bytes: Callable[[], int]
     clock: Clock
     on_archived: Callable[[PartitionId, int], None] = lambda _partition, _lsn: None
     is_single_node: bool = True
@@ -184,14 +186,15 @@ class SnapshotWriter:
     def _check_room(self, waiting: Sequence[HeldPartition]) -> None:
         """Checks the free space before anything is written.
 
-        A copy that fills the disk would leave no space for the log, and the node would reject
-        calls.
+        If copies used the node's reserve, it would refuse new work until they are uploaded.
         """
         wanted, free = sum(item.tables.size for item in waiting), self.ports.free_bytes()
-        if free - wanted < DISK_FREE_BYTES_MIN:
+        reserve = self.ports.reserve_bytes()
+        if free - wanted < reserve:
             raise SnapshotsUnavailable(
                 f"there is no room for copies of the tables in the data directory: they take "
-                f"{wanted // MIB + 1} MiB, and {free // MIB} MiB are free. Free some space"
+                f"{wanted // MIB + 1} MiB, and {free // MIB} MiB are free, of which "
+                f"{reserve // MIB} MiB are reserved. Free some space"
             )
 
     async def _copy_one(self, item: HeldPartition) -> TableImage:

@@ -36,7 +36,7 @@ from perdure.cluster.protocol.trim_policy import DurabilityMode, TrimPolicy
 from perdure.core.errors import PerdureError
 from perdure.core.executor import Executor
 from perdure.core.ids import InvocationId, partition_key_of, partition_of
-from perdure.core.limits import TRIM_NEW_REPLICA_MS
+from perdure.core.limits import DISK_FREE_BYTES_MIN, TRIM_NEW_REPLICA_MS
 from perdure.engine.tables.invocations import Result
 from perdure.engine.tables.meta import META_KEY, Meta
 from perdure.engine.tables.timers import inbound_counter
@@ -168,6 +168,7 @@ class ClusterWithSnapshots(SimulatedCluster):
                 hold=lambda partition: SimHeldTables(tables[partition]),
                 copy_thread=life.make_thread(luck),
                 free_bytes=life.machine.disk.free_bytes,
+                reserve_bytes=lambda: DISK_FREE_BYTES_MIN,
                 clock=life.clock,
                 is_single_node=False,
             )

@@ -15,6 +15,7 @@ from tests.sim.simulated_node import PARTITIONS, Faults, NodeLife, SimulatedNode
 from tests.sim.table_backup import SMALL_CHUNKS, SimHeldTables, no_registers
 
 from perdure.core.errors import PerdureError
+from perdure.core.limits import DISK_FREE_BYTES_MIN
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
@@ -80,6 +81,7 @@ class SnapshotNodeLife(NodeLife):
                 hold=lambda partition: SimHeldTables(world.tables[partition]),
                 copy_thread=self._make_thread(),
                 free_bytes=world.disk.free_bytes,
+                reserve_bytes=lambda: DISK_FREE_BYTES_MIN,
                 clock=self.clock,
             )
         )

@@ -42,6 +42,7 @@ class SchedulerHarness:
         self.bucket = bucket or SimBucket()
         self.store = SimObjectStore(self.bucket, random.Random(1))
         self.free_bytes = 1 << 40
+        self.reserve_bytes = 1 << 30
         self.copied: list[PartitionId] = []
         self.held: list[SimHeldTables] = []
         self.released_early = 0
@@ -75,6 +76,7 @@ class SchedulerHarness:
                 hold=self._hold,
                 copy_thread=self.copy_thread,
                 free_bytes=lambda: self.free_bytes,
+                reserve_bytes=lambda: self.reserve_bytes,
                 clock=self.life.clock,
                 on_archived=self.archived.__setitem__,
                 is_single_node=self.is_single_node,

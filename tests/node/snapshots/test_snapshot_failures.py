@@ -16,7 +16,6 @@ from perdure.core.errors import (
     SnapshotsUnavailable,
 )
 from perdure.core.invariant import InvariantViolation
-from perdure.core.limits import DISK_FREE_BYTES_MIN
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.snapshot_format import latest_key
 
@@ -229,14 +228,17 @@ def test_rolled_back_data_directory_is_rejected() -> None:
     play(body)
 
 
-def test_copy_leaves_disk_space_for_log() -> None:
+def test_copies_leave_the_disk_reserve_free() -> None:
     async def body(harness: SchedulerHarness) -> None:
         scheduler = await harness.open()
         await harness.work()
-        harness.free_bytes = DISK_FREE_BYTES_MIN + 100  # enough for the log, but not for copies
-        with pytest.raises(SnapshotsUnavailable, match="room"):
+        harness.free_bytes = harness.reserve_bytes + 100
+        with pytest.raises(SnapshotsUnavailable, match="1024 MiB are reserved"):
             await scheduler.create()
         assert (harness.copied, harness.held) == ([], [])
+        harness.free_bytes += 1 << 20
+        await scheduler.create()
+        assert harness.copied
 
     play(body)
 
