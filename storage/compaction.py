@@ -42,8 +42,12 @@ class Compaction(Protocol):
         """Writes and syncs the copy, on a thread of its own. Commits continue meanwhile.
 
         Raises:
-            OSError: the disk is full or failed.
+            OSError: the disk is full or failed, or the copy was cancelled.
         """
+        ...
+
+    def cancel(self, reason: str) -> None:
+        """Makes ``copy`` fail promptly, unless it has finished. Any thread may call it."""
         ...
 
     def switch(self) -> None:

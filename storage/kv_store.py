@@ -4,6 +4,8 @@ A commit is durable when it returns, and a crash can't damage the file. Reads se
 state until ``refresh`` is called. Only one storage thread writes.
 """
 
+import fcntl
+import os
 import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, suppress
@@ -133,7 +135,7 @@ class KeyValueStore(Protocol):
     def grow(self) -> bool:
         """Doubles the map after ``MapFull``. No commit or scan may be running.
 
-        Returns False if a backup prevents that. Try again later.
+        Returns False if a backup or a compaction prevents that. Try again later.
         """
         ...
 
@@ -227,7 +229,7 @@ class LmdbStore:
         info = self._env.info()
         used = (info["last_pgno"] + 1) * self._env.stat()["psize"]
         # The map can't grow during a backup, and pages that the backup uses can't be reused.
-        while info["map_size"] < used * 2 + _BACKUP_HEADROOM_BYTES and self.grow():
+        while info["map_size"] < used * 2 + _BACKUP_HEADROOM_BYTES and self._double_map():
             info = self._env.info()
         with self._snapshots_lock:
             self._backup_count += 1
@@ -247,6 +249,12 @@ class LmdbStore:
         return self._compaction
 
     def grow(self) -> bool:
+        if (compaction := self._compaction) is not None:
+            # Otherwise writes would wait for the whole copy.
+            compaction.cancel("the tables had to grow")
+        return self._double_map()
+
+    def _double_map(self) -> bool:
         # Growing moves the map, so no transaction may be open, not even a reader.
         with self._snapshots_lock:
             if self._backup_count:
@@ -421,6 +429,13 @@ class LmdbBackup:
         except lmdb.Error as error:
             raise OSError(str(error)) from error
 
+    def copy_to_file(self, descriptor: int) -> None:
+        """Like ``copy_to``, but writes into an open, empty file."""
+        try:
+            self._env.copyfd(descriptor, compact=True, txn=self._txn)
+        except lmdb.Error as error:
+            raise OSError(str(error)) from error
+
     def release(self) -> None:
         """Releases the state. Further calls do nothing."""
         txn, self._txn = self._txn, None
@@ -446,6 +461,9 @@ class LmdbCompaction:
         self._replace_file = replace_file
         self._end = end
         self._copied_bytes = 0
+        self._cancel_lock = threading.Lock()  # guards the next two fields
+        self._cancel_reason: str | None = None
+        self._descriptor: int | None = None  # of the copy, while it is being written
 
     def copied_bytes(self) -> int:
         with suppress(OSError):  # not created yet, or renamed already
@@ -454,10 +472,31 @@ class LmdbCompaction:
 
     def copy(self) -> None:
         self._folder.mkdir(0o700)
-        self._backup.copy_to(self._folder)
-        (self._folder / _DATA_FILE).chmod(0o600)
+        descriptor = _create_unbuffered(self._folder / _DATA_FILE)
+        try:
+            with self._cancel_lock:
+                self._descriptor = descriptor
+            self._check_not_cancelled()
+            failpoint("compaction.before_copy")
+            self._backup.copy_to_file(descriptor)
+        except OSError:
+            self._check_not_cancelled()
+            raise
+        finally:
+            with self._cancel_lock:
+                self._descriptor = None
+            os.close(descriptor)
         sync_path(self._folder / _DATA_FILE)
         failpoint("compaction.after_copy")
+
+    def cancel(self, reason: str) -> None:
+        with self._cancel_lock:
+            self._cancel_reason = reason
+            if self._descriptor is not None:
+                # LMDB can't interrupt a copy, but stops at the first write that fails.
+                # Without a free descriptor, the copy continues to its end.
+                with suppress(OSError), Path(os.devnull).open("rb") as read_only:
+                    os.dup2(read_only.fileno(), self._descriptor, inheritable=False)
 
     def switch(self) -> None:
         try:
@@ -478,6 +517,10 @@ class LmdbCompaction:
         self._backup.release()
         shutil.rmtree(self._folder, ignore_errors=True)
         return self._end()
+
+    def _check_not_cancelled(self) -> None:
+        if self._cancel_reason is not None:
+            raise OSError(f"the copy was cancelled because {self._cancel_reason}")
 
 
 def read_value(folder: Path, key: bytes, row_count: int | None = None) -> bytes | None:
@@ -525,6 +568,14 @@ def read_rows(folder: Path, lower: bytes) -> Generator[tuple[bytes, bytes]]:
                 yield from cursor
     except lmdb.Error as error:
         raise SnapshotDamaged(f"the store at {folder} can't be read: {error}") from error
+
+
+def _create_unbuffered(path: Path) -> int:
+    """Creates a file that bypasses the page cache where possible, so that its sync is short."""
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    with suppress(OSError):  # not every file system supports it
+        fcntl.fcntl(descriptor, fcntl.F_SETFL, getattr(os, "O_DIRECT", 0))
+    return descriptor
 
 
 def _open(folder: Path, map_bytes: int) -> lmdb.Environment:

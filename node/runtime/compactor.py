@@ -125,8 +125,10 @@ class Compactor:
         )
 
     def close(self) -> None:
-        """Starts no further step. Closing the store discards an unfinished copy."""
+        """Cancels a running copy and starts no further step. Closing the store deletes the copy."""
         self._is_closed = True
+        if self._run is not None and self._run.compaction is not None:
+            self._run.compaction.cancel("the node is stopping")
 
     def _find_due(self, *, is_space_short: bool) -> dict[PartitionId, Usage]:
         now_ms, due = self._now_ms(), dict[PartitionId, Usage]()

@@ -131,7 +131,7 @@ class DiskSpace:
             self._timer.cancel()
         self._compactor.close()
         if self._ports.compaction is not None:
-            self._ports.compaction.thread.close()  # waits for a running copy
+            self._ports.compaction.thread.close()  # waits until a cancelled copy has ended
 
     def _check(self) -> None:
         if not self._tables:

@@ -40,6 +40,9 @@ class _Compaction:
         self._disk.check_room(self._store.usage.live_bytes)
         self._disk.step()
 
+    def cancel(self, reason: str) -> None:
+        pass  # a simulated copy is a single step
+
     def switch(self) -> None:
         tables = self._store.tables
         for commit in self.missed.commits(tables.committed.get):

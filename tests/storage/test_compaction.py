@@ -1,7 +1,9 @@
 """Compaction of an LMDB store: concurrent commits and readers, failures, and kills."""
 
+import asyncio
 import random
 import shutil
+import threading
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
@@ -10,9 +12,11 @@ from pathlib import Path
 import pytest
 
 from perdure.core import failpoint
+from perdure.core.executor import SingleThreadExecutor
 from perdure.core.ids import PartitionId
 from perdure.core.limits import MIB
 from perdure.node.node_storage import FolderStorage
+from perdure.node.runtime.compactor import CompactionPorts, Compactor
 from perdure.storage.compaction import Compaction
 from perdure.storage.kv_store import LmdbStore, MapFull, read_value
 
@@ -89,6 +93,68 @@ def test_failed_commit_does_not_change_the_copy(tmp_path: Path) -> None:
             store.commit([_ALL], [], [(b"large", bytes(2 * MIB))])
         assert _finish(store, compaction)
         assert dict(store.scan(*_ALL)) == _KEPT
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_cancelled_copy_writes_nothing_more(store: LmdbStore, is_running: bool) -> None:
+    compaction = store.begin_compaction()
+    if is_running:
+        failpoint.arm("compaction.before_copy", partial(compaction.cancel, "of a test"))
+    else:
+        compaction.cancel("of a test")
+    with pytest.raises(OSError, match="cancelled because of a test"):
+        compaction.copy()
+    assert compaction.copied_bytes() == 0
+    assert compaction.clean_up()
+    failpoint.disarm_all()
+    assert _finish(store, store.begin_compaction())
+    assert dict(store.scan(*_ALL)) == _KEPT
+
+
+def test_closing_the_compactor_cancels_its_copy(store: LmdbStore, folder: Path) -> None:
+    copying, closed = threading.Event(), threading.Event()
+    failures: list[BaseException] = []
+
+    def wait_for_close() -> None:
+        copying.set()
+        closed.wait(10)
+
+    async def close_during_copy() -> None:
+        thread = SingleThreadExecutor("compaction")
+        ports = CompactionPorts({PartitionId(0): store}, thread)
+        compactor = Compactor(ports, thread, lambda: None, failures.append)
+        compactor.request()
+        compactor.check(1 << 40, is_space_short=False)
+        assert await asyncio.to_thread(copying.wait, 10)
+        compactor.close()
+        closed.set()
+        thread.close()
+        await asyncio.sleep(0)  # delivers the copy's error
+
+    failpoint.arm("compaction.before_copy", wait_for_close)
+    asyncio.run(close_during_copy())
+    assert (folder / "compacting-1" / "data.mdb").stat().st_size == 0
+    assert failures == []
+
+
+def test_full_map_cancels_the_copy(tmp_path: Path) -> None:
+    large = [(b"large", bytes(MIB))]
+    with closing(LmdbStore(tmp_path, map_bytes=MIB)) as store:
+        compaction = store.begin_compaction()
+        with pytest.raises(MapFull):
+            store.commit([], [], large)
+        assert not store.grow()
+        with pytest.raises(OSError, match="had to grow"):
+            compaction.copy()
+        assert compaction.clean_up()
+        assert store.grow()
+        store.commit([], [], large)
+
+
+def test_backup_does_not_cancel_the_copy(store: LmdbStore) -> None:
+    compaction = store.begin_compaction()
+    store.begin_backup().release()
+    assert _finish(store, compaction)
 
 
 def test_readers_keep_the_old_file(store: LmdbStore, tmp_path: Path) -> None:
