@@ -373,6 +373,10 @@ SNAPSHOT_CUT_MS = 30_000
 SNAPSHOT_PAUSE_MS = 1_000
 # How long a node keeps the state of that moment until it is asked to upload it.
 SNAPSHOT_KEEP_MS = 60_000
+# How long a cluster's snapshot waits for all partitions to have a leader, and the delay between
+# attempts. A hand-over takes less than a second, and a failover a few seconds.
+SNAPSHOT_LEADER_WAIT_MS = 10_000
+SNAPSHOT_LEADER_RETRY_MS = 500
 # Timeout for a node to copy and upload the partitions that it leads.
 SNAPSHOT_STORE_MS = 6 * 3_600_000
 # Without a snapshot set for this many intervals, leaders take snapshots of single partitions.

@@ -15,9 +15,15 @@ from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.transport.interface import Transport
 from perdure.core.entropy import Entropy
-from perdure.core.errors import SnapshotsUnavailable
+from perdure.core.errors import PartitionUnavailable, SnapshotsUnavailable, Unreachable
 from perdure.core.ids import PartitionId
-from perdure.core.limits import ROUTE_REQUEST_TIMEOUT_MS, SNAPSHOT_CUT_MS, SNAPSHOT_STORE_MS
+from perdure.core.limits import (
+    ROUTE_REQUEST_TIMEOUT_MS,
+    SNAPSHOT_CUT_MS,
+    SNAPSHOT_LEADER_RETRY_MS,
+    SNAPSHOT_LEADER_WAIT_MS,
+    SNAPSHOT_STORE_MS,
+)
 from perdure.node.snapshots.cluster_barrier import FREEZE, HOLD, PAUSE, SnapshotBarrier
 from perdure.node.snapshots.consistent_cut import MessageCounters, check_cut
 from perdure.node.snapshots.messages import CutStep, ReleaseCut, StoreCut
@@ -73,11 +79,30 @@ class ClusterSnapshots:
     ) -> tuple[list[SetMember], dict[str, Versioned]]:
         """Takes snapshots of all partitions at one moment; returns them and the registers.
 
-        They are published already.
+        They are published already. While leaders change, this retries for a few seconds.
 
         Raises:
             PerdureError: a step failed, and there is no set.
         """
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + SNAPSHOT_LEADER_WAIT_MS / 1000
+        while True:
+            try:
+                return await self._take_once(pinned, read_registers)
+            except (PartitionUnavailable, Unreachable) as error:
+                if loop.time() >= deadline:
+                    raise SnapshotsUnavailable(
+                        "a snapshot needs the leaders of all partitions, and one is still "
+                        f"unavailable after {SNAPSHOT_LEADER_WAIT_MS // 1000} s: {error.message}. "
+                        "See `perdure cluster status`"
+                    ) from error
+            await asyncio.sleep(SNAPSHOT_LEADER_RETRY_MS / 1000)
+
+    # --- Steps ----------------------------------------------------------------------------------
+
+    async def _take_once(
+        self, pinned: frozenset[str], read_registers: ReadRegisters
+    ) -> tuple[list[SetMember], dict[str, Versioned]]:
         leaders = self._leaders()
         token = self._ports.entropy.bits(_TOKEN_BITS)
         try:
@@ -94,14 +119,12 @@ class ClusterSnapshots:
             raise
         return sorted(members, key=lambda member: member.partition), registers
 
-    # --- Steps ----------------------------------------------------------------------------------
-
     def _leaders(self) -> dict[NodeId, list[int]]:
         found: dict[NodeId, list[int]] = {}
         for partition in range(self._ports.partition_count):
             node = self._ports.leader_of(PartitionId(partition))
             if node is None:
-                raise SnapshotsUnavailable(f"partition {partition} has no leader now")
+                raise PartitionUnavailable(f"partition {partition} has no leader")
             found.setdefault(node, []).append(partition)
         return found
 
