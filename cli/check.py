@@ -65,16 +65,25 @@ def _without_output() -> Iterator[None]:
     type=click.Path(path_type=Path, file_okay=False),
     help="Folder in which to keep the journals, for `durable.replay` in tests.",
 )
+@click.option(
+    "--allow-skipped", is_flag=True, help="Don't fail because of journals that can't be fetched."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
 @_without_traces()
 def check(
-    program: str, server: str | None, ca_file: Path | None, save: Path | None, as_json: bool
+    program: str,
+    server: str | None,
+    ca_file: Path | None,
+    save: Path | None,
+    allow_skipped: bool,
+    as_json: bool,
 ) -> int:
     """Check whether new code fits the invocations in flight.
 
     Their journals are replayed here, without running a step. PROGRAM is a file (shop.py) or a
     module (shop), and may name an App in it (shop:app). The exit code is 1 if an invocation could
-    not continue, or if callers could no longer do something that they can do today.
+    not continue or could not be checked, or if callers could no longer do something that they can
+    do today.
     """
     from perdure.cli.journals import JournalClient
     from perdure.embed.check.interfaces import find_changes, find_refusal
@@ -111,6 +120,9 @@ def check(
         )
     else:
         _show(count, differences, changes, skipped)
+    if skipped and not allow_skipped:
+        print_message("The check is incomplete. To accept that, pass --allow-skipped.")
+        return 1
     return int(bool(changes) or not all(each.is_harmless for each in differences))
 
 
@@ -158,11 +170,13 @@ def _show(
     for each in skipped:
         text = f"{each.service}/{each.handler}: {each.invocation} was not checked: {each.reason}"
         print_message(style(text, "yellow"))
-    if count == 0:
-        if not skipped:
-            print_message("No invocation of these services is in flight.")
+    total = count + len(skipped)
+    if total == 0:
+        print_message("No invocation of these services is in flight.")
         return
-    noun = "invocation" if count == 1 else "invocations"
+    noun = "invocation" if total == 1 else "invocations"
     broken = sum(each.count for each in differences if not each.is_harmless)
-    text = f"{count - broken} of {count} {noun} in flight can continue with this code."
-    print_message(style(text, "red" if broken else "green"))
+    text = f"{count - broken} of {total} {noun} in flight can continue with this code."
+    if skipped:
+        text += f" {len(skipped)} could not be checked."
+    print_message(style(text, "red" if broken else "yellow" if skipped else "green"))

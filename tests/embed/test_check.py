@@ -152,13 +152,21 @@ def test_large_journals_do_not_stop_the_check(
             await engine.send(buy, "tea")
             large = await engine.send(buy, "tea" * 1000)
             await _wait_for(engine.admin_url, 2)
-            arguments = (_write(tmp_path, _KEPT), "--server", engine.admin_url)
-            _, text = await asyncio.to_thread(_check, *arguments)
-            assert "2 of 2 invocations in flight can continue" in text
+            program = _write(tmp_path, _KEPT)
+            with program.open("a") as file:
+                file.write("@shop.handler\nasync def refund(item: str) -> None: ...\n")
+                file.write("app = App(shop)\n")
+            arguments = (program, "--server", engine.admin_url)
+            code, text = await asyncio.to_thread(_check, *arguments)
+            assert code == 0 and "2 of 2 invocations in flight can continue" in text
             monkeypatch.setattr(replay, "read_replay", read_without_pages)
-            _, text = await asyncio.to_thread(_check, *arguments)
-            assert f"{large.id} was not checked" in text
-            assert "1 of 1 invocation in flight can continue" in text
+            code, text = await asyncio.to_thread(_check, *arguments)
+            assert code == 1 and f"{large.id} was not checked" in text
+            assert "1 of 2 invocations in flight can continue" in text
+            assert "1 could not be checked" in text and "--allow-skipped" in text
+            code, text = await asyncio.to_thread(_check, *arguments, "--allow-skipped", "--json")
+            assert code == 0
+            assert [each["invocation"] for each in json.loads(text)["skipped"]] == [large.id]
 
     asyncio.run(work())
 
