@@ -1,7 +1,8 @@
 """One session of an invocation: its attempts one after another, and the waits between them.
 
 A session starts when the invocation becomes ``Invoked``, and ends when it suspends, pauses,
-completes or is aborted. It runs in callbacks on the event loop.
+completes or is aborted. It runs in callbacks on the event loop. Attempts that need a particular
+worker or host are placed by ``placement.py``.
 
 Effects of an attempt are proposed in the order in which they arrived. The next attempt starts only
 when all of them are applied and the old stream is closed. So effects of two attempts never mix.
@@ -11,27 +12,21 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from msgspec.structs import replace
-
 from perdure.core.errors import (
     AbortTimeout,
     AttemptError,
     HandlerFailed,
     JournalMismatch,
     PerdureError,
-    ServiceUnreachable,
 )
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import FAILED_ATTEMPTS_MAX, PERSISTENT_FAILURES
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import NoOutput, Outcome, Recorded
-from perdure.engine.apply_version import STICKY_HOSTS
 from perdure.engine.attempt_effects import (
     Append,
     Attempted,
     AttemptFailed,
-    BindHost,
-    CompleteRun,
     Effect,
     End,
     Fail,
@@ -54,27 +49,15 @@ from perdure.node.invoker.cancellation import (
 )
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedStart
 from perdure.node.invoker.interfaces import SessionPorts
+from perdure.node.invoker.placement import Placement
 from perdure.node.invoker.retries import GiveUp, Retry, RetryState, back_off
-from perdure.node.invoker.route_choice import (
-    choose_former,
-    choose_route,
-    route_to_worker,
-    routes_among,
-)
+from perdure.node.invoker.route_choice import choose_former, choose_route
 from perdure.node.invoker.session_statistics import SessionStatistics
 from perdure.node.invoker.step_owners import StepOwners
-from perdure.node.invoker.suspects import Deaths, IsolatedWorker, Turn
 from perdure.node.invoker.waiting_order import rank_of
 from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.catalogue import Route
-from perdure.proto.step_reports import (
-    NO_STEPS,
-    StepFailure,
-    StepReport,
-    decode_report,
-    encode_report,
-)
-from perdure.proto.supervision import IsolatedExit
+from perdure.proto.step_reports import StepFailure, StepReport
 
 log = logger("invoker")
 NEEDS_CORRECTION = 572  # the code with which an SDK reports a mistake in the user's code
@@ -97,10 +80,7 @@ class InvocationSession:
     # Most sessions keep these values. Python handles objects with up to 30 attributes faster.
     _slot_wait: QueuedStart | None = None
     _limiter_wait: QueuedStart | None = None
-    _unrecorded_host = ""  # of a sticky invocation, until it is in the row
     missing_host = ""  # the host that a sticky invocation is waiting for
-    _turn: Turn | None = None  # among the suspects
-    _isolated: IsolatedWorker | None = None  # of its last turn
     _step_failure: StepFailure | None = None  # that the worker is retrying
     _step_failed_at_ms = 0
     _last_server: str | None = None
@@ -142,19 +122,19 @@ class InvocationSession:
         self._on_retry_due = on_retry_due
         self.has_slot = False  # set by the invoker
         self.lacks_process = False  # waits until a process of the service is connected
-        self._misfits: set[str] = set()  # deployments whose code doesn't fit the journal
+        self.misfits: set[str] = set()  # deployments whose code doesn't fit the journal
         self._attempt: AttemptStream | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._queued_start: QueuedStart | None = None  # at the origin's limiter, or at the fence
+        self.queued_start: QueuedStart | None = None  # at the origin's limiter, or at the fence
         self._route: Route | None = None
         self._pin = NO_PIN  # of the running attempt
         self._worker_slot: tuple[DeploymentSlots, str] | None = None  # of the running attempt
         self._is_winding_down = False  # to be paused after the running attempt, without a delay
         self._is_attempt_counted = True  # the end of the attempt is in the statistics
         self._has_ended = False
-        self._deaths: Deaths | None = None
-        if owners is not None and (culprits := owners.workers.suspects.culprits):
-            self._deaths = culprits.pop(invocation, None)
+        self._placement: Placement | None = None  # created on demand, to keep short calls cheap
+        if owners is not None and invocation in (culprits := owners.workers.suspects.culprits):
+            self._placement = Placement(self, owners, culprits.pop(invocation))
 
     @property
     def attempt(self) -> AttemptStream | None:
@@ -191,24 +171,24 @@ class InvocationSession:
     @property
     def is_misfit(self) -> bool:
         """True if the next attempt waits for a version whose code fits the journal."""
-        return self.lacks_process and bool(self._misfits) and not self.missing_host
+        return self.lacks_process and bool(self.misfits) and not self.missing_host
 
     @property
     def is_held_back(self) -> bool:
         """True if the next attempt waits to start, because its service is busy."""
-        return self._queued_start is not None
+        return self.queued_start is not None
 
     @property
     def lacks_worker_slot(self) -> bool:
         """True if the next attempt waits, because all workers are running as much as they can."""
-        return self._queued_start is not None and self._queued_start is self._slot_wait
+        return self.queued_start is not None and self.queued_start is self._slot_wait
 
     @property
     def lacks_capacity(self) -> bool:
         """True if another worker would let the next attempt start."""
         if self.lacks_process:
-            return not self._misfits and not self.missing_host
-        return self.is_held_back and self._queued_start in (self._slot_wait, self._limiter_wait)
+            return not self.misfits and not self.missing_host
+        return self.is_held_back and self.queued_start in (self._slot_wait, self._limiter_wait)
 
     def statistics(self) -> SessionStatistics:
         attempt = self._attempt
@@ -240,7 +220,7 @@ class InvocationSession:
             steps=steps,
             is_behind_stopping_step=is_behind,
             is_worker_unresponsive=is_unresponsive,
-            is_suspect=self._deaths is not None and self._deaths.is_suspect and self._turn is None,
+            is_suspect=self._placement is not None and self._placement.is_waiting_suspect,
         )
 
     def start(
@@ -251,7 +231,7 @@ class InvocationSession:
         ``is_admitted``: the limiter has allowed it. ``row``: the invocation's, if it was just read.
         ``has_turn``: it has waited for a worker's slot, and is next.
         """
-        self._timer = self._queued_start = None
+        self._timer = self.queued_start = None
         row = row or self.ports.store.invocations.get(self.id)
         if self._has_ended or not isinstance(row, Invoked) or row.session != self.session:
             self._end()
@@ -266,7 +246,7 @@ class InvocationSession:
             self._needs_memory = False
         try:
             route, version = choose_route(
-                self.ports.catalogue(), row, self._misfits, self.ports.store.apply_version
+                self.ports.catalogue(), row, self.misfits, self.ports.store.apply_version
             )
         except AttemptError as error:
             self._count_start()
@@ -275,50 +255,22 @@ class InvocationSession:
         # Another node may have taken over, and could be running the same invocation.
         fence = self.ports.fence()
         if fence is not None and not fence.is_fresh():
-            self._queued_start = fence.wait(partial(self.start, is_admitted, None, has_turn))
+            self.queued_start = fence.wait(partial(self.start, is_admitted, None, has_turn))
             return
         step_report = None
         if (owners := self._owners) is not None and owners.workers.serve(route):
             step_report = b""
             is_sticky = route.is_sticky or row.progress.host
-            if is_sticky or self._deaths is not None or owners.is_involved(self.id, row):
-                self._place(owners, row, route, version, is_admitted, has_turn)
+            if is_sticky or self._placement is not None or owners.is_involved(self.id, row):
+                placement = self._ensure_placement(owners)
+                placement.start_attempt(row, route, version, is_admitted, has_turn)
                 return
-        self._start_within_limits(row, route, version, step_report, is_admitted, has_turn)
+        self.start_within_limits(row, route, version, step_report, is_admitted, has_turn)
 
-    def _place(
-        self,
-        owners: StepOwners,
-        row: Invoked,
-        route: Route,
-        version: int,
-        is_admitted: bool,
-        has_turn: bool,
-    ) -> None:
-        """Starts an attempt that may need a step's owner, an isolated worker or a certain host."""
-        is_remote = route.origin.is_connected
-        self._queued_start = owners.hold_back(self.id, row, is_remote, self.start)
-        if self._queued_start is not None:
-            return
-        if self._deaths is not None and self._count_death(self._deaths, row):
-            return
-        steps = owners.begin_attempt(self.id, row)
-        step_report = steps.report if steps is not None else b""
-        if self._deaths is not None and self._deaths.crash is not None:
-            report = decode_report(step_report) if step_report else NO_STEPS
-            step_report = encode_report(replace(report, crash=self._deaths.crash))
-        if steps is not None and steps.worker is not None:
-            # The owner already carries this work, so no limit applies, even while it drains.
-            found = route_to_worker(self.ports.catalogue(), row, steps.worker)
-            if found is not None:
-                self._open_attempt(row, *found, step_report, steps.worker.id)
-                return
-        if self._deaths is not None and self._isolate(self._deaths, row, route, step_report):
-            return
-        if route.is_sticky or (row.progress.host and is_remote):
-            self._start_on_host(row, route, step_report, is_admitted, has_turn)
-            return
-        self._start_within_limits(row, route, version, step_report, is_admitted, has_turn)
+    def _ensure_placement(self, owners: StepOwners) -> Placement:
+        if self._placement is None:
+            self._placement = Placement(self, owners)
+        return self._placement
 
     def _pause_if_due(self, row: Invoked) -> bool:
         """Pauses at an operator's request, or at the journal's limit unless a step is running."""
@@ -342,28 +294,7 @@ class InvocationSession:
             self._is_winding_down = True
             self._attempt.wind_down()
 
-    def _start_on_host(
-        self,
-        row: Invoked,
-        preferred: Route,
-        step_report: bytes | None,
-        is_admitted: bool,
-        has_turn: bool,
-    ) -> None:
-        """Starts an attempt of a sticky invocation on its host, or on any if it has none yet."""
-        assert self._owners is not None, "only workers have hosts"
-        workers, host = self._owners.workers, row.progress.host or self._unrecorded_host
-        routes = routes_among(self.ports.catalogue(), row, preferred, workers.deployments_on(host))
-        for route, version in routes:
-            if route.deployment_id not in self._misfits:
-                self._start_within_limits(
-                    row, route, version, step_report, is_admitted, has_turn, host
-                )
-                return
-        self.missing_host = "" if routes else host
-        self._wait_for_process(row, partial(workers.wait_for_host, host))
-
-    def _start_within_limits(
+    def start_within_limits(
         self,
         row: Invoked,
         route: Route,
@@ -379,20 +310,20 @@ class InvocationSession:
         """
         limiter, owners = self.ports.limiters.of(route), self._owners
         if not limiter.has_process:
-            self._wait_for_process(row, limiter.wait_for_process)
+            self.wait_for_process(row, limiter.wait_for_process)
             return
         if not is_admitted and not limiter.can_start():
             former = choose_former(self.ports.catalogue(), row, self.ports.limiters.has_room)
             if former is None or host is not None:
                 self._limiter_wait = limiter.enqueue(self.handler, self._start_admitted)
-                self._queued_start = self._limiter_wait
+                self.queued_start = self._limiter_wait
                 return
             route, version = former
         slots = owners.workers.slots_of(route.deployment_id) if owners is not None else None
         if slots is None:
-            self._open_attempt(row, route, version, step_report)
+            self.open_attempt(row, route, version, step_report)
         elif (worker := self._choose_worker(row, slots, limiter, has_turn, host)) is not None:
-            self._open_attempt(row, route, version, step_report, worker)
+            self.open_attempt(row, route, version, step_report, worker)
             if self._attempt is not None and not self._is_attempt_counted:
                 self._worker_slot = slots, self._attempt.find_worker()
                 slots.on_start(self._worker_slot[1], self, self.handler)
@@ -417,106 +348,18 @@ class InvocationSession:
         rank = rank_of(self.ports.store, self.id, row.spec)
         start = partial(self.start, True, None, True)
         self._slot_wait = slots.enqueue(self.handler, rank, start, limiter, host or "")
-        self._queued_start = self._slot_wait
+        self.queued_start = self._slot_wait
         return None
 
-    def _count_death(self, deaths: Deaths, row: Invoked) -> bool:
-        """Counts the death of the last attempt's worker. Returns True if no attempt starts now."""
-        assert self._owners is not None, "only workers die"
-        lost, isolated = deaths.lost, self._isolated
-        if lost is None or not self._owners.workers.has_crashed(lost):
-            deaths.lost = None
-            return False
-        exit = None
-        if isolated is not None and isolated.worker.id == lost.id:
-            if not isolated.exit.done():
-                self._queued_start = isolated.wait_for_exit(self.start)
-                return True
-            exit = None if isolated.exit.cancelled() else isolated.exit.result()
-        deaths.lost, name = None, format_invocation_id(self.id)
-        if exit is not None and all(each.invocation == name for each in exit.steps):
-            self._fail_by_crash(deaths, exit)
-            return True
-        deaths.add(lost)
-        if not deaths.is_culprit:
-            return False
-        steps = self._owners.steps_of(self.id, row)
-        step = decode_report(steps.report).step if steps is not None and steps.report else ""
-        culprit = f"step {step!r} of {self.handler}" if step else self.handler
-        reason = (
-            f"{deaths.count} workers in a row died while running {culprit}, most recently pid "
-            f"{lost.pid} on {lost.machine}. Check that worker's log for a crash or an "
-            "out-of-memory kill"
-        )
-        self._pause_culprit(deaths, culprit, reason)
-        return True
-
-    def _fail_by_crash(self, deaths: Deaths, exit: IsolatedExit) -> None:
-        """Fails the attempt whose isolated worker has died alone."""
-        assert self._owners is not None, "only workers die"
-        step = exit.steps[0] if len(exit.steps) == 1 else None
-        culprit = f"step {step.name!r} of {self.handler}" if step is not None else self.handler
-        id = format_invocation_id(self.id)
-        log.error("invoker.crash.isolated", id=id, culprit=culprit, reason=exit.cause)
-        deaths.add_crash(exit.cause, step)
-        self._owners.workers.suspects.on_culprit(deaths)
-        reason = f"the process that ran {culprit} in isolation {exit.cause}"
-        if deaths.is_culprit:
-            self._pause_culprit(deaths, culprit, reason)
-        else:
-            # The SDK learns of it from the step report, so it is left out of the SDK's counter.
-            delay_ms = step.retry_ms if step is not None else None
-            failed = fail(HandlerFailed(reason), retry_after_ms=delay_ms, is_reached=False)
-            self.finish_attempt(failed, [])
-
-    def _pause_culprit(self, deaths: Deaths, culprit: str, reason: str) -> None:
-        log.error("invoker.crash.paused", id=format_invocation_id(self.id), culprit=culprit)
-        deaths.count_as_suspect = 0
-        error = ServiceUnreachable(f"{reason}. Fix the cause, then resume the invocation")
-        self.finish_attempt(fail(error, behavior=Behavior.PAUSE, is_reached=False), [])
-
-    def _isolate(self, deaths: Deaths, row: Invoked, route: Route, step_report: bytes) -> bool:
-        """Queues a suspect, or starts its isolated attempt. Returns False if it did neither."""
-        assert self._owners is not None, "only workers die"
-        workers, host = self._owners.workers, row.progress.host  # which is empty unless sticky
-        if not deaths.is_suspect or route.deployment_id not in workers.deployments_on(host):
-            self._turn = None
-            return False
-        if self._turn is None:
-            self._queued_start = workers.suspects.enqueue(
-                route.deployment_id, deaths, self.start, self._take_turn, self._is_using_turn
-            )
-            return self._queued_start is not None
-        isolated = self._turn.isolated
-        if isolated is None or host not in ("", isolated.worker.machine):
-            return False
-        if (found := route_to_worker(self.ports.catalogue(), row, isolated.worker)) is None:
-            return False
-        self._open_attempt(row, *found, step_report, isolated.worker.id)
-        return True
-
-    def _take_turn(self, turn: Turn) -> None:
-        self._turn, self._isolated = turn, turn.isolated
-
-    def _is_using_turn(self) -> bool:
-        """A handler that only waits gives up its turn: it may be waiting for another suspect."""
-        if self._has_ended or (self._attempt is not None and self._attempt.is_only_waiting):
-            self._give_up_turn()
-        return self._turn is not None
-
-    def _give_up_turn(self) -> None:
-        """In an isolated worker, the turn lasts until the attempt has suspended."""
-        if self._turn is None or self._turn.isolated is None or self._has_ended:
-            self._turn = None
-        elif self._attempt is not None:
-            self._attempt.wind_down()
-
-    def _open_attempt(
+    def open_attempt(
         self, row: Invoked, route: Route, version: int, step_report: bytes | None, worker: str = ""
     ) -> None:
-        if route.is_sticky and not self._bind_host(row, route, worker):
-            self._retry_in(_REFUSED_RETRY_MS)
-            return
+        """Opens an attempt regardless of limits, on ``worker`` if that is set."""
+        if route.is_sticky and not row.progress.host:
+            owners = self._owners
+            if owners is None or not self._ensure_placement(owners).bind_host(route, worker):
+                self._retry_in(_REFUSED_RETRY_MS)
+                return
         self._count_start()
         self._route = route
         self._pin = Pin(route.deployment_id, version)
@@ -527,25 +370,6 @@ class InvocationSession:
         self.ports.attempt_stats.started += 1
         self._on_attempt(self._attempt)
         self._attempt.open(step_report)
-
-    def _bind_host(self, row: Invoked, route: Route, worker: str) -> bool:
-        """Records the host of a sticky invocation's first attempt. Returns False if it can't.
-
-        The attempt need not wait: whatever it records follows this effect in the log.
-        """
-        if row.progress.host or self._unrecorded_host:
-            return True
-        if self._owners is None or self.ports.store.apply_version < STICKY_HOSTS:
-            return False
-        host = self._owners.workers.describe(worker, route.deployment_id).machine
-        self._unrecorded_host = host
-        if not self.propose([BindHost(host)], self._on_host_recorded):
-            self._unrecorded_host = ""
-            return False
-        return True
-
-    def _on_host_recorded(self, _: Outcome) -> None:
-        self._unrecorded_host = ""
 
     def find_worker(self) -> Worker | None:
         """Returns the worker that has the current attempt."""
@@ -581,22 +405,22 @@ class InvocationSession:
         assert self._owners is not None and self._attempt is not None, "it has sent a report"
         return self._owners.workers.is_responsive(self._attempt.find_worker())
 
-    def _wait_for_process(
+    def wait_for_process(
         self, row: Invoked, wait: Callable[[Callable[[], None]], QueuedStart]
     ) -> None:
         """Waits for a process whose code fits, or ends if no handler can react to a cancel."""
         failed = self.last_failure
         store = self.ports.store
-        if self._misfits and failed and has_unanswered_cancel(store, self.id, row.progress):
+        if self.misfits and failed and has_unanswered_cancel(store, self.id, row.progress):
             self._end_cancelled(failed)
             return
-        self._queued_start = wait(self._on_process)
+        self.queued_start = wait(self._on_process)
         self.lacks_process = True
         self._on_back_off(self)
 
     def _on_process(self) -> None:
         """Continues, because a process of the service is connected."""
-        self._queued_start = None
+        self.queued_start = None
         self.lacks_process, self.missing_host = False, ""
         self._resume()
 
@@ -624,7 +448,7 @@ class InvocationSession:
 
     def retry_anew(self) -> None:
         """Ends the wait as an operator asks for it. Code that didn't fit is tried again."""
-        self._misfits.clear()
+        self.misfits.clear()
         self.retry_now()
 
     def wind_down(self) -> None:
@@ -632,7 +456,7 @@ class InvocationSession:
 
         A running attempt may finish by itself. No other attempt starts.
         """
-        if self._timer is not None or self._queued_start is not None or not self.has_slot:
+        if self._timer is not None or self.queued_start is not None or not self.has_slot:
             self._stop_waiting()
             self.lacks_process, self.missing_host = False, ""  # the pause may be withdrawn
             self._yield()
@@ -715,9 +539,8 @@ class InvocationSession:
 
     def propose(self, effects: list[Effect], done: Callable[[Outcome], None]) -> bool:
         """Appends effects of the running attempt; returns False if the log refuses them."""
-        if self._deaths is not None and any(isinstance(each, CompleteRun) for each in effects):
-            self._deaths = None
-            self._give_up_turn()
+        if self._placement is not None:
+            self._placement.on_effects(effects)
         try:
             self.ports.propose(Effects(self.id, self.session, self._pin, effects), done)
         except PerdureError as error:
@@ -741,13 +564,13 @@ class InvocationSession:
             self._owners.on_connection_lost(self.id, worker)
 
     def _note_possible_death(self) -> None:
-        if self._turn is not None and self._turn.isolated is not None:
+        if self._placement is not None and self._placement.is_isolated:
             self.retry_state.on_progress(has_commands=False)  # only a reported crash counts
         worker = self.find_worker()
         if worker is not None and self._attempt is not None and not self._attempt.is_only_waiting:
+            assert self._owners is not None, "a worker was found"
             age_ms = self.ports.clock.now_ms() - self.last_start_at_ms
-            self._deaths = self._deaths or Deaths(age_ms)
-            self._deaths.lost = worker
+            self._ensure_placement(self._owners).on_worker_lost(worker, age_ms)
 
     def _leave_frozen_worker(self) -> None:
         worker, owners = self.find_worker(), self._owners
@@ -763,7 +586,7 @@ class InvocationSession:
             self._leave_frozen_worker()
         if self._is_misfit(failed):
             assert self._route is not None
-            self._misfits.add(self._route.deployment_id)
+            self.misfits.add(self._route.deployment_id)
             self._record_end(AttemptEnd.RETRIED, [AttemptFailed(failed.failure)], 0.0)
             return
         self.failed_attempts.append((self.last_start_at_ms, self.ports.clock.now_ms()))
@@ -865,8 +688,8 @@ class InvocationSession:
                     self.ports.on_stuck(self.id)
 
     def _count_end(self, end: AttemptEnd) -> None:
-        if self._turn is not None and self._turn.isolated is not None:
-            self._turn.isolated.is_reusable = end in (AttemptEnd.COMPLETED, AttemptEnd.SUSPENDED)
+        if self._placement is not None:
+            self._placement.on_attempt_end(end)
         if self._worker_slot is not None:
             (slots, worker), self._worker_slot = self._worker_slot, None
             slots.on_end(worker, self)
@@ -889,7 +712,9 @@ class InvocationSession:
         if self._has_ended:
             return
         self._last_server = self.last_server
-        self._attempt = self._step_failure = self._turn = None
+        self._attempt = self._step_failure = None
+        if self._placement is not None:
+            self._placement.on_retry()
         self._pin = NO_PIN
         if self._is_winding_down and self._is_pausing():
             delay_ms = 0.0
@@ -920,10 +745,11 @@ class InvocationSession:
     def _end(self) -> None:
         if not self._has_ended:
             self._has_ended = True
-            if self._timer is not None or self._queued_start is not None:
+            if self._timer is not None or self.queued_start is not None:
                 self._stop_waiting()
-            if self._deaths is not None and self._deaths.has_crashed_alone and self._owners:
-                self._owners.workers.suspects.remember(self.id, self._deaths)
+            if self._placement is not None:
+                self._placement.on_session_end()
+                self._placement = None  # it refers to this session
             self._on_end(self)
             self._attempt = None  # it refers to this session
 
@@ -931,9 +757,9 @@ class InvocationSession:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._queued_start is not None:
-            self._queued_start.cancel()
-            self._queued_start = None
+        if self.queued_start is not None:
+            self.queued_start.cancel()
+            self.queued_start = None
 
 
 def hook_effects_at_end(store: PartitionStore, attempts: int, state: RetryState) -> list[Effect]:

@@ -1,0 +1,277 @@
+"""Decides where an invocation's next attempt runs, when not every worker will do.
+
+In order of precedence, an attempt goes to the worker that owns its running steps, to an isolated
+worker if the invocation is a suspect, or to its host if it is sticky. Most sessions need none of
+this, and never create a ``Placement``.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from perdure.core.errors import HandlerFailed, ServiceUnreachable
+from perdure.core.ids import format_invocation_id
+from perdure.core.structured_logging import logger
+from perdure.engine.actions import Outcome
+from perdure.engine.apply_version import STICKY_HOSTS
+from perdure.engine.attempt_effects import BindHost, CompleteRun, Effect
+from perdure.engine.tables.invocations import Invoked, Worker
+from perdure.node.invoker.attempt_protocol import Behavior, fail
+from perdure.node.invoker.attempt_stats import AttemptEnd
+from perdure.node.invoker.attempt_stream import AttemptStream
+from perdure.node.invoker.concurrency_limiter import QueuedStart
+from perdure.node.invoker.interfaces import Session
+from perdure.node.invoker.route_choice import route_to_worker, routes_among
+from perdure.node.invoker.step_owners import StepOwners
+from perdure.node.invoker.suspects import Deaths, IsolatedWorker, Turn
+from perdure.node.registry.catalogue import Route
+from perdure.proto.step_reports import NO_STEPS, decode_report, encode_report
+from perdure.proto.supervision import IsolatedExit
+
+log = logger("invoker")
+
+
+class PlacedSession(Session, Protocol):
+    """A session, as its placement sees it. ``InvocationSession`` documents the members."""
+
+    handler: str
+    misfits: set[str]
+    missing_host: str
+    queued_start: QueuedStart | None
+
+    @property
+    def attempt(self) -> AttemptStream | None: ...
+
+    def start(self) -> None: ...
+
+    def start_within_limits(
+        self,
+        row: Invoked,
+        route: Route,
+        version: int,
+        step_report: bytes | None,
+        is_admitted: bool,
+        has_turn: bool,
+        host: str | None = None,
+    ) -> None: ...
+
+    def open_attempt(
+        self, row: Invoked, route: Route, version: int, step_report: bytes | None, worker: str = ""
+    ) -> None: ...
+
+    def wait_for_process(
+        self, row: Invoked, wait: Callable[[Callable[[], None]], QueuedStart]
+    ) -> None: ...
+
+
+class Placement:
+    """Places the attempts of one session, and counts the workers that die under them.
+
+    ``deaths`` is the record that an earlier session of the invocation has left, if any.
+    """
+
+    def __init__(
+        self, session: PlacedSession, owners: StepOwners, deaths: Deaths | None = None
+    ) -> None:
+        self._session = session
+        self._owners = owners
+        self._deaths = deaths
+        self._turn: Turn | None = None  # among the suspects
+        self._isolated: IsolatedWorker | None = None  # of its last turn
+        self._unrecorded_host = ""  # of a sticky invocation, until it is in the row
+        self._has_ended = False
+
+    @property
+    def is_waiting_suspect(self) -> bool:
+        """True if the invocation is a suspect, and it isn't its turn."""
+        return self._deaths is not None and self._deaths.is_suspect and self._turn is None
+
+    @property
+    def is_isolated(self) -> bool:
+        """True while the invocation has a turn in an isolated worker."""
+        return self._turn is not None and self._turn.isolated is not None
+
+    def start_attempt(
+        self, row: Invoked, route: Route, version: int, is_admitted: bool, has_turn: bool
+    ) -> None:
+        """Starts the session's next attempt in the right place, or makes the session wait."""
+        session, owners, is_remote = self._session, self._owners, route.origin.is_connected
+        session.queued_start = owners.hold_back(session.id, row, is_remote, session.start)
+        if session.queued_start is not None:
+            return
+        if self._deaths is not None and self._count_death(self._deaths, row):
+            return
+        steps = owners.begin_attempt(session.id, row)
+        step_report = steps.report if steps is not None else b""
+        if self._deaths is not None and self._deaths.crash is not None:
+            report = decode_report(step_report) if step_report else NO_STEPS
+            step_report = encode_report(replace(report, crash=self._deaths.crash))
+        owner = steps.worker if steps is not None else None
+        # The owner already carries this work, so no limit applies, even while it drains.
+        if owner is not None and self._start_on_worker(row, owner, step_report):
+            return
+        if self._deaths is not None and self._isolate(self._deaths, row, route, step_report):
+            return
+        if route.is_sticky or (row.progress.host and is_remote):
+            self._start_on_host(row, route, step_report, is_admitted, has_turn)
+            return
+        session.start_within_limits(row, route, version, step_report, is_admitted, has_turn)
+
+    def bind_host(self, route: Route, worker: str) -> bool:
+        """Records the host of a sticky invocation's first attempt. Returns False if it can't.
+
+        The attempt need not wait: whatever it records follows this effect in the log.
+        """
+        if self._unrecorded_host:
+            return True
+        if self._session.ports.store.apply_version < STICKY_HOSTS:
+            return False
+        host = self._owners.workers.describe(worker, route.deployment_id).machine
+        self._unrecorded_host = host
+        if not self._session.propose([BindHost(host)], self._on_host_recorded):
+            self._unrecorded_host = ""
+            return False
+        return True
+
+    def on_effects(self, effects: list[Effect]) -> None:
+        """Lifts any suspicion once the invocation completes a step."""
+        if self._deaths is not None and any(isinstance(each, CompleteRun) for each in effects):
+            self._deaths = None
+            self._give_up_turn()
+
+    def on_worker_lost(self, worker: Worker, attempt_age_ms: int) -> None:
+        """Notes a broken connection. It counts as a death if the worker doesn't come back."""
+        self._deaths = self._deaths or Deaths(attempt_age_ms)
+        self._deaths.lost = worker
+
+    def on_attempt_end(self, end: AttemptEnd) -> None:
+        if self._turn is not None and self._turn.isolated is not None:
+            self._turn.isolated.is_reusable = end in (AttemptEnd.COMPLETED, AttemptEnd.SUSPENDED)
+
+    def on_retry(self) -> None:
+        """Ends a suspect's turn, which lasts for only one attempt."""
+        self._turn = None
+
+    def on_session_end(self) -> None:
+        self._has_ended = True
+        if self._deaths is not None and self._deaths.has_crashed_alone:
+            self._owners.workers.suspects.remember(self._session.id, self._deaths)
+
+    def _start_on_worker(self, row: Invoked, worker: Worker, step_report: bytes) -> bool:
+        """Returns False if the worker's deployment is gone."""
+        found = route_to_worker(self._session.ports.catalogue(), row, worker)
+        if found is not None:
+            self._session.open_attempt(row, *found, step_report, worker.id)
+        return found is not None
+
+    def _start_on_host(
+        self, row: Invoked, preferred: Route, step_report: bytes, is_admitted: bool, has_turn: bool
+    ) -> None:
+        """Starts an attempt of a sticky invocation on its host, or on any if it has none yet."""
+        session, workers = self._session, self._owners.workers
+        host = row.progress.host or self._unrecorded_host
+        deployments = workers.deployments_on(host)
+        routes = routes_among(session.ports.catalogue(), row, preferred, deployments)
+        for route, version in routes:
+            if route.deployment_id not in session.misfits:
+                session.start_within_limits(
+                    row, route, version, step_report, is_admitted, has_turn, host
+                )
+                return
+        session.missing_host = "" if routes else host
+        session.wait_for_process(row, partial(workers.wait_for_host, host))
+
+    def _on_host_recorded(self, _: Outcome) -> None:
+        self._unrecorded_host = ""
+
+    def _count_death(self, deaths: Deaths, row: Invoked) -> bool:
+        """Counts the death of the last attempt's worker. Returns True if no attempt starts now."""
+        session, lost, isolated = self._session, deaths.lost, self._isolated
+        if lost is None or not self._owners.workers.has_crashed(lost):
+            deaths.lost = None
+            return False
+        exit = None
+        if isolated is not None and isolated.worker.id == lost.id:
+            if not isolated.exit.done():
+                session.queued_start = isolated.wait_for_exit(session.start)
+                return True
+            exit = None if isolated.exit.cancelled() else isolated.exit.result()
+        deaths.lost, name = None, format_invocation_id(session.id)
+        if exit is not None and all(each.invocation == name for each in exit.steps):
+            self._fail_by_crash(deaths, exit)
+            return True
+        deaths.add(lost)
+        if not deaths.is_culprit:
+            return False
+        steps = self._owners.steps_of(session.id, row)
+        step = decode_report(steps.report).step if steps is not None and steps.report else ""
+        culprit = f"step {step!r} of {session.handler}" if step else session.handler
+        reason = (
+            f"{deaths.count} workers in a row died while running {culprit}, most recently pid "
+            f"{lost.pid} on {lost.machine}. Check that worker's log for a crash or an "
+            "out-of-memory kill"
+        )
+        self._pause_culprit(deaths, culprit, reason)
+        return True
+
+    def _fail_by_crash(self, deaths: Deaths, exit: IsolatedExit) -> None:
+        """Fails the attempt whose isolated worker has died alone."""
+        session = self._session
+        step = exit.steps[0] if len(exit.steps) == 1 else None
+        handler = session.handler
+        culprit = f"step {step.name!r} of {handler}" if step is not None else handler
+        id = format_invocation_id(session.id)
+        log.error("invoker.crash.isolated", id=id, culprit=culprit, reason=exit.cause)
+        deaths.add_crash(exit.cause, step)
+        self._owners.workers.suspects.on_culprit(deaths)
+        reason = f"the process that ran {culprit} in isolation {exit.cause}"
+        if deaths.is_culprit:
+            self._pause_culprit(deaths, culprit, reason)
+        else:
+            # The SDK learns of it from the step report, so it is left out of the SDK's counter.
+            delay_ms = step.retry_ms if step is not None else None
+            failed = fail(HandlerFailed(reason), retry_after_ms=delay_ms, is_reached=False)
+            session.finish_attempt(failed, [])
+
+    def _pause_culprit(self, deaths: Deaths, culprit: str, reason: str) -> None:
+        session = self._session
+        log.error("invoker.crash.paused", id=format_invocation_id(session.id), culprit=culprit)
+        deaths.count_as_suspect = 0
+        error = ServiceUnreachable(f"{reason}. Fix the cause, then resume the invocation")
+        session.finish_attempt(fail(error, behavior=Behavior.PAUSE, is_reached=False), [])
+
+    def _isolate(self, deaths: Deaths, row: Invoked, route: Route, step_report: bytes) -> bool:
+        """Queues a suspect, or starts its isolated attempt. Returns False if it did neither."""
+        session, workers = self._session, self._owners.workers
+        host = row.progress.host  # which is empty unless the invocation is sticky
+        if not deaths.is_suspect or route.deployment_id not in workers.deployments_on(host):
+            self._turn = None
+            return False
+        if self._turn is None:
+            session.queued_start = workers.suspects.enqueue(
+                route.deployment_id, deaths, session.start, self._take_turn, self._is_using_turn
+            )
+            return session.queued_start is not None
+        isolated = self._turn.isolated
+        if isolated is None or host not in ("", isolated.worker.machine):
+            return False
+        return self._start_on_worker(row, isolated.worker, step_report)
+
+    def _take_turn(self, turn: Turn) -> None:
+        self._turn, self._isolated = turn, turn.isolated
+
+    def _is_using_turn(self) -> bool:
+        """A handler that only waits gives up its turn: it may be waiting for another suspect."""
+        attempt = self._session.attempt
+        if self._has_ended or (attempt is not None and attempt.is_only_waiting):
+            self._give_up_turn()
+        return self._turn is not None
+
+    def _give_up_turn(self) -> None:
+        """In an isolated worker, the turn lasts until the attempt has suspended."""
+        if not self.is_isolated or self._has_ended:
+            self._turn = None
+        elif (attempt := self._session.attempt) is not None:
+            attempt.wind_down()
