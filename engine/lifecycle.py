@@ -305,14 +305,10 @@ def pause(context: ApplyContext, target: InvocationId) -> OperatorResult:
 
     A running attempt ends first, so that the steps which its service has executed are recorded.
     """
-    row = context.store.invocations.get(target)
+    row = _find_started(context, target)
     match row:
-        case None:
-            return OperatorResult.NOT_FOUND
-        case Completed():
-            return OperatorResult.COMPLETED
-        case Scheduled() | Inboxed():
-            return OperatorResult.NOT_STARTED
+        case OperatorResult():
+            return row
         case Paused():
             return OperatorResult.DONE
         case Invoked():
@@ -346,14 +342,10 @@ def set_paused(
 
 def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) -> OperatorResult:
     """Resumes a paused or suspended invocation. ``pin`` replaces an existing pin."""
-    row = context.store.invocations.get(target)
+    row = _find_started(context, target)
     match row:
-        case None:
-            return OperatorResult.NOT_FOUND
-        case Completed():
-            return OperatorResult.COMPLETED
-        case Scheduled() | Inboxed():
-            return OperatorResult.NOT_STARTED
+        case OperatorResult():
+            return row
         case Paused() | Suspended():
             progress = msgspec.structs.replace(row.progress, modified_at_ms=context.now_ms)
             if pin is not None and progress.pin is not None:
@@ -374,14 +366,10 @@ def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) 
 
 def move(context: ApplyContext, target: InvocationId, host: str) -> OperatorResult:
     """Sets the host for an invocation's later attempts. A running attempt is left alone."""
-    row = context.store.invocations.get(target)
+    row = _find_started(context, target)
     match row:
-        case None:
-            return OperatorResult.NOT_FOUND
-        case Completed():
-            return OperatorResult.COMPLETED
-        case Scheduled() | Inboxed():
-            return OperatorResult.NOT_STARTED
+        case OperatorResult():
+            return row
         case _:
             progress = msgspec.structs.replace(row.progress, host=host)
             context.store.invocations.put(target, msgspec.structs.replace(row, progress=progress))
@@ -402,6 +390,20 @@ def children(
         child = entry.call.own_child if entry is not None and entry.call is not None else None
         if child is not None:
             yield child
+
+
+def _find_started(context: ApplyContext, target: InvocationId) -> Started | OperatorResult:
+    """Returns an invocation that has started but not completed, or the reason there is none."""
+    row = context.store.invocations.get(target)
+    match row:
+        case None:
+            return OperatorResult.NOT_FOUND
+        case Completed():
+            return OperatorResult.COMPLETED
+        case Scheduled() | Inboxed():
+            return OperatorResult.NOT_STARTED
+        case _:
+            return row
 
 
 def _joined_runs(context: ApplyContext, target: InvocationId) -> list[InvocationId]:
