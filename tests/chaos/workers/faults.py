@@ -21,7 +21,9 @@ from tests.namespaces.machine import Container, children
 from tests.process.processes import ProcessFailed, watch
 
 _CALM_SECONDS = (4.0, 10.0)
-_UPGRADE_SECONDS = (5.0, 60.0)  # before, during or after that of the nodes
+# The delay before a worker host is upgraded. The range is wide enough for that to happen before,
+# during or after the rolling upgrade of the nodes.
+_UPGRADE_SECONDS = (5.0, 60.0)
 _START_SECONDS = 120.0
 
 Inject = Callable[[WorkersRun, random.Random, Container], Awaitable[None]]
