@@ -25,7 +25,7 @@ from perdure.core.limits import (
 from perdure.core.process_identity import has_exited, pid_namespace
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.invocations import Worker
-from perdure.node.invoker.concurrency_limiter import QueuedStart
+from perdure.node.invoker.concurrency_limiter import QueuedStart, WaitingStarts
 from perdure.node.invoker.interfaces import OnClaims, WorkerState
 from perdure.node.invoker.suspects import IsolatedWorker, Suspects
 from perdure.node.invoker.worker_slots import DeploymentSlots
@@ -62,7 +62,7 @@ class Workers:
         self._node = node
         self._absent_since: dict[str, float] = {}
         self._waiting: dict[tuple[Worker, int], list[QueuedStart]] = {}
-        self._waiting_for_host: dict[str, list[QueuedStart]] = {}
+        self._waiting_for_host = WaitingStarts()
         self._timer: asyncio.TimerHandle | None = None
         self._slots: dict[str, DeploymentSlots] = {}
         self._subscribers: list[OnClaims] = []
@@ -122,12 +122,11 @@ class Workers:
         return self.processes.deployments_on(host) if self.processes is not None else set()
 
     def wait_for_host(self, host: str, start: Callable[[], None]) -> QueuedStart:
+        if self.processes is None or not self.processes.is_any_full(host):
+            return self._waiting_for_host.add(start, host)
+        # Its streams may end before the worker sees a reason to open another connection.
         queued = QueuedStart(start)
-        if self.processes is not None and self.processes.is_any_full(host):
-            # Its streams may end before the worker sees a reason to open another connection.
-            asyncio.get_running_loop().call_later(WORKER_POLL_MS / 1000, queued.start)
-        else:
-            self._waiting_for_host.setdefault(host, []).append(queued)
+        asyncio.get_running_loop().call_later(WORKER_POLL_MS / 1000, queued.start)
         return queued
 
     def stop_steps(
@@ -155,8 +154,7 @@ class Workers:
         self._track_slots(id)
         self._wake()
         for host in (self.describe(id, "").machine, ""):
-            for queued in self._waiting_for_host.pop(host, ()):
-                asyncio.get_running_loop().call_soon(queued.start)
+            self._waiting_for_host.release(host)
 
     def close(self) -> None:
         self.suspects.close()

@@ -19,7 +19,6 @@ hangs would take memory here.
 
 import asyncio
 import sys
-from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Protocol
@@ -78,6 +77,44 @@ class QueuedStart:
             self._start()
 
 
+class WaitingStarts:
+    """Attempts that wait for events that may never happen, such as a worker connecting.
+
+    An attempt is removed as soon as it is cancelled, so cancellations don't accumulate.
+    """
+
+    def __init__(self) -> None:
+        self._by_event: dict[str, dict[QueuedStart, None]] = {}
+
+    def add(self, start: Callable[[], None], event: str = "") -> QueuedStart:
+        queued = _RemovableStart(start, partial(self._remove, event))
+        self._by_event.setdefault(event, {})[queued] = None
+        return queued
+
+    def release(self, event: str = "") -> None:
+        """Starts an event's attempts in order, in the next iteration of the event loop."""
+        for queued in self._by_event.pop(event, ()):
+            asyncio.get_running_loop().call_soon(queued.start)
+
+    def _remove(self, event: str, queued: QueuedStart) -> None:
+        if (waiting := self._by_event.get(event)) is not None:
+            waiting.pop(queued, None)
+            if not waiting:
+                del self._by_event[event]
+
+
+class _RemovableStart(QueuedStart):
+    __slots__ = ("_remove",)
+
+    def __init__(self, start: Callable[[], None], remove: Callable[[QueuedStart], None]) -> None:
+        super().__init__(start)
+        self._remove = remove
+
+    def cancel(self) -> None:
+        super().cancel()
+        self._remove(self)
+
+
 class ConcurrencyLimiter:
     """The busy attempts at one origin, and those that wait to start.
 
@@ -89,7 +126,7 @@ class ConcurrencyLimiter:
         self._loop = asyncio.get_running_loop()
         self._busy_max = busy_max
         self.has_process = True
-        self._without_process: deque[QueuedStart] = deque()
+        self._without_process = WaitingStarts()
         self._read_unsent_bytes = read_unsent_bytes
         self._unsent = 0  # an upper bound: the last value read, and all bytes sent since
         self._unsent_read_at = -UNSENT_CHECK_MS / 1000
@@ -117,17 +154,14 @@ class ConcurrencyLimiter:
 
     def wait_for_process(self, start: Callable[[], None]) -> QueuedStart:
         """Calls ``start`` when a process of the origin is connected."""
-        queued = QueuedStart(start)
-        self._without_process.append(queued)
-        return queued
+        return self._without_process.add(start)
 
     def set_processes(self, count: int, busy_max: int) -> None:
         """Notes how many processes are connected. Each may be busy with ``busy_max`` attempts."""
         self.has_process = count > 0
         self._busy_max = count * busy_max
         if self.has_process:
-            while self._without_process:
-                self._loop.call_soon(self._without_process.popleft().start)
+            self._without_process.release()
             self._start_waiting()
         else:  # those that wait for their turn come back to wait for a process, without a timer
             while self._waiting:
