@@ -809,6 +809,8 @@ CLAIMS_WAIT_MS = 1_000
 WORKER_POLL_MS = 100
 # Workers that a node remembers after they have disconnected.
 DEPARTED_WORKERS_MAX = 10_000
+# A call goes to the least busy of this many workers, so its cost doesn't grow with their number.
+WORKERS_COMPARED_MAX = 16
 # How often a node asks each worker for its status, and the size of the answer.
 WORKER_STATUS_MS = 5_000
 WORKER_STATUS_BYTES_MAX = 64 * KIB

@@ -4,12 +4,18 @@ They are used as if this process had dialled. So everything above works as with 
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
 
 import msgspec
 from msgspec.structs import replace
 
-from perdure.core.limits import CONNECTED_PING_MS, OVERDUE_PING_MS, RELAY_ARRIVAL_MS_MAX
+from perdure.core.limits import (
+    CONNECTED_PING_MS,
+    OVERDUE_PING_MS,
+    RELAY_ARRIVAL_MS_MAX,
+    WORKERS_COMPARED_MAX,
+)
 from perdure.web.client_connection import ClientConnection
 from perdure.web.origin_pool import NegotiatingProtocol, Pool, PoolContext
 from perdure.web.request_stream import Origin, RequestStream, StreamFailure
@@ -60,6 +66,9 @@ class ArrivingPool(Pool):
         self._relayed_context = replace(context, limits=hurried)
         self._on_processes = on_processes
         self._now = ConnectedNow(0)
+        self._arrived: list[ClientConnection] = []  # oldest first
+        self._rotation = deque[list[ClientConnection]]()  # the connections of each process
+        self._preferred = (False, False)  # the lowest (is_reserve, is_distant) among them
 
     def take(self, arrival: Arrival, transport: asyncio.Transport) -> ClientConnection:
         """Uses a connection that a process has opened."""
@@ -73,6 +82,8 @@ class ArrivingPool(Pool):
         connection = protocol.connection
         connection.process, connection.is_reserve = arrival.process, arrival.is_reserve
         connection.is_draining, connection.is_distant = arrival.is_draining, arrival.is_distant
+        self._arrived.append(connection)
+        self._group_by_process()
         # Announcing the process starts attempts, so the caller has to register it first.
         asyncio.get_running_loop().call_soon(self._count_processes)
         self.on_capacity(connection)
@@ -95,6 +106,7 @@ class ArrivingPool(Pool):
     def on_closed(self, connection: ClientConnection) -> None:
         is_lost = connection.codec.is_reusable()
         super().on_closed(connection)
+        self._group_by_process()
         self._count_processes(is_lost=is_lost)
 
     def _drop_silent(self, process: str) -> None:
@@ -117,25 +129,44 @@ class ArrivingPool(Pool):
             self._now = found
             self._on_processes(self.origin, replace(found, is_lost=is_lost and not present))
 
+    def _group_by_process(self) -> None:
+        self._arrived = [each for each in self._arrived if each in self._connections]
+        groups: dict[str, list[ClientConnection]] = {}
+        for connection in self._arrived:
+            groups.setdefault(connection.process, []).append(connection)
+        self._rotation = deque(groups.values())
+        ranks = (
+            (each.is_reserve, each.is_distant) for each in self._arrived if not each.is_draining
+        )
+        self._preferred = min(ranks, default=(False, False))
+
     def _choose_connection(self) -> ClientConnection | None:
         """Returns the oldest connection with room of the process that has the fewest streams.
 
         Spread over several connections, the same streams would take an eighth more CPU time.
+        If there are many processes, each call compares only the next few in the rotation.
         """
-        # Plain literals: this runs for each call, and a Counter would take several times as long.
-        streams: dict[str, int] = {}
-        free: dict[str, ClientConnection] = {}
-        for connection in self._ready:
-            process = connection.process
-            streams[process] = streams.get(process, 0) + connection.stream_count
-            if process not in free and not connection.is_draining and connection.can_open():
-                free[process] = connection
-        if not free:
-            return None
-        return min(
-            free.values(),
-            key=lambda each: (each.is_reserve, each.is_distant, streams[each.process]),
-        )
+        best, lowest = None, ((True, True), 0)
+        compared = passed = 0
+        for connections in self._rotation:
+            free, streams = None, 0
+            for connection in connections:
+                if connection in self._ready:
+                    streams += connection.stream_count
+                    if free is None and not connection.is_draining and connection.can_open():
+                        free = connection
+            if free is not None:
+                rank = free.is_reserve, free.is_distant
+                if best is None or (rank, streams) < lowest:
+                    best, lowest = free, (rank, streams)
+                if rank == self._preferred:
+                    compared += 1
+                    if not streams or compared == WORKERS_COMPARED_MAX:
+                        break
+            passed += 1
+        if passed and len(self._rotation) > WORKERS_COMPARED_MAX:
+            self._rotation.rotate(-passed)
+        return best
 
     async def _open_connection(self) -> ClientConnection:
         """Waits until a connection arrives, or the time for it is over."""

@@ -179,7 +179,7 @@ class Workers:
         self._slots[deployment].add(id, self.processes.is_distant(process))
         for name, slots in [*self._slots.items()]:
             for gone in slots.workers.keys() - present.keys():
-                del slots.workers[gone]
+                slots.remove(gone)
             if is_new and name != deployment:  # a new version may take over what is waiting
                 asyncio.get_running_loop().call_soon(slots.release_all)
             if not slots.workers:

@@ -37,6 +37,7 @@ class WorkerCredit:
         self.id = id
         self.is_distant = is_distant  # in another zone than this node
         self.free: dict[str, int] | None = None  # None until the worker has answered
+        self.smallest_offer = 0  # with fewer attempts, every handler has a slot
         self.attempts: dict[object, str] = {}  # with their handlers
         self._counts: dict[str, int] = {}  # of the attempts, by handler
         self.asked_for: frozenset[str] | None = None  # while a request is open
@@ -102,6 +103,7 @@ class DeploymentSlots:
 
     def __init__(self, ask: Ask, usable: Callable[[str], list[str]]) -> None:
         self.workers: dict[str, WorkerCredit] = {}
+        self._maybe_full = set[WorkerCredit]()  # len(attempts) >= smallest_offer
         self._ask = ask
         self._usable = usable
         self._waiting: dict[_Line, list[tuple[Rank, int, QueuedStart]]] = {}  # heaps
@@ -115,7 +117,11 @@ class DeploymentSlots:
     def add(self, id: str, is_distant: bool = False) -> None:
         if id not in self.workers:
             worker = self.workers[id] = WorkerCredit(id, is_distant)
+            self._maybe_full.add(worker)
             self._refresh(worker, frozenset())
+
+    def remove(self, id: str) -> None:
+        self._maybe_full.discard(self.workers.pop(id))
 
     def choose(self, handler: str, has_turn: bool) -> str | None:
         """Returns the worker for an attempt: "" if any will do, None if the attempt has to wait.
@@ -124,7 +130,7 @@ class DeploymentSlots:
         """
         if self._waiting and (handler, "") in self._waiting and not has_turn:
             return None
-        for worker in self.workers.values():
+        for worker in self._maybe_full:
             if not worker.has_slot(handler):
                 break
         else:
@@ -163,10 +169,14 @@ class DeploymentSlots:
     def on_start(self, worker: str, attempt: object, handler: str) -> None:
         if (credit := self.workers.get(worker)) is not None:
             credit.add(attempt, handler)
+            if len(credit.attempts) >= credit.smallest_offer:
+                self._maybe_full.add(credit)
 
     def on_end(self, worker: str, attempt: object) -> None:
         if (credit := self.workers.get(worker)) is not None:
             credit.discard(attempt)
+            if self._maybe_full and len(credit.attempts) < credit.smallest_offer:
+                self._maybe_full.discard(credit)
             if self._waiting:
                 self._wake_soon()
 
@@ -282,7 +292,11 @@ class DeploymentSlots:
             return  # a later request has replaced this one
         worker.asked_for = None
         if free is not None:
-            worker.free = free
+            worker.free, worker.smallest_offer = free, min(free.values(), default=FREE_SLOTS_MAX)
             for attempt in accounted:
                 worker.discard(attempt)
+            if len(worker.attempts) < worker.smallest_offer:
+                self._maybe_full.discard(worker)
+            elif self.workers.get(worker.id) is worker:
+                self._maybe_full.add(worker)
         self._wake()

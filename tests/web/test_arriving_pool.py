@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 from tests.web.loopback import Echo, http_client, run, send_request, until
@@ -11,6 +12,7 @@ from tests.web.tcp_pair import tcp_pair
 from perdure.core.clock import SystemClock
 from perdure.web import arriving_pool
 from perdure.web.arriving_pool import Arrival, ConnectedNow
+from perdure.web.client_connection import ClientConnection
 from perdure.web.client_limits import ClientLimits
 from perdure.web.codec_selection import make_server_codec
 from perdure.web.connection_pool import HttpClient
@@ -75,6 +77,31 @@ def test_processes_in_other_zones_are_used_while_there_are_no_others() -> None:
                 send_request(client, ORIGIN)
             await until(lambda: len(near.app.exchanges) == 4)
             for process in (near, distant):
+                await process.server.aclose(0)
+
+    run(work)
+
+
+def test_requests_are_balanced_without_comparing_all_processes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(arriving_pool, "WORKERS_COMPARED_MAX", 2)
+
+    async def work() -> None:
+        near = [Process(Arrival(f"near-{number}")) for number in range(12)]
+        distant = Process(Arrival("distant", is_distant=True))
+        can_open = ClientConnection.can_open
+        async with http_client() as client:
+            for process in (distant, *near):
+                await process.connect(client)
+            with patch.object(ClientConnection, "can_open", autospec=True) as checks:
+                checks.side_effect = can_open
+                for _ in range(36):
+                    send_request(client, ORIGIN)
+            assert checks.call_count <= 36 * 3
+            await until(lambda: sum(len(each.app.exchanges) for each in near) == 36)
+            assert {len(each.app.exchanges) for each in near} <= {2, 3, 4}
+            for process in (distant, *near):
                 await process.server.aclose(0)
 
     run(work)

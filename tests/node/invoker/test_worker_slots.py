@@ -2,6 +2,7 @@
 
 import asyncio
 from functools import partial
+from unittest.mock import patch
 
 from tests.web.loopback import run, until
 
@@ -39,6 +40,21 @@ def test_other_zones_get_work_only_when_this_one_is_full() -> None:
             chosen.append(slots.choose(HANDLER, has_turn=False))
             slots.on_start(chosen[-1] or "", attempt, HANDLER)
         assert chosen == ["near", "near", "distant"]
+        slots.close()
+
+    run(work)
+
+
+def test_choice_examines_only_workers_that_may_be_full() -> None:
+    async def work() -> None:
+        slots = await connect({"small": 1, "gone": 0} | {f"large-{n}": 5 for n in range(20)})
+        slots.remove("gone")
+        slots.on_start("small", "first", HANDLER)
+        assert slots.choose(HANDLER, has_turn=False) == "large-0"
+        slots.on_end("small", "first")
+        with patch.object(WorkerCredit, "has_slot") as has_slot:
+            assert slots.choose(HANDLER, has_turn=False) == ""
+        has_slot.assert_not_called()
         slots.close()
 
     run(work)
