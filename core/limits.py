@@ -82,8 +82,7 @@ PARTITIONS_MAX = 4096
 # this size per partition more memory than an idle one.
 MEMTABLE_FLUSH_BYTES = 768 * KIB
 MEMTABLE_FLUSH_INTERVAL_MS = 1_000
-# At this size, applying records waits for the running flush. One record may exceed it. LMDB keeps a
-# page in memory for each page that its largest commit changed: seven times this size.
+# At this size, applying records waits for the running flush. One record may exceed it.
 MEMTABLE_BYTES_MAX = 2 * MEMTABLE_FLUSH_BYTES
 # Longest key that usual builds of LMDB accept. Longer ones end in a hash (engine/tables/keys.py).
 LMDB_KEY_BYTES_MAX = 511
@@ -93,6 +92,9 @@ LMDB_MAP_BYTES_INITIAL = 256 * MIB
 LMDB_READERS_MAX = 1024
 # Mapped pages are released after this many commits. They would count as memory of the process.
 LMDB_COMMITS_PER_RELEASE = 4
+# A store is reopened after a commit of this many rows, to free LMDB's page buffers. Those of a
+# smaller commit take at most about 5 MB.
+LMDB_REOPEN_ROWS = 1024
 
 # --- Timers and retention -----------------------------------------------------------------------
 # Timers of a partition that are kept in memory. Later ones are read from the table when needed.

@@ -21,6 +21,7 @@ from perdure.core.limits import (
     LMDB_KEY_BYTES_MAX,
     LMDB_MAP_BYTES_INITIAL,
     LMDB_READERS_MAX,
+    LMDB_REOPEN_ROWS,
     MIB,
 )
 from perdure.storage.compaction import MissedChanges, Usage
@@ -121,7 +122,10 @@ class KeyValueStore(Protocol):
         ...
 
     def refresh(self) -> None:
-        """Makes the last commit visible to ``get`` and ``scan``."""
+        """Makes the last commit visible to ``get`` and ``scan``.
+
+        No commit may be running, unless a compaction is in progress.
+        """
         ...
 
     def snapshot(self) -> Snapshot:
@@ -158,6 +162,8 @@ class LmdbStore:
             raise StoreUnreadable(f"can't open the store at {folder}: {error}") from error
         self._path = folder / _DATA_FILE
         self._commits = self._compaction_count = 0
+        self._is_compacting = False  # until the replaced file is closed
+        self._has_page_pool = False  # that a large commit has left behind
         self._compaction: LmdbCompaction | None = None
         self._replaced: lmdb.Environment | None = None  # by a compaction, but still being read
         self.usage = self._measure()
@@ -207,6 +213,8 @@ class LmdbStore:
             compaction.missed.add(cleared, deleted, written)
         self._commits += 1
         self.usage = self._measure()
+        if len(deleted) + len(written) >= LMDB_REOPEN_ROWS:
+            self._has_page_pool = True
         if self._commits % LMDB_COMMITS_PER_RELEASE == 0:
             from perdure.storage.madvise import release_mapped_pages
 
@@ -214,6 +222,8 @@ class LmdbStore:
 
     def refresh(self) -> None:
         self._reader.abort()
+        if self._has_page_pool:
+            self._reopen_if_unused()
         self._reader = self._env.begin(buffers=False)
 
     def snapshot(self) -> Snapshot:
@@ -241,6 +251,7 @@ class LmdbStore:
         self._compaction_count += 1
         folder = self._path.with_name(f"{COMPACTION_PREFIX}{self._compaction_count}")
         with self._snapshots_lock:
+            self._is_compacting = True
             self._backup_count += 1
             backup = LmdbBackup(self._env, self._end_backup)
         self._compaction = LmdbCompaction(
@@ -280,6 +291,23 @@ class LmdbStore:
             if not self._backup_count:  # otherwise the end of the backup closes it
                 self._close_files()
 
+    def _reopen_if_unused(self) -> None:
+        """Frees the buffers of the pages that commits have changed.
+
+        LMDB pools them until the environment is closed. In large tables, nearly every row of a
+        commit is on another page, so each partition would keep tens of megabytes.
+        """
+        with self._snapshots_lock:
+            if self._snapshots or self._backup_count or self._is_compacting:
+                return
+            folder, map_bytes = self._path.parent, self._env.info()["map_size"]
+            self._env.close()
+            try:
+                self._env = _open(folder, map_bytes)
+            except lmdb.Error as error:
+                raise StoreUnreadable(f"can't reopen the store at {folder}: {error}") from error
+            self._has_page_pool = False
+
     def _end_backup(self, txn: "lmdb.Transaction[bytes]") -> None:
         with self._snapshots_lock:
             txn.abort()
@@ -306,12 +334,13 @@ class LmdbStore:
         with self._snapshots_lock:
             self._compaction = None
             replaced = self._replaced
-            if replaced is None:
-                return True
-            if self._backup_count or any(each.env is replaced for each in self._snapshots):
+            is_read = self._backup_count or any(each.env is replaced for each in self._snapshots)
+            if replaced is not None and is_read:
                 return False
             self._replaced = None
-        replaced.close()  # without the lock, because freeing a large file takes a while
+        if replaced is not None:
+            replaced.close()  # without the lock, because freeing a large file takes a while
+        self._is_compacting = False
         return True
 
     def _measure(self) -> Usage:

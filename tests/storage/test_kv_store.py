@@ -14,7 +14,7 @@ from tests.sim.disk import PowerLoss, SimDisk
 from tests.sim.ports import SimStore, SimTables
 
 from perdure.core.errors import PartitionUnavailable, SnapshotDamaged, StoreUnreadable
-from perdure.core.limits import LMDB_COMMITS_PER_RELEASE, LMDB_KEY_BYTES_MAX
+from perdure.core.limits import LMDB_COMMITS_PER_RELEASE, LMDB_KEY_BYTES_MAX, LMDB_REOPEN_ROWS
 from perdure.storage import lmdb_lock
 from perdure.storage.kv_store import KeyValueStore, LmdbStore, MapFull, Snapshot, read_rows
 from perdure.storage.madvise import release_mapped_pages
@@ -93,6 +93,40 @@ def test_released_pages_are_still_readable(tmp_path: Path) -> None:
     snapshot.close()
     store.close()
     assert release_mapped_pages(path) == 0
+
+
+def test_page_buffers_of_a_large_commit_are_freed_once_nothing_reads(tmp_path: Path) -> None:
+    """LMDB frees them only when the environment is closed."""
+    store = LmdbStore(tmp_path)
+    first = store._env
+    store.commit([], [], [(b"a", b"1")])
+    store.refresh()
+    snapshot = store.snapshot()
+    rows = [(b"%06d" % number, b"v") for number in range(LMDB_REOPEN_ROWS)]
+    store.commit([], [], rows)
+    store.refresh()
+    assert store._env is first
+    assert snapshot.get(b"a") == b"1"
+    snapshot.close()
+    store.refresh()
+    assert store._env is not first
+    store.commit([], [b"a"], [])
+    store.refresh()
+    assert _all(store) == dict(rows)
+    store.close()
+
+
+def test_large_commits_during_and_after_a_compaction(tmp_path: Path) -> None:
+    store = LmdbStore(tmp_path)
+    rows = [(b"%06d" % number, b"v") for number in range(3 * LMDB_REOPEN_ROWS)]
+    compaction = store.begin_compaction()
+    steps = (compaction.copy, compaction.switch, compaction.clean_up)
+    for number, step in enumerate(steps):
+        store.commit([], [], rows[number::3])
+        step()
+        store.refresh()
+    assert _all(store) == dict(rows)
+    store.close()
 
 
 def test_commits_survive_reopening(opener: Opener) -> None:
