@@ -73,8 +73,10 @@ class QueuedStart:
 
     def start(self) -> None:
         """Starts the attempt, unless it was cancelled."""
-        if self._start is not None:
-            self._start()
+        # The session refers to this object, and would otherwise outlive its end in a cycle.
+        start, self._start = self._start, None
+        if start is not None:
+            start()
 
 
 class WaitingStarts:

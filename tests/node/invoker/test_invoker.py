@@ -156,6 +156,24 @@ def test_attempts_leave_no_cycles(book: Playbook, ending: list[str]) -> None:
         gc.enable()
 
 
+def test_session_that_waited_for_its_turn_leaves_no_cycle() -> None:
+    with closing(Playbook(busy_max=1)) as book:
+        book.run("deploy dp_1 S/h", [])
+        book.run("invoke a S/h", [])
+        book.run("invoke b S/h", [])
+        (gone,) = [weakref.ref(run) for run in book.harness.invoker.sessions() if run.is_held_back]
+        gc.disable()
+        try:
+            for name in "ab":
+                send(book, name, *OUTPUT)
+                book.run(f"end {name}", [])
+            book.run("wait 1000", [])
+            book.harness.streams.clear()
+            assert gone() is None
+        finally:
+            gc.enable()
+
+
 def test_resume_while_the_old_stream_closes(book: Playbook) -> None:
     book.run("invoke a S/h", [])
     send(book, "a", 'Error code: 500 message: "stop" behavior: PAUSE')
