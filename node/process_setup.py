@@ -76,7 +76,7 @@ def set_up_enums() -> None:
 
 
 class HeapTrimmer:
-    """Returns freed memory to the system some seconds after the process has grown by much."""
+    """Periodically returns freed memory to the system."""
 
     def __init__(self) -> None:
         self._trim: Callable[[int], int] | None = None
@@ -84,7 +84,7 @@ class HeapTrimmer:
             import ctypes  # an embedded node doesn't get here
 
             self._trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-        self._usual_bytes = _anonymous_bytes() if self._trim is not None else 0
+        self._start_bytes = _anonymous_bytes() if self._trim is not None else 0
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
         """Checks the process again and again, for as long as the loop runs."""
@@ -97,15 +97,9 @@ class HeapTrimmer:
             loop.call_later(_TRIM_SECONDS, check)
 
     def trim_if_grown(self) -> None:
-        """Returns free memory if the process has grown since this last happened."""
-        if self._trim is None:
-            return
-        size = _anonymous_bytes()
-        if size > self._usual_bytes + _GROWTH_BYTES_MIN:
+        """Returns free memory while the process is much larger than it was at the start."""
+        if self._trim is not None and _anonymous_bytes() > self._start_bytes + _GROWTH_BYTES_MIN:
             self._trim(0)
-            self._usual_bytes = _anonymous_bytes()
-        else:
-            self._usual_bytes = min(self._usual_bytes, size)
 
 
 def _anonymous_bytes() -> int:
