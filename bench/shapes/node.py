@@ -148,8 +148,8 @@ class Nodes:
         system = ReferenceTs(folder) if self._is_reference else Program(folder, PROGRAM, settings)
         node = Node(system, self._generator)
         node.marks.touch()
-        os.environ["BENCH_MARKS"] = str(node.marks)
-        os.environ["BENCH_EXTRA_SERVICES"] = str(extra_services)
+        outer = os.environ.copy()  # another node may be running, and may be restarted later
+        os.environ.update(BENCH_MARKS=str(node.marks), BENCH_EXTRA_SERVICES=str(extra_services))
         try:
             system.launch()
             system.prepare()
@@ -158,6 +158,7 @@ class Nodes:
         finally:
             system.stop()
             shutil.rmtree(folder)
+            os.environ.update(outer)
 
 
 def _fetch(url: str, method: str, body: object, timeout_s: float) -> Any:

@@ -43,7 +43,6 @@ def measure_sleepers(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
     """Sleeping invocations, a restart after kill -9, and all of them waking at once"""
     due_in_s = nodes.due_in_s or _estimate_due_in_s(nodes, sizes[-1])
     with nodes.start() as node:
-        empty_s = _restart_empty(node)
         empty, empty_mb = node.idle_usage(), node.disk_mb()
         due = time.time() + due_in_s
         print(
@@ -55,7 +54,7 @@ def measure_sleepers(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
             seconds += _start_sleepers(node, range(first, size), due)
             figures = {"starts per second": size / seconds} | _held(node, size, empty, empty_mb)
             if size == sizes[-1]:
-                figures |= _restart(node, empty_s)
+                figures |= _restart(nodes, node)
                 for name, value in figures.items():  # in case the long wake-up is interrupted
                     print(f"  asleep: {name}: {value:,.2f}", flush=True)
                 figures |= _wake(node, size, due)
@@ -65,7 +64,6 @@ def measure_sleepers(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
 def measure_backlog(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
     """Calls queued while no worker is up, and a restart with a worker after kill -9"""
     with nodes.start() as node:
-        empty_s = _restart_empty(node)
         node.stop_worker()
         empty, empty_mb = node.idle_usage(), node.disk_mb()
         seconds = 0.0
@@ -75,7 +73,7 @@ def measure_backlog(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
             seconds += time.perf_counter() - started
             figures = {"sends per second": size / seconds} | _held(node, size, empty, empty_mb)
             if size == sizes[-1]:
-                figures |= _restart(node, empty_s) | _drain(node, size)
+                figures |= _restart(nodes, node) | _drain(node, size)
             yield figures
 
 
@@ -144,14 +142,10 @@ def _held(node: Node, size: int, empty: Usage, empty_mb: float) -> Figures:
     }
 
 
-def _restart_empty(node: Node) -> float:
-    """Returns the median time to the first result of three restarts."""
-    seconds = median(node.crash() for _ in range(3))
-    node.warm_up()
-    return seconds
-
-
-def _restart(node: Node, empty_s: float) -> Figures:
+def _restart(nodes: Nodes, node: Node) -> Figures:
+    """Compares a restart with the median of three restarts of an empty node just before it."""
+    with nodes.start() as empty:
+        empty_s = median(empty.crash() for _ in range(3))
     seconds = node.crash()
     return {
         "first result after kill -9, s": seconds,
