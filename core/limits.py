@@ -696,6 +696,9 @@ BACKING_OFF_MAX = 2_000
 # Sessions that a partition starts for a handler while no worker is connected for it. They only
 # wait, so a few are enough to report the cause. The other invocations stay in the backlog.
 SESSIONS_WITHOUT_WORKER_MAX = 100
+# Sessions that a partition starts from its backlog in one iteration of the event loop. Filling all
+# slots at once would keep other calls waiting for half a second.
+SESSIONS_PER_TURN_MAX = 16
 # Invocations of one handler's backlog that a partition reads from its tables at a time.
 BACKLOG_WINDOW_COUNT = 128
 # The status reports a handler once one of its invocations has queued for a slot for this long.

@@ -17,6 +17,7 @@ from perdure.core.ids import InvocationId
 from perdure.core.limits import (
     BACKING_OFF_MAX,
     CONCURRENT_INVOCATIONS_MAX,
+    SESSIONS_PER_TURN_MAX,
     SESSIONS_WITHOUT_WORKER_MAX,
     STEPS_END_MS,
 )
@@ -415,8 +416,7 @@ class Invoker:
         self._is_start_due = False
         if self._is_stopped or self._is_held:
             return
-        has_started = True
-        while has_started:
+        for _ in range(SESSIONS_PER_TURN_MAX):
             has_started = False
             if retry := self._retry_queue.take(self._slots.is_available):
                 has_started, (_, session) = True, retry
@@ -429,6 +429,10 @@ class Invoker:
                 has_started, (handler, invocation, row) = True, queued
                 if invocation not in self._sessions:
                     self._run(handler, invocation, row.session, row)
+            if not has_started:
+                break
+        else:
+            self._start_soon()
         if self._backlog.handlers:
             self._reclaimer.watch()
 

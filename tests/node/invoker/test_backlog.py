@@ -77,6 +77,23 @@ def test_backlog_runs_in_order_with_only_a_window_in_memory(book: Playbook) -> N
     assert (invoker.load[0], invoker.statistics().queued) == (0, 0)
 
 
+def test_new_leader_fills_its_slots_over_several_iterations_of_the_loop(
+    book: Playbook, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("perdure.node.invoker.invoker.SESSIONS_PER_TURN_MAX", 1)
+    take_over, sessions_at_once = Invoker.take_over, []
+
+    def counting_take_over(invoker):
+        resumed = take_over(invoker)
+        sessions_at_once.append(len(invoker.sessions()))
+        return resumed
+
+    monkeypatch.setattr(Invoker, "take_over", counting_take_over)
+    invoke(book, names(0, 10))
+    assert restart(book) == names(0, SLOTS)
+    assert sessions_at_once == [1]
+
+
 def test_new_leader_runs_another_handler_ahead_of_an_older_backlog(book: Playbook) -> None:
     invoke(book, names(0, 20))
     invoke(book, ["before"], "T/h")
