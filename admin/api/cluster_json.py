@@ -47,6 +47,7 @@ class Node(msgspec.Struct, kw_only=True):
     is_disk_unfit: bool
     addresses: dict[str, str]
     zone: Given[str] = UNSET
+    host: Given[str] = UNSET
     software: Given[str] = UNSET
     clock_error_ms: Given[int] = UNSET
 
@@ -186,6 +187,7 @@ def node_json(node: NodeStatus, status: ClusterStatus) -> Node:
         is_disk_unfit=node.is_disk_unfit,
         addresses={name: address for name, address in addresses.items() if address},
         zone=value.zone or UNSET,
+        host=value.host or UNSET,
         software=value.software or UNSET,
         clock_error_ms=node.clock_error_ms if node.clock_error_ms is not None else UNSET,
     )

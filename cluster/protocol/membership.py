@@ -108,7 +108,8 @@ class Addresses(msgspec.Struct, frozen=True):
 class NodeMeta(msgspec.Struct, frozen=True):
     """The value of a register ``nodes/<id>``. ``lost_uuids`` are disks that never count again.
 
-    A single node writes the value without the later fields.
+    A single node writes the value without the later fields. Nodes with the same ``host`` run on
+    one machine and fail together. If ``host`` is empty, the node is its own host.
     """
 
     name: str
@@ -124,6 +125,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
     software: str = ""
     lost_uuids: tuple[str, ...] = ()
     is_removed: bool = False
+    host: str = ""
 
     def peer(self, node: NodeId) -> Peer:
         """Returns the identity that the node's latest published run shows to other nodes."""
@@ -137,6 +139,11 @@ class NodeMeta(msgspec.Struct, frozen=True):
     def member(self, node: NodeId) -> Member:
         """Returns the node with its current disk."""
         return Member(node, bytes.fromhex(self.storage_uuid))
+
+    @property
+    def host_name(self) -> str:
+        """The failure domain below the zone: ``host``, or else the node's own name."""
+        return self.host or self.name
 
     @property
     def is_disk_lost(self) -> bool:

@@ -36,6 +36,7 @@ class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
     incarnation: int
     new_disk_uuid: str
     metadata: MemberState = MemberState.STANDBY
+    host: str = ""
 
 
 class DiskMarker(msgspec.Struct, frozen=True):
@@ -149,6 +150,7 @@ def _next_run(known: NodeMeta, profile: NodeProfile, storage_uuid: str) -> NodeM
         storage_uuid=storage_uuid,
         addresses=profile.addresses,
         zone=profile.zone,
+        host=profile.host,
         roles=profile.roles,
         metadata=profile.metadata,
         software=profile.software,

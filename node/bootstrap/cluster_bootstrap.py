@@ -195,6 +195,7 @@ class ClusterBootstrap:
                 name=self._config.node_name,
                 addresses=advertised_addresses(self._config),
                 zone=self._config.cluster.zone or "",
+                host=self._config.cluster.host or "",
                 roles=tuple(NodeRole),
                 software=perdure.__version__,
                 incarnation=self._entropy.bits(60),

@@ -106,6 +106,13 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         optional(NAME, "none"),
         "Failure zone of the node, such as its data centre. Copies are spread over zones.",
     )
+    host: str | None = setting(
+        None,
+        optional(NAME, "none"),
+        "Name of the machine that the node runs on. Give nodes that share a machine the same "
+        "value, so that copies are spread over machines. `none`: the node counts as a machine of "
+        "its own.",
+    )
     restore_from: str | None = setting(
         None,
         optional(DESTINATION, "none"),

@@ -41,6 +41,7 @@ def _profile(
         name=name,
         addresses=Addresses("h:5122", "http://h:8080", "http://h:9070"),
         zone="z1",
+        host="h1",
         roles=tuple(NodeRole),
         software="1.0",
         incarnation=incarnation,
@@ -101,7 +102,7 @@ def test_start_publishes_next_generation(
     plan = plan_start(nodes, DiskMarker(ONE, marker_generation, UUID), _profile())
     assert (plan.decision, plan.node, plan.is_new) == (decision, ONE, False)
     assert (plan.value.generation, plan.value.incarnation) == (published + 1, 99)
-    assert plan.value.zone == "z1"
+    assert (plan.value.zone, plan.value.host) == ("z1", "h1")
     is_lost = decision is StartDecision.DATA_LOSS
     assert plan.value.storage is (StorageState.DATA_LOSS if is_lost else StorageState.READ_WRITE)
     assert (UUID in plan.value.lost_uuids) is is_lost
