@@ -88,6 +88,7 @@ class ControlPlane:
         self.gossiper = Gossiper(self.detector, ports.transport, ports.clock, ports.entropy)
         self.leaderships = PartitionLeaderships(
             self.detector,
+            self.membership.nodes,
             ports.transport,
             ports.clock,
             ports.entropy,

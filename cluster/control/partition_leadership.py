@@ -32,6 +32,7 @@ from perdure.cluster.protocol.leadership import (
     TakeOver,
 )
 from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import Nodes
 from perdure.cluster.protocol.message_codec import Message, Peer
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.cluster.transport.interface import Respond, Transport
@@ -137,6 +138,7 @@ class PartitionLeaderships:
     def __init__(
         self,
         detector: FailureDetector,
+        nodes: Nodes,
         transport: Transport,
         clock: Clock,
         entropy: Entropy,
@@ -144,6 +146,7 @@ class PartitionLeaderships:
         open_replica: Callable[[int], Replica],
     ) -> None:
         self._detector = detector
+        self._nodes = nodes
         self._transport = transport
         self._clock = clock
         self._entropy = entropy
@@ -165,7 +168,7 @@ class PartitionLeaderships:
             sets = meta.replicas
             if self._detector.me.node not in sets.all_nodes:
                 return
-            core = LeadershipCore(partition, self._detector.me, self._detector)
+            core = LeadershipCore(partition, self._detector.me, self._detector, self._nodes)
             slot = self._slots[partition] = _Slot(core, self._open_replica(partition))
         self._perform(slot, slot.core.on_register(self._now(), meta))
 

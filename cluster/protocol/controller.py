@@ -18,6 +18,7 @@ from perdure.cluster.protocol.failure_detector import (
     ReplicaReport,
     Role,
 )
+from perdure.cluster.protocol.leader_zones import leader_zones, preference
 from perdure.cluster.protocol.log_types import Member, NodeId
 from perdure.cluster.protocol.membership import ClusterMeta, NodeMeta, NodeRole, Nodes, Partitions
 from perdure.cluster.protocol.placement import WorkerCandidate, place_leaders, place_replicas
@@ -110,7 +111,9 @@ def choose_successor(view: View, partition: int, excluded: NodeId) -> NodeId | N
     return _choose_leader(view, partition, led, {excluded})
 
 
-_PlacementInput = tuple[dict[int, tuple[NodeId, ...]], list[WorkerCandidate], int]
+_PlacementInput = tuple[
+    dict[int, tuple[NodeId, ...]], list[WorkerCandidate], int, tuple[str, ...], dict[int, NodeId]
+]
 
 
 class ControllerCore:
@@ -160,15 +163,10 @@ class ControllerCore:
     # --- Replica sets ---------------------------------------------------------------------------
 
     def _set_replicas(self, now: int, view: View) -> list[Decision]:
-        candidates = [
-            WorkerCandidate(node, value.zone)
-            for node, value in sorted(view.nodes.items())
-            if value.may_work and not self._is_lost(now, node)
-        ]
+        candidates = self._candidates(now, view)
         if not any(view.detector.state(each.node) is NodeState.ALIVE for each in candidates):
             return []
-        held = {p: _table_nodes(view.partitions[p]) for p in view.partitions}
-        wanted = self._place(held, candidates, view.cluster.partition_replicas)
+        wanted = self._place(now, view, candidates)
         changing = sum(
             _is_costly_to_copy(view, partition)
             for partition, meta in view.partitions.items()
@@ -194,13 +192,37 @@ class ControllerCore:
                     decisions.append(SetReplicas(partition, sets, change))
         return decisions
 
+    def _candidates(self, now: int, view: View) -> list[WorkerCandidate]:
+        """Returns the nodes for tables, including lost ones that may return with their disks."""
+        return [
+            WorkerCandidate(
+                node,
+                value.zone,
+                value.host_name,
+                is_down=view.detector.state(node) is NodeState.DEAD,
+                is_lost=self._is_lost(now, node),
+            )
+            for node, value in sorted(view.nodes.items())
+            if value.may_work and not (value.is_disk_lost and self._is_lost(now, node))
+        ]
+
     def _place(
-        self, held: dict[int, tuple[NodeId, ...]], candidates: list[WorkerCandidate], copies: int
+        self, now: int, view: View, candidates: list[WorkerCandidate]
     ) -> dict[int, tuple[NodeId, ...]]:
         """Returns the placement. It is computed only when its input has changed."""
-        placement_input = (held, candidates, copies)
+        held: dict[int, tuple[NodeId, ...]] = {}
+        pinned: dict[int, NodeId] = {}
+        for partition, meta in view.partitions.items():
+            sets = meta.replicas
+            new = (node for node in sets.following or () if node not in sets.current)
+            is_stalled = any(self._is_lost(now, node) for node in new)
+            held[partition] = sets.current if is_stalled else _table_nodes(meta)
+            if meta.policy.pinned is not None:
+                pinned[partition] = meta.policy.pinned
+        copies = view.cluster.partition_replicas
+        placement_input = (held, candidates, copies, leader_zones(view.nodes), pinned)
         if self._last_placement is None or self._last_placement[0] != placement_input:
-            self._last_placement = (placement_input, place_replicas(held, candidates, copies))
+            self._last_placement = (placement_input, place_replicas(*placement_input))
         return self._last_placement[1]
 
     def _continue_change(
@@ -333,6 +355,7 @@ class ControllerCore:
     def _balanced(view: View, leaders: Mapping[int, NodeId]) -> dict[int, NodeId]:
         candidates: dict[int, tuple[NodeId, ...]] = {}
         fixed: set[int] = set()
+        zones = leader_zones(view.nodes)
         for partition, meta in view.partitions.items():
             candidates[partition] = tuple(
                 node
@@ -349,6 +372,9 @@ class ControllerCore:
                 candidates[partition] = (pinned,)
             elif meta.policy.is_frozen or partition not in leaders:
                 fixed.add(partition)
+            elif zones or pinned is not None:
+                ranks = {n: preference(view.nodes, zones, meta, n) for n in candidates[partition]}
+                candidates[partition] = tuple(n for n in ranks if ranks[n] == min(ranks.values()))
         return place_leaders(candidates, leaders, fixed)
 
 
@@ -440,7 +466,7 @@ def _count_leaders(view: View) -> Counter[NodeId]:
 def _choose_leader(
     view: View, partition: int, led: Mapping[NodeId, int], excluding: Iterable[NodeId]
 ) -> NodeId | None:
-    """Returns the replica that should lead: pinned, up to date, and with few partitions."""
+    """Returns the best leader: pinned, up to date, in a preferred zone, with few partitions."""
     meta = view.partitions[partition]
     excluded = set(excluding)
     sets = meta.replicas
@@ -459,12 +485,14 @@ def _choose_leader(
     newest = max(report.applied_lsn for report in reports.values())
     opened = segment_chain.open_segment(meta)
     storing = {member.node for member in opened.nodeset} if opened is not None else set[NodeId]()
+    zones = leader_zones(view.nodes)
 
-    def rank(node: NodeId) -> tuple[bool, bool, bool, bool, int, int]:
+    def rank(node: NodeId) -> tuple[bool, bool, bool, tuple[bool, int], bool, int, int]:
         return (
             not _may_work(view, node),
             node != meta.policy.pinned,
             newest - reports[node].applied_lsn >= REPLICA_LAG_RECORDS_MAX,
+            preference(view.nodes, zones, meta, node),
             node not in storing,
             led[node],
             hash_parts(partition, node),

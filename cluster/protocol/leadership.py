@@ -24,7 +24,9 @@ from perdure.cluster.protocol.failure_detector import (
     ReplicaReport,
     Role,
 )
+from perdure.cluster.protocol.leader_zones import succession
 from perdure.cluster.protocol.log_types import NodeId, Writer
+from perdure.cluster.protocol.membership import Nodes
 from perdure.cluster.protocol.message_codec import Message
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.core.invariant import invariant
@@ -164,9 +166,12 @@ Effect = (
 
 
 class LeadershipCore:
-    """The leadership of one partition on this node. Times are in milliseconds and never go back."""
+    """The leadership of one partition on this node. Times are in milliseconds and never go back.
 
-    def __init__(self, partition: int, me: Writer, detector: FailureDetector) -> None:
+    ``nodes`` is a live view of the nodes' registers. Their zones decide which replica claims first.
+    """
+
+    def __init__(self, partition: int, me: Writer, detector: FailureDetector, nodes: Nodes) -> None:
         self.partition = partition
         self.state = ReplicaState.IDLE
         self.epoch = 0  # of this node's leadership or takeover
@@ -174,6 +179,7 @@ class LeadershipCore:
         self.broken_reason: str | None = None
         self._me = me
         self._detector = detector
+        self._nodes = nodes
         self._resigned_epoch = 0
         self._claim_seen_at = 0
         self._leader_seen_at = 0
@@ -362,7 +368,7 @@ class LeadershipCore:
     def _rank(self) -> int:
         """Counts the live replicas that come before this node."""
         rank = 0
-        for node in self.meta.replicas.all_nodes:
+        for node in succession(self._nodes, self.meta):
             if node == self._me.node:
                 break
             rank += not self._detector.state(node).is_gone

@@ -126,6 +126,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
     lost_uuids: tuple[str, ...] = ()
     is_removed: bool = False
     host: str = ""
+    leader_zones: tuple[str, ...] = ()
 
     def peer(self, node: NodeId) -> Peer:
         """Returns the identity that the node's latest published run shows to other nodes."""

@@ -37,6 +37,7 @@ class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
     new_disk_uuid: str
     metadata: MemberState = MemberState.STANDBY
     host: str = ""
+    leader_zones: tuple[str, ...] = ()
 
 
 class DiskMarker(msgspec.Struct, frozen=True):
@@ -151,6 +152,7 @@ def _next_run(known: NodeMeta, profile: NodeProfile, storage_uuid: str) -> NodeM
         addresses=profile.addresses,
         zone=profile.zone,
         host=profile.host,
+        leader_zones=profile.leader_zones,
         roles=profile.roles,
         metadata=profile.metadata,
         software=profile.software,

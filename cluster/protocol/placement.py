@@ -30,10 +30,17 @@ class LogCandidate(msgspec.Struct, frozen=True):
 
 
 class WorkerCandidate(msgspec.Struct, frozen=True):
-    """A node that may hold a partition's tables."""
+    """A node that may hold a partition's tables. Without a ``host``, it is its own host.
+
+    Replicas never move to a node that is down. ``is_lost``: it has been down for so long that its
+    replicas should be replaced.
+    """
 
     node: NodeId
     zone: str = ""
+    host: str = ""
+    is_down: bool = False
+    is_lost: bool = False
 
 
 # --- Nodesets -------------------------------------------------------------------------------------
@@ -86,103 +93,212 @@ def choose_nodeset(
 
 
 def place_replicas(
-    current: ReplicaSets, candidates: Sequence[WorkerCandidate], copies: int
+    current: ReplicaSets,
+    candidates: Sequence[WorkerCandidate],
+    copies: int,
+    leader_zones: Sequence[str] = (),
+    pinned: Mapping[int, NodeId] | None = None,
 ) -> dict[int, tuple[NodeId, ...]]:
     """Returns replica sets of ``copies`` nodes, or of all nodes if there are fewer.
 
-    Nodes that are no longer candidates are replaced. The others keep their order.
+    Each set covers as many zones and hosts as possible, also if it was crowded before. If there are
+    more zones than copies, it covers the ``leader_zones`` first. Nodes that are lost or no longer
+    candidates are replaced, and the others keep their order. A partition's ``pinned`` node isn't
+    replaced for balance.
+
+    A lost node keeps its replicas if replacing them would put all copies in one zone, or two on one
+    host. Otherwise it would delete the only tables outside that zone when it returns.
     """
-    return _ReplicaPlan(current, candidates, copies).place()
+    usable = _without_replaceable(candidates, copies)
+    return _ReplicaPlan(current, usable, copies, leader_zones, pinned or {}).place()
+
+
+def _host_of(candidate: WorkerCandidate) -> tuple[str, str | NodeId]:
+    return candidate.zone, candidate.host or candidate.node
+
+
+def _without_replaceable(
+    candidates: Sequence[WorkerCandidate], copies: int
+) -> list[WorkerCandidate]:
+    """Removes the lost nodes whose replicas other nodes can take over."""
+    left = [candidate for candidate in candidates if not candidate.is_lost]
+    zones = {candidate.zone for candidate in left}
+    hosts = set(map(_host_of, left))
+    lacks_zones = len(zones) == 1 and copies > 1
+    lacks_hosts = len(hosts) < min(copies, len(left))
+    return [
+        candidate
+        for candidate in candidates
+        if not candidate.is_lost
+        or (lacks_zones and candidate.zone not in zones)
+        or (lacks_hosts and _host_of(candidate) not in hosts)
+    ]
+
+
+_Crowding = tuple[int, bool, bool, int, int]
 
 
 class _ReplicaPlan:
+    """Spreads each set as well as possible, then balances with moves that keep that spread.
+
+    Each move lowers a set's crowding, or else the imbalance. So placing always ends, and placing
+    its result again changes nothing.
+    """
+
     def __init__(
-        self, current: ReplicaSets, candidates: Sequence[WorkerCandidate], copies: int
+        self,
+        current: ReplicaSets,
+        candidates: Sequence[WorkerCandidate],
+        copies: int,
+        leader_zones: Sequence[str],
+        pinned: Mapping[int, NodeId],
     ) -> None:
-        self._zone = {candidate.node: candidate.zone for candidate in candidates}
+        self._nodes = {candidate.node: candidate for candidate in candidates}
+        self._host = {candidate.node: _host_of(candidate) for candidate in candidates}
+        self._zone_rank = {zone: rank - len(leader_zones) for rank, zone in enumerate(leader_zones)}
+        self._targets = [each.node for each in candidates if not (each.is_down or each.is_lost)]
         self._copies = min(copies, len(candidates))
-        self._load = Counter({candidate.node: 0 for candidate in candidates})
-        self._zones = sorted(set(self._zone.values()))
+        self._pinned = pinned
         self._sets: dict[int, list[NodeId]] = {}
-        self._movable: dict[NodeId, dict[str, set[int]]] = {
-            candidate.node: {} for candidate in candidates
-        }
         self._hosted: dict[NodeId, set[int]] = {candidate.node: set() for candidate in candidates}
         for partition in sorted(current):
             self._sets[partition] = []
             for node in dict.fromkeys(current[partition]):
-                if node in self._zone:
+                if node in self._nodes:
                     self._add(partition, node)
 
     def place(self) -> dict[int, tuple[NodeId, ...]]:
         for partition, nodes in self._sets.items():
             while len(nodes) > self._copies:
-                self._drop(partition, max(nodes, key=lambda node: self._rank_drop(partition, node)))
-        for partition, nodes in self._sets.items():
-            while len(nodes) < self._copies:
-                others = [node for node in self._zone if node not in nodes]
-                self._add(partition, min(others, key=lambda node: self._rank_add(partition, node)))
+                self._drop(partition, self._worst_first(partition)[0])
         for partition in self._sets:
-            self._update_movable(partition, is_present=True)
-        while self._balance_once():
+            self._fill(partition)
+        best = self._best_spread()
+        for partition, nodes in self._sets.items():
+            while self._spread(nodes) != best and self._spread_once(partition):
+                pass
+        while self._balance():
             pass
         return {partition: tuple(nodes) for partition, nodes in self._sets.items()}
 
     def _add(self, partition: int, node: NodeId) -> None:
         self._sets[partition].append(node)
         self._hosted[node].add(partition)
-        self._load[node] += 1
 
     def _drop(self, partition: int, node: NodeId) -> None:
         self._sets[partition].remove(node)
         self._hosted[node].remove(partition)
-        self._load[node] -= 1
-
-    def _replicas_in_zone(self, partition: int, zone: str) -> int:
-        """Counts a partition's replicas in a zone."""
-        return sum(self._zone[node] == zone for node in self._sets[partition])
-
-    def _rank_add(self, partition: int, node: NodeId) -> tuple[int, int, int]:
-        crowd = self._replicas_in_zone(partition, self._zone[node])
-        return crowd, self._load[node], hash_parts(partition, node)
-
-    def _rank_drop(self, partition: int, node: NodeId) -> tuple[int, int, int]:
-        crowd = self._replicas_in_zone(partition, self._zone[node])
-        return crowd, self._load[node], self._sets[partition].index(node)
-
-    def _balance_once(self) -> bool:
-        """Moves one replica to a node that has at least two fewer, without crowding a zone."""
-        nodes = sorted(self._zone, key=lambda node: (self._load[node], node))
-        for source in reversed(nodes):
-            for target in nodes:
-                if self._load[source] - self._load[target] < 2:
-                    break
-                movable = self._movable[source].get(self._zone[target], set())
-                if options := movable - self._hosted[target]:
-                    self._move(min(options), source, target)
-                    return True
-        return False
 
     def _move(self, partition: int, source: NodeId, target: NodeId) -> None:
-        self._update_movable(partition, is_present=False)
-        index = self._sets[partition].index(source)
-        self._drop(partition, source)
-        self._add(partition, target)
-        self._sets[partition].insert(index, self._sets[partition].pop())
-        self._update_movable(partition, is_present=True)
+        nodes = self._sets[partition]
+        nodes[nodes.index(source)] = target
+        self._hosted[source].remove(partition)
+        self._hosted[target].add(partition)
 
-    def _update_movable(self, partition: int, *, is_present: bool) -> None:
-        """Updates to which zones each replica of a partition may move."""
-        crowds = Counter(self._zone[node] for node in self._sets[partition])
-        for source in self._sets[partition]:
-            own = self._zone[source]
-            for zone in self._zones:
-                if zone == own or crowds[zone] < crowds[own]:
-                    options = self._movable[source].setdefault(zone, set())
-                    if is_present:
-                        options.add(partition)
-                    else:
-                        options.discard(partition)
+    def _load(self, node: NodeId) -> int:
+        return len(self._hosted[node])
+
+    def _crowding(self, node: NodeId, nodes: Sequence[NodeId], without: NodeId) -> _Crowding:
+        """Rates ``node`` as an addition to ``nodes`` other than ``without``. Lower is better.
+
+        A new zone is always a new host, so comparing hosts first never leaves a zone unused.
+        """
+        candidate, host = self._nodes[node], self._host[node]
+        in_zone = on_host = 0
+        for other in nodes:
+            if other != without and self._nodes[other].zone == candidate.zone:
+                in_zone += 1
+                on_host += self._host[other] == host
+        rank = 0 if in_zone else self._zone_rank.get(candidate.zone, 0)
+        return on_host, in_zone > 0, candidate.is_lost, in_zone, rank
+
+    def _spread(self, nodes: Sequence[NodeId]) -> list[int]:
+        """Returns the crowding of a whole set, which doesn't depend on its order."""
+        steps = (self._crowding(node, nodes[:index], node) for index, node in enumerate(nodes))
+        return [sum(column) for column in zip(*steps, strict=True)]
+
+    def _best_spread(self) -> list[int]:
+        nodes: list[NodeId] = []
+        while len(nodes) < self._copies:
+            others = (node for node in self._nodes if node not in nodes)
+            nodes.append(min(others, key=lambda node: self._crowding(node, nodes, node)))
+        return self._spread(nodes)
+
+    def _worst_first(self, partition: int) -> list[NodeId]:
+        """Returns a partition's replicas in the order in which it should give them up."""
+        nodes = self._sets[partition]
+        return sorted(
+            nodes,
+            key=lambda node: (
+                self._crowding(node, nodes, node),
+                self._nodes[node].is_down,
+                node != self._pinned.get(partition),
+                self._load(node),
+                nodes.index(node),
+            ),
+            reverse=True,
+        )
+
+    def _rank_add(
+        self, partition: int, node: NodeId, without: NodeId
+    ) -> tuple[_Crowding, bool, int, int]:
+        crowding = self._crowding(node, self._sets[partition], without)
+        return crowding, self._nodes[node].is_down, self._load(node), hash_parts(partition, node)
+
+    def _fill(self, partition: int) -> None:
+        """Adds missing replicas, but leaves a place empty rather than share a host needlessly."""
+        nodes = self._sets[partition]
+        while len(nodes) < self._copies:
+            ranks = {n: self._rank_add(partition, n, n) for n in self._nodes if n not in nodes}
+            on_host = min(ranks.values())[0][0]
+            fit = [n for n in ranks if not self._nodes[n].is_lost and ranks[n][0][0] == on_host]
+            if not fit:
+                return
+            self._add(partition, min(fit, key=ranks.__getitem__))
+
+    def _spread_once(self, partition: int) -> bool:
+        """Moves one replica to a node where it is less crowded, if there is one."""
+        nodes = self._sets[partition]
+        for source in self._worst_first(partition):
+            ranks = {
+                n: self._rank_add(partition, n, source) for n in self._targets if n not in nodes
+            }
+            target = min(ranks, key=ranks.__getitem__, default=None)
+            if target is not None and ranks[target][0] < self._crowding(source, nodes, source):
+                self._move(partition, source, target)
+                return True
+        return False
+
+    def _balance(self) -> bool:
+        """Moves replicas to nodes that have at least two fewer. Returns True if any has moved.
+
+        A pair of nodes without a possible move isn't examined again in the same pass.
+        """
+        stuck: set[tuple[NodeId, NodeId]] = set()
+        has_moved = False
+        while self._balance_once(stuck):
+            has_moved = True
+        return has_moved
+
+    def _balance_once(self, stuck: set[tuple[NodeId, NodeId]]) -> bool:
+        targets = sorted((self._load(node), node) for node in self._targets)
+        for load, source in sorted(((self._load(n), n) for n in self._nodes), reverse=True):
+            for target_load, target in targets:
+                if load - target_load < 2:
+                    break
+                if (source, target) in stuck:
+                    continue
+                for partition in sorted(self._hosted[source] - self._hosted[target]):
+                    if self._can_move(partition, source, target):
+                        self._move(partition, source, target)
+                        return True
+                stuck.add((source, target))
+        return False
+
+    def _can_move(self, partition: int, source: NodeId, target: NodeId) -> bool:
+        nodes = self._sets[partition]
+        is_no_worse = self._crowding(target, nodes, source) <= self._crowding(source, nodes, source)
+        return is_no_worse and source != self._pinned.get(partition)
 
 
 # --- Leaders --------------------------------------------------------------------------------------

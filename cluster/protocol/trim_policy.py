@@ -18,6 +18,9 @@ If the policy sets ``copies_min``, a record must be in the tables of at least th
 and two modes differ. ``replicas`` ignores dead replicas as ``balanced`` does; they copy tables from
 others when they return. ``balanced`` needs no snapshot once the log is too long: a failing object
 store must not fill the disk, because a full disk prevents further snapshots.
+
+In every mode, a record that no snapshot has stays in the log until the tables of ``domains_min``
+failure domains have it. Otherwise one zone or host could end up with its only copies.
 """
 
 from collections import deque
@@ -27,6 +30,8 @@ from typing import assert_never
 
 import msgspec
 
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import Nodes
 from perdure.core.invariant import invariant
 from perdure.core.limits import (
     DEAD_REPLICA_LAG_BYTES_MAX,
@@ -50,13 +55,14 @@ class ReplicaDurability(msgspec.Struct, frozen=True, kw_only=True):
 
     ``durable_lsn`` is the last LSN that is synced to its tables, or 0 if it never reported one.
     ``dead_ms`` is how long it has been dead, or None if it is alive. ``lag_bytes`` is how much log
-    it still has to read.
+    it still has to read. ``domain`` is its zone or host, or None if its disk no longer counts.
     """
 
     node: int
     durable_lsn: int
     dead_ms: int | None = None
     lag_bytes: int = 0
+    domain: str | None = None
 
 
 class Durability(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,11 +70,13 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
 
     ``archived_lsn`` is None without a snapshot, and also while the object store breaks its
     guarantees: automatic trimming must not rely on it then. ``committed_lsn`` is inclusive.
+    ``domains_min`` is the number of zones or hosts whose tables must have a record.
     """
 
     committed_lsn: int
     archived_lsn: int | None
     replicas: Sequence[ReplicaDurability]
+    domains_min: int = 1
 
 
 class TrimPolicy(msgspec.Struct, frozen=True, kw_only=True):
@@ -98,7 +106,29 @@ class TrimStatistics(msgspec.Struct, frozen=True):
 
 def trim_floor(policy: TrimPolicy, durability: Durability) -> int:
     """Returns the last LSN that the log no longer needs, or 0."""
-    return min(*_bounds(policy, durability), durability.committed_lsn)
+    return min(*_bounds(policy, durability), _lsn_of_domains(durability), durability.committed_lsn)
+
+
+def failure_domains(nodes: Nodes) -> dict[NodeId, str]:
+    """Returns the zone of each node that can hold tables, or its host if there is only one zone.
+
+    Nodes that are down are included until they are drained or their disks are marked lost.
+    """
+    usable = {n: value for n, value in nodes.items() if value.may_work and not value.is_disk_lost}
+    has_zones = len({value.zone for value in usable.values()}) > 1
+    return {node: value.zone if has_zones else value.host_name for node, value in usable.items()}
+
+
+def _lsn_of_domains(durability: Durability) -> int:
+    """Returns the last LSN that survives the loss of a failure domain without the log."""
+    if durability.domains_min <= 1:
+        return durability.committed_lsn
+    newest: dict[str, int] = {}
+    for replica in durability.replicas:
+        if replica.domain is not None:
+            newest[replica.domain] = max(newest.get(replica.domain, 0), replica.durable_lsn)
+    held = sorted(newest.values(), reverse=True)[durability.domains_min - 1 :]
+    return max(durability.archived_lsn or 0, *held[:1], 0)
 
 
 def _bounds(policy: TrimPolicy, durability: Durability) -> list[int]:

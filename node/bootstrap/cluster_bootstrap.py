@@ -196,6 +196,7 @@ class ClusterBootstrap:
                 addresses=advertised_addresses(self._config),
                 zone=self._config.cluster.zone or "",
                 host=self._config.cluster.host or "",
+                leader_zones=self._config.cluster.leader_zones,
                 roles=tuple(NodeRole),
                 software=perdure.__version__,
                 incarnation=self._entropy.bits(60),

@@ -16,6 +16,7 @@ from perdure.node.config.value_types import (
     PATH,
     REACHABLE_ADDRESS,
     TEXT,
+    ZONES,
     count,
     optional,
 )
@@ -112,6 +113,14 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         "Name of the machine that the node runs on. Give nodes that share a machine the same "
         "value, so that copies are spread over machines. `none`: the node counts as a machine of "
         "its own.",
+    )
+    leader_zones: tuple[str, ...] = setting(
+        (),
+        ZONES,
+        "Preferred zones for partition leaders, best first. Each partition is led in the first of "
+        "these zones that has a usable replica. Set the same on every node: if they differ, the "
+        "most common list applies and `perdure cluster status` warns. `none`: leaders are spread "
+        "over all nodes.",
     )
     restore_from: str | None = setting(
         None,

@@ -233,6 +233,13 @@ def _certificate_names(raw: object) -> tuple[str, ...]:
     return tuple(names)
 
 
+def _zones(raw: object) -> tuple[str, ...]:
+    zones = tuple(map(_name, _list(raw, _ZONES_SYNTAX)))
+    if len(set(zones)) < len(zones):
+        raise ValueError("expected each zone only once")
+    return zones
+
+
 def _header_names(raw: object) -> tuple[str, ...]:
     names = _list(raw, _HEADER_NAMES_SYNTAX)
     for name in names:
@@ -286,6 +293,7 @@ _ENDPOINTS_SYNTAX = "a list of addresses; as a variable, 'host:port, host:port'"
 _ORIGINS_SYNTAX = "a list of origins; as a variable, 'https://one.example, http://two.local:8000'"
 _CERTIFICATE_NAME = re.compile(r"(\*\.)?[A-Za-z0-9][A-Za-z0-9.:_-]{0,252}", re.ASCII)
 _CERTIFICATE_NAMES_SYNTAX = "a list of names; as a variable, 'n1.example, *.nodes.example'"
+_ZONES_SYNTAX = "a list of zones; as a variable, 'eu-west-1a, eu-west-1b'"
 _HEADER_NAMES_SYNTAX = "a list of header names; as a variable, 'cookie, x-session'"
 _LINKS_SYNTAX = "a table of names and URLs; as a variable, 'Logs=https://logs.example/{invocation}'"
 _HEADERS_SYNTAX = "a table of names and texts; as a variable, 'name=value, name=value'"
@@ -396,6 +404,7 @@ ENDPOINTS: Kind[tuple[str, ...]] = Kind(
     "addresses", _ENDPOINTS_SYNTAX, _endpoints, _show_list, _show_list
 )
 ORIGINS: Kind[tuple[str, ...]] = Kind("origins", _ORIGINS_SYNTAX, _origins, _show_list, _show_list)
+ZONES: Kind[tuple[str, ...]] = Kind("zones", _ZONES_SYNTAX, _zones, _show_list, _show_list)
 CERTIFICATE_NAMES: Kind[tuple[str, ...]] = Kind(
     "names", _CERTIFICATE_NAMES_SYNTAX, _certificate_names, _show_list, _show_list
 )

@@ -25,6 +25,7 @@ from perdure.cluster.protocol.trim_policy import (
     TrimCore,
     TrimPolicy,
     TrimStatistics,
+    failure_domains,
 )
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
@@ -100,11 +101,13 @@ class LogTrimmer:
         if core is None:
             core = self._cores[partition, epoch] = TrimCore(self._policy(), meta.trim_lsn - 1)
         replica = self._ports.replicas[partition]
-        replicas = [self._durability(node, partition) for node in meta.replicas.all_nodes]
+        domains = failure_domains(self._plane.membership.nodes)
+        replicas = [self._durability(n, partition, domains.get(n)) for n in meta.replicas.all_nodes]
         durability = Durability(
             committed_lsn=replica.committed_lsn,
             archived_lsn=self._ports.archived_lsn(partition),
             replicas=replicas if len(meta.replicas.current) >= self._replicas_wanted() else [],
+            domains_min=min(2, len(set(domains.values())), self._policy().copies_min or 1),
         )
         due = core.step(self._now(), durability)
         if due is None:
@@ -134,7 +137,7 @@ class LogTrimmer:
         workers = sum(value.may_work for value in membership.nodes.values())
         return min(membership.cluster.partition_replicas, workers)
 
-    def _durability(self, node: NodeId, partition: int) -> ReplicaDurability:
+    def _durability(self, node: NodeId, partition: int, domain: str | None) -> ReplicaDurability:
         gone_since = self._gone_since.get(node)
         dead_ms = self._now() - gone_since if gone_since is not None else None
         # The size of this node's whole log stands for the lag: all partitions share the disk.
@@ -148,6 +151,7 @@ class LogTrimmer:
             durable_lsn=report.durable_lsn if report is not None else 0,
             dead_ms=dead_ms,
             lag_bytes=lag_bytes,
+            domain=domain,
         )
 
     def _update_gone_nodes(self) -> None:

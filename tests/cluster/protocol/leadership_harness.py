@@ -21,6 +21,7 @@ from perdure.cluster.protocol.leadership import (
     TakeOver,
 )
 from perdure.cluster.protocol.log_types import Member, NodeId, Writer
+from perdure.cluster.protocol.membership import NodeMeta
 from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
@@ -38,7 +39,8 @@ class LeadershipHarness:
         self.now = 1_000
         self.counts = {2: 0, 3: 0}
         self.detector = FailureDetector(make_writer(1), [ONE, TWO, THREE])
-        self.core = LeadershipCore(P, make_writer(1), self.detector)
+        self.nodes: dict[NodeId, NodeMeta] = {}
+        self.core = LeadershipCore(P, make_writer(1), self.detector, self.nodes)
         nodes = tuple(NodeId(node) for node in replicas)
         self.meta = msgspec.structs.replace(segment_chain.empty(), replicas=Replicas(nodes))
         for node in (2, 3):

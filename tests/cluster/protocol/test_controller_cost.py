@@ -109,7 +109,7 @@ class Cluster:
         cores: list[LeadershipCore] = []
         for partition, meta in self.partitions.items():
             if ME in meta.replicas.current:
-                core = LeadershipCore(partition, _writer(1), self.detector)
+                core = LeadershipCore(partition, _writer(1), self.detector, self.nodes)
                 core.on_register(0, meta)
                 core.on_bootstrapped()
                 cores.append(core)

@@ -39,6 +39,7 @@ from perdure.cluster.protocol.leadership import (
     TakeOver,
 )
 from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import NodeMeta
 from perdure.cluster.protocol.segment_chain import Replicas
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import (
@@ -134,6 +135,19 @@ def test_replicas_claim_by_rank_without_controller(replicas: tuple[int, ...], ra
     assert harness.wait(0, draw=0.5) == []
     wait = NOMINATION_GRACE_MS + int(CLAIM_RANK_WAIT_MS * (rank + 0.5))
     assert harness.wait(wait - 1) == []
+    assert harness.wait(1) == [TakeOver(1, "leader gone")]
+
+
+@pytest.mark.parametrize(("zones", "rank"), [("bca", 1), ("bac", 0), ("b", 0), ("c", 1)])
+def test_replicas_claim_in_the_order_of_leader_zones(zones: str, rank: int) -> None:
+    harness = LeadershipHarness().start_following()
+    for node, zone in enumerate("abc", 1):
+        value = NodeMeta(f"n{node}", 1, 1, "", zone=zone, leader_zones=tuple(zones))
+        harness.nodes[NodeId(node)] = value
+    harness.read_register(harness.open_segment_for(make_writer(2)))
+    harness.end_node(2)
+    assert harness.wait(0) == []
+    assert harness.wait(NOMINATION_GRACE_MS + CLAIM_RANK_WAIT_MS * rank - 1) == []
     assert harness.wait(1) == [TakeOver(1, "leader gone")]
 
 

@@ -5,12 +5,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import NodeMeta, WorkerState, mark_lost
 from perdure.cluster.protocol.trim_policy import (
     Durability,
     DurabilityMode,
     ReplicaDurability,
     TrimCore,
     TrimPolicy,
+    failure_domains,
     trim_floor,
 )
 from perdure.core.invariant import InvariantViolation
@@ -235,3 +238,57 @@ def test_trim_point_only_grows_after_delay(
             assert point > trimmed
             trimmed = point
         assert core.trimmed_lsn == trimmed
+
+
+# --- Zones and hosts ----------------------------------------------------------------------------
+
+
+@given(
+    st.sampled_from(DurabilityMode),
+    st.none() | st.integers(0, 100),
+    st.lists(
+        st.tuples(st.sampled_from([*"abc", None]), st.integers(0, 100), st.booleans()), max_size=5
+    ),
+)
+def test_trimmed_records_survive_the_loss_of_any_zone(
+    mode: DurabilityMode, archived: int | None, held: list[tuple[str | None, int, bool]]
+) -> None:
+    replicas = [
+        replace(FAR_BEHIND, durable_lsn=lsn, domain=zone, dead_ms=1 if is_dead else None)
+        for zone, lsn, is_dead in held
+    ]
+    found = Durability(committed_lsn=100, archived_lsn=archived, replicas=replicas, domains_min=2)
+    floor = trim_floor(TrimPolicy(mode=mode, copies_min=2), found)
+    for lost in "abc":
+        left = (each.durable_lsn for each in replicas if each.domain not in (lost, None))
+        assert floor <= max(archived or 0, *left, 0)
+
+
+@pytest.mark.parametrize(
+    ("zones", "mode", "archived", "floor"),
+    [
+        ("aab", REPLICAS, None, 20),
+        ("abb", REPLICAS, None, 70),
+        ("aaa", REPLICAS, None, 0),
+        ("aab", BALANCED, None, 20),
+        ("aaa", BALANCED, 60, 60),
+    ],
+)
+def test_log_waits_for_the_only_replica_in_another_zone(
+    zones: str, mode: DurabilityMode, archived: int | None, floor: int
+) -> None:
+    replicas = [replace(r, domain=z) for r, z in zip((*ALIVE, FAR_BEHIND), zones, strict=True)]
+    found = Durability(committed_lsn=100, archived_lsn=archived, replicas=replicas, domains_min=2)
+    assert trim_floor(TrimPolicy(mode=mode, copies_min=2), found) == floor
+
+
+def test_zone_stops_counting_once_it_is_drained_or_marked_lost() -> None:
+    one, two, three = map(NodeId, (1, 2, 3))
+    nodes = {
+        one: NodeMeta("n1", 1, 1, "01", zone="a", host="big"),
+        two: NodeMeta("n2", 1, 1, "02", zone="a"),
+        three: NodeMeta("n3", 1, 1, "03", zone="b"),
+    }
+    assert failure_domains(nodes) == {one: "a", two: "a", three: "b"}
+    for gone in (mark_lost(nodes[three]), replace(nodes[three], worker=WorkerState.DRAINING)):
+        assert failure_domains({**nodes, three: gone}) == {one: "big", two: "n2"}
