@@ -257,6 +257,9 @@ PEER_IN_FLIGHT_BYTES_MAX = 32 * MIB
 STORE_RETRY_MS = 2_000
 # A replica that takes longer than this to acknowledge is skipped if another one can take its place.
 PEER_SLOW_MS = 100
+# Across zones, a deferred replica replaces another one if it acknowledges this much sooner. Without
+# a margin, replicas at the same distance would keep changing places.
+PEER_NEARER_MS = 2
 # Commits don't wait for deferred replicas. These get records in batches, in rounds or at this size.
 DEFERRED_BYTES_MAX = 256 * KIB
 # Committed records that are kept in memory for replicas that lack them. A replica further behind
@@ -600,6 +603,9 @@ LEADER_MOVE_PAUSE_MS = 10_000
 # Segments of a leader that are replaced at once because they lack replicas. There are many, because
 # the loss of one more node could make such a partition unavailable.
 SEGMENT_RENEWALS_MAX = 32
+# If a new segment didn't get the better nodeset that the controller expected, the leader sees the
+# cluster differently. The controller then waits this long, because each attempt pauses calls.
+NODESET_RETRY_MS = 5 * 60 * 1000
 # Leaderships are not balanced until a new controller has run for this long, nor for the pause after
 # a failover.
 BALANCE_SETTLE_MS = 10_000

@@ -34,7 +34,7 @@ from perdure.admin.api.requests import Request, Response, json_response
 from perdure.admin.api.routes import Success
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus, PartitionStatus
 from perdure.cluster.protocol import membership as edits
-from perdure.cluster.protocol import segment_chain
+from perdure.cluster.protocol import segment_chain, zone_quorum
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeMeta, WorkerState
 from perdure.cluster.protocol.segment_chain import PartitionMeta, freeze, pin
@@ -130,6 +130,7 @@ async def drain_node(context: Context, request: Request) -> NodeDetail:
     node, copies = found.node, seen.cluster.replication
 
     def change(known: NodeMeta) -> NodeMeta:
+        zone_quorum.check_drain(seen.cluster, plane.membership.nodes, node)
         return edits.drain({**plane.membership.nodes, node: known}, node, copies)
 
     drained = await _edit_node(context, node, change)
@@ -138,6 +139,7 @@ async def drain_node(context: Context, request: Request) -> NodeDetail:
     await plane.membership.refresh()
     try:  # two drains at once: the one that was written last sees both
         edits.check_remaining(plane.membership.nodes, node, copies if found.value.may_store else 0)
+        zone_quorum.check_drain(seen.cluster, {**plane.membership.nodes, node: found.value}, node)
     except MembershipRefused:
         await plane.membership.edit_node(node, edits.undrain)
         raise

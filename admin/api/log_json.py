@@ -218,7 +218,7 @@ def seal_json(part: PartitionStatus, done: SealResult, status: ClusterStatus) ->
         segment=done.segment,
         sealed=_names(done.sealed, status),
         absent=_names(done.absent, status),
-        is_ended=len(done.sealed) >= done.needed,
+        is_ended=done.is_ended,
     )
 
 

@@ -74,13 +74,13 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
 class SealResult(msgspec.Struct, frozen=True):
     """Replicas that were sealed, and those that didn't answer.
 
-    If at least ``needed`` are sealed, the segment has ended.
+    ``is_ended``: the sealed replicas are a seal quorum, so the segment accepts no more records.
     """
 
     segment: int
     sealed: tuple[Member, ...]
     absent: tuple[Member, ...]
-    needed: int
+    is_ended: bool
 
 
 CompareTables = Callable[[int], Awaitable[TablesComparison]]
@@ -155,13 +155,14 @@ class LogMaintenance:
         responses = await asyncio.gather(
             *(self._seal(params, member, meta.epoch) for member in params.nodeset)
         )
+        sealed = tuple(
+            m for m, is_sealed in zip(params.nodeset, responses, strict=True) if is_sealed
+        )
         result = SealResult(
             opened.index,
-            tuple(m for m, is_sealed in zip(params.nodeset, responses, strict=True) if is_sealed),
-            tuple(
-                m for m, is_sealed in zip(params.nodeset, responses, strict=True) if not is_sealed
-            ),
-            params.seal_quorum,
+            sealed,
+            tuple(member for member in params.nodeset if member not in sealed),
+            opened.rule.is_seal_quorum([member.node for member in sealed]),
         )
         log.info(
             "log.segment.sealed",

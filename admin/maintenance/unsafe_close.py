@@ -53,7 +53,7 @@ class UnsafeCloser:
             raise UnsafeCloseRefused(f"partition {partition} has no open segment")
         states = await self._request_states(partition, opened)
         given_up = {member for member in opened.nodeset if is_lost_for_good(nodes, member)}
-        is_short = len(states.keys() - given_up) < opened.params(partition).seal_quorum
+        is_short = not opened.rule.is_seal_quorum([m.node for m in states.keys() - given_up])
         holes = await self._find_holes(partition, meta, nodes) if is_short else []
         return examine(opened, states, given_up, tables, holes)
 

@@ -3,7 +3,7 @@
 import msgspec
 
 from perdure.cluster.metadata.register_store import MetadataStore
-from perdure.cluster.protocol.membership import CLUSTER_FORMAT_VERSION, CLUSTER_KEY, ClusterMeta
+from perdure.cluster.protocol.membership import CLUSTER_FORMAT_VERSION_MAX, CLUSTER_KEY, ClusterMeta
 from perdure.core.errors import DataDirectoryTooNew
 
 
@@ -17,9 +17,9 @@ async def read_cluster(store: MetadataStore) -> ClusterMeta | None:
     if found is None:
         return None
     cluster = msgspec.msgpack.decode(found.value, type=ClusterMeta)
-    if cluster.format > CLUSTER_FORMAT_VERSION:
+    if cluster.format > CLUSTER_FORMAT_VERSION_MAX:
         raise DataDirectoryTooNew(
             f"the cluster has format {cluster.format}, but this release only reads formats up to "
-            f"{CLUSTER_FORMAT_VERSION}: start the release that wrote it, or a later one"
+            f"{CLUSTER_FORMAT_VERSION_MAX}: start the release that wrote it, or a later one"
         )
     return cluster

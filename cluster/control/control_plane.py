@@ -36,10 +36,12 @@ from perdure.cluster.protocol.failure_detector import (
     UnknownNode,
 )
 from perdure.cluster.protocol.leadership import HandOver
-from perdure.cluster.protocol.log_types import Member, NodeId, Writer
+from perdure.cluster.protocol.log_types import NodeId, Writer
 from perdure.cluster.protocol.membership import NodeRole, StorageState
 from perdure.cluster.protocol.message_codec import Peer
-from perdure.cluster.protocol.placement import LogCandidate, choose_nodeset
+from perdure.cluster.protocol.nodeset_renewal import nodeset_request
+from perdure.cluster.protocol.nodesets import choose_nodeset, log_candidates
+from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.clock import Clock
@@ -107,11 +109,11 @@ class ControlPlane:
         self._node_changed = asyncio.Event()
         self._wrong_clocks: frozenset[NodeId] = frozenset()
 
-    def nodeset(self, partition: int) -> tuple[Member, ...]:
-        """Chooses the replicas of the next segment that this node opens for a partition.
+    def nodeset(self, partition: int) -> QuorumRule:
+        """Chooses the replicas and the quorum rule of the next segment that this node opens.
 
         Raises:
-            PartitionUnavailable: there are fewer usable log servers than copies needed.
+            PartitionUnavailable: the usable log servers are not a write quorum.
         """
         cluster, partitions = self.membership.cluster, self.membership.partitions
         assert cluster is not None
@@ -120,27 +122,21 @@ class ControlPlane:
             for meta in partitions.values()
             for member in (meta.chain[-1].nodeset if meta.chain else ())
         )
-        candidates = [
-            LogCandidate(
-                value.member(node), value.zone, load[node], not self.detector.state(node).is_gone
-            )
-            for node, value in sorted(self.membership.nodes.items())
-            if value.may_store
-        ]
-        meta = partitions.get(partition)
-        former = meta.chain[-1].nodeset if meta is not None and meta.chain else ()
-        found = choose_nodeset(
-            partition,
-            self.detector.me.node,
-            candidates,
-            {member.node for member in former},
-            cluster.replication,
-        )
+        state = self.detector.state
+        candidates = log_candidates(self.membership.nodes, lambda n: not state(n).is_gone, load)
+        meta = partitions.get(partition) or segment_chain.empty()
+        request = nodeset_request(cluster, partition, meta, self.detector.me.node)
+        found = choose_nodeset(request, candidates)
         if found is None:
+            usable = [candidate for candidate in candidates if candidate.is_alive]
+            if len(usable) < cluster.replication:
+                lack = f"{cluster.replication} log servers, but only {len(usable)} can be used"
+            elif request.spans_zones and len({each.zone for each in usable} - {""}) < 2:
+                lack = "log servers in two zones, but fewer zones can be used"
+            else:
+                lack = f"log servers on {cluster.replication} hosts, but fewer hosts can be used"
             raise PartitionUnavailable(
-                f"partition {partition} needs {cluster.replication} log servers, but only "
-                f"{sum(candidate.is_alive for candidate in candidates)} can be used: start the "
-                "missing nodes"
+                f"partition {partition} needs {lack}: start the missing nodes"
             )
         return found
 

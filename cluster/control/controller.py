@@ -9,6 +9,7 @@ from perdure.cluster.protocol.controller import (
     Decision,
     MoveLeader,
     Nominate,
+    SetCluster,
     SetNode,
     SetReplicas,
     View,
@@ -101,6 +102,16 @@ class Controller:
                 await self._set_replicas(partition, decision)
             case SetNode(node):
                 await self._set_node(node, decision)
+            case SetCluster():
+                await self._set_cluster(decision)
+
+    async def _set_cluster(self, decision: SetCluster) -> None:
+        try:
+            await self._membership.edit_cluster(
+                lambda known: decision.value if known == decision.seen else known
+            )
+        except MetadataConflict:
+            return  # the next round sees the other change
 
     async def _set_replicas(self, partition: int, decision: SetReplicas) -> None:
         try:

@@ -275,6 +275,30 @@ class Membership(RegisterCache):
         found = self.partition_register(partition)
         return found.version if found is not None else 0
 
+    async def edit_cluster(self, change: Callable[[ClusterMeta], ClusterMeta]) -> ClusterMeta:
+        """Changes the cluster's register with one of the edits of ``protocol/zone_quorum.py``.
+
+        Raises:
+            MembershipRefused: the edit is not allowed.
+            MetadataConflict, MetadataUnavailable: as ``edit_register``.
+        """
+
+        def edit(known: ClusterMeta | None) -> ClusterMeta | None:
+            assert known is not None
+            changed = change(known)
+            return changed if changed != known else None
+
+        edited = await edit_register(self.store, CLUSTER_KEY, ClusterMeta, edit)
+        assert edited is not None
+        self.record(CLUSTER_KEY, edited.register)
+        if edited.is_changed:
+            log.info(
+                "membership.cluster.changed",
+                zone_quorum=edited.value.zone_quorum.value,
+                replication=edited.value.replication,
+            )
+        return edited.value
+
     async def edit_node(
         self, node: NodeId, change: Callable[[NodeMeta], NodeMeta | None]
     ) -> NodeMeta:

@@ -16,6 +16,7 @@ from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.log_server_rpc import ask_replica
 from perdure.cluster.protocol.log_messages import DigestSegment, Extent, GetSegmentStates
 from perdure.cluster.protocol.log_types import Member, SegmentKey
+from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import LogDamaged, PerdureError
@@ -43,7 +44,7 @@ class SegmentReport(msgspec.Struct, frozen=True, kw_only=True):
     """The comparison of one segment over the LSNs ``[lower, upper)``.
 
     It covers the replicas that responded. No replica has the ``missing`` records. The
-    ``under_replicated`` ones have fewer copies than the segment requires. Two replicas disagree on
+    ``under_replicated`` ones are not on a write quorum of the segment. Two replicas disagree on
     the ``diverging`` ones.
     """
 
@@ -108,7 +109,7 @@ class Verifier:
         states, upper = await self._settled_states(segment, partition)
         trimmed = max(trim_lsn - segment.base_lsn, 0)
         lower = max([trimmed, *(state.trim for state in states.values())])
-        found = _Findings(segment.replication)
+        found = _Findings(segment.rule)
         answering = list(states)
         loop = asyncio.get_running_loop()
         for first in range(lower, upper, self._window):
@@ -152,10 +153,11 @@ class Verifier:
             span = max(block, lower), min(block + DIGEST_EXTENT_RECORDS, upper), 1
             singles = [await self._digest(member, key, span) or [] for member in digests]
             found.diverging.extend((at, at + 1) for at in differing_blocks(singles, 1))
-        for first, end, copies in coverage(digests.values(), lower, upper):
-            if copies == 0:
+        nodes = [member.node for member in digests]
+        for first, end, holders in coverage(digests.values(), lower, upper):
+            if not holders:
                 found.missing.append((first, end))
-            if copies < found.replication:
+            if not found.rule.is_write_quorum([nodes[index] for index in holders]):
                 found.short.append((first, end))
 
     async def _settled_states(
@@ -221,7 +223,7 @@ class Verifier:
 class _Findings(msgspec.Struct):
     """Ranges of offsets, in the order in which they were found."""
 
-    replication: int
+    rule: QuorumRule
     missing: list[tuple[int, int]] = []
     short: list[tuple[int, int]] = []
     diverging: list[tuple[int, int]] = []
@@ -244,22 +246,21 @@ def differing_blocks(digests: Iterable[Sequence[Extent]], step: int) -> list[int
 
 def coverage(
     digests: Iterable[Sequence[Extent]], lower: int, upper: int
-) -> list[tuple[int, int, int]]:
-    """Splits ``[lower, upper)`` into ranges ``(first, end, number of replicas that have it)``."""
-    steps: dict[int, int] = {lower: 0, upper: 0}
-    for extents in digests:
+) -> list[tuple[int, int, frozenset[int]]]:
+    """Splits ``[lower, upper)`` into ranges ``(first, end, indices of digests that have it)``."""
+    toggles: dict[int, set[int]] = {lower: set(), upper: set()}
+    for index, extents in enumerate(digests):
         for extent in extents:
             first = max(extent.first_offset, lower)
             end = min(extent.first_offset + extent.count, upper)
             if first < end:
-                steps[first] = steps.get(first, 0) + 1
-                steps[end] = steps.get(end, 0) - 1
-    found: list[tuple[int, int, int]] = []
-    copies = 0
-    boundaries = sorted(steps)
-    for first, end in pairwise(boundaries):
-        copies += steps[first]
-        found.append((first, end, copies))
+                for boundary in (first, end):
+                    toggles.setdefault(boundary, set()).symmetric_difference_update((index,))
+    found: list[tuple[int, int, frozenset[int]]] = []
+    holders = frozenset[int]()
+    for first, end in pairwise(sorted(toggles)):
+        holders ^= toggles[first]
+        found.append((first, end, holders))
     return found
 
 

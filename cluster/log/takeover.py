@@ -43,7 +43,7 @@ class Takeover(msgspec.Struct, frozen=True, kw_only=True):
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters of a takeover. The defaults are those of a single node.
 
-    - ``nodeset`` and ``replication`` are those of the new segment.
+    - ``nodeset``, ``replication`` and ``zones`` are the quorum rule of the new segment.
     - ``sender`` reaches the replicas on other nodes.
     - ``seen_epoch``: claim only if this is still the latest epoch; None claims in any case.
     - ``known``: the last reading of the register, which saves a read if it is still current. None
@@ -59,6 +59,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     nodeset: tuple[Member, ...]
     replication: int = 1
+    zones: tuple[str, ...] = ()
     reason: str = "start"
     sender: ReplicationSender | None = None
     seen_epoch: int | None = None
@@ -181,7 +182,9 @@ class _ChainRegister:
             if meta.chain or meta.trim_lsn < opens_at or claimed.epoch <= above_epoch:
                 return claimed
             assert claimed.claim is not None
-            return segment_chain.extend(claimed, claimed.claim, 0, plan.nodeset, plan.replication)
+            return segment_chain.extend(
+                claimed, claimed.claim, 0, plan.nodeset, plan.replication, zones=plan.zones
+            )
 
         await self._edit(claim)
         assert self.meta.claim is not None
@@ -214,6 +217,7 @@ class _ChainRegister:
                 plan.nodeset,
                 plan.replication,
                 found.is_under_replicated,
+                plan.zones,
             )
             if extended is None:
                 raise self._overtaken(known)

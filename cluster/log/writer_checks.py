@@ -11,7 +11,7 @@ from functools import partial
 
 from perdure.cluster.protocol.log_messages import ConfirmWriter, WriterConfirmed
 from perdure.cluster.protocol.log_types import NodeId, SegmentParams, SegmentRef
-from perdure.cluster.protocol.quorum_math import Confirmations
+from perdure.cluster.protocol.quorum_math import Confirmations, rule_of
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import PerdureError
 from perdure.core.limits import PROBE_TIMEOUT_MS
@@ -29,7 +29,7 @@ class _Check:
         self.probe = probe
         self.is_decided = False
         self._callbacks: list[OnChecked] = []
-        self._confirmations = Confirmations(params.nodeset, params.replication)
+        self._confirmations = Confirmations(rule_of(params))
 
     def join(self, on_checked: OnChecked) -> None:
         self._callbacks.append(on_checked)
@@ -55,7 +55,7 @@ class WriterChecks:
         self._waiting: dict[NodeId, list[_Check]] = {}  # by asked node: those for the next question
 
     def add(self, params: SegmentParams, probe: Callable[[], bool], on_checked: OnChecked) -> None:
-        """Reports whether R replicas accept the segment's writer at some moment after this call."""
+        """Reports whether a write quorum accepts the segment's writer after this call."""
         check = self._next.get(params.ref)
         if check is None:
             if not self._next:

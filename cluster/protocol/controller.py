@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from perdure.cluster.protocol import membership, segment_chain
+from perdure.cluster.protocol import membership, segment_chain, zone_quorum
 from perdure.cluster.protocol.failure_detector import (
     FailureDetector,
     NodeState,
@@ -21,6 +21,7 @@ from perdure.cluster.protocol.failure_detector import (
 from perdure.cluster.protocol.leader_zones import leader_zones, preference
 from perdure.cluster.protocol.log_types import Member, NodeId
 from perdure.cluster.protocol.membership import ClusterMeta, NodeMeta, NodeRole, Nodes, Partitions
+from perdure.cluster.protocol.nodeset_renewal import NodesetRenewal, has_outdated_zones
 from perdure.cluster.protocol.placement import WorkerCandidate, place_leaders, place_replicas
 from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
 from perdure.core.hashing import hash_parts
@@ -82,7 +83,14 @@ class SetNode(msgspec.Struct, frozen=True):
     value: NodeMeta
 
 
-Decision = Nominate | MoveLeader | SetReplicas | SetNode
+class SetCluster(msgspec.Struct, frozen=True):
+    """Write ``value`` into the cluster's register, if that still has ``seen``."""
+
+    seen: ClusterMeta
+    value: ClusterMeta
+
+
+Decision = Nominate | MoveLeader | SetReplicas | SetNode | SetCluster
 
 
 def controller(view: View) -> NodeId | None:
@@ -126,6 +134,7 @@ class ControllerCore:
         self._dead_since: dict[NodeId, int] = {}
         self._moved_at: dict[NodeId, int] = {}
         self._nominated: dict[int, _Nomination] = {}
+        self._renewal = NodesetRenewal()
         self._last_placement: tuple[_PlacementInput, dict[int, tuple[NodeId, ...]]] | None = None
 
     @property
@@ -147,6 +156,8 @@ class ControllerCore:
         if not vacant:
             self._move_leaders(now, view, decisions)
         decisions.extend(_advance_drains(view))
+        if (cluster := zone_quorum.advance(view.cluster, view.nodes, view.detector)) is not None:
+            decisions.append(SetCluster(view.cluster, cluster))
         return decisions
 
     def _track_dead(self, now: int, view: View) -> None:
@@ -273,6 +284,9 @@ class ControllerCore:
             if report is not None and report.role is Role.LEADER and opened is not None:
                 leaders[partition] = opened.writer.node
         self._move_from_leaving(view, leaders, decisions)
+        lost = {node for node in view.nodes if self._is_lost(now, node)}
+        state = view.detector.state
+        self._renewal.update(view.cluster, view.nodes, lambda node: not state(node).is_gone, lost)
         self._renew_short_nodesets(view, leaders, decisions)
         moving = {d.partition for d in decisions if isinstance(d, MoveLeader)}
         if moving or not self._may_balance(now):
@@ -308,25 +322,28 @@ class ControllerCore:
                 epoch = view.partitions[partition].chain[-1].epoch
                 decisions.append(MoveLeader(partition, leader, to, epoch))
 
-    @staticmethod
     def _renew_short_nodesets(
-        view: View, leaders: Mapping[int, NodeId], decisions: list[Decision]
+        self, view: View, leaders: Mapping[int, NodeId], decisions: list[Decision]
     ) -> None:
         """Opens new segments at once where the open ones lack replicas that are available now.
 
-        Until then, a partition may not tolerate the loss of another node.
+        Until then, a partition may not tolerate the loss of another node. Segments with outdated
+        zones are just as urgent.
         """
         available = len(_writable_log_servers(view))
         copies = view.cluster.replication
         moves_left = dict.fromkeys(
             leaders.values(), SEGMENT_RENEWALS_MAX if available >= copies else 0
         )
-        moving = {d.partition for d in decisions if not isinstance(d, SetNode)}
+        moving = {d.partition for d in decisions if not isinstance(d, SetNode | SetCluster)}
         for partition, leader in sorted(leaders.items()):
             opened = view.partitions[partition].chain[-1]
             usable = sum(_is_writable(view, member) for member in opened.nodeset)
             is_short = usable < max(min(2 * copies - 1, available), len(opened.nodeset))
-            if is_short and partition not in moving and moves_left[leader]:
+            is_due = is_short or has_outdated_zones(view.cluster, view.nodes, opened)
+            if not is_due or partition in moving or not moves_left[leader]:
+                continue
+            if self._renewal.can_open(partition, view.partitions[partition]):
                 moves_left[leader] -= 1
                 decisions.append(MoveLeader(partition, leader, leader, opened.epoch))
 
@@ -341,15 +358,12 @@ class ControllerCore:
         return now - self._moved_at.get(node, -LEADER_MOVE_PAUSE_MS) >= LEADER_MOVE_PAUSE_MS
 
     def _needs_nodeset(self, now: int, view: View, partition: int) -> bool:
-        """True if a new segment would have more or fewer copies, or would replace lost replicas."""
-        opened = view.partitions[partition].chain[-1]
-        usable = _writable_log_servers(view)
-        if len(usable) < view.cluster.replication:
-            return False
-        others = usable - {member.node for member in opened.nodeset}
-        return opened.replication != view.cluster.replication or (
-            bool(others) and any(self._is_lost(now, member.node) for member in opened.nodeset)
+        """True if a new segment would be better. A change of the replica set ends first."""
+        meta = view.partitions[partition]
+        is_moving = meta.replicas.following is not None and not any(
+            self._is_lost(now, member.node) for member in meta.chain[-1].nodeset
         )
+        return not is_moving and self._renewal.is_due(now, partition, meta)
 
     @staticmethod
     def _balanced(view: View, leaders: Mapping[int, NodeId]) -> dict[int, NodeId]:

@@ -46,7 +46,8 @@ class SegmentRef(msgspec.Struct, frozen=True, array_like=True):
 class SegmentParams(msgspec.Struct, frozen=True, kw_only=True):
     """Parameters that are fixed for a segment's life.
 
-    The LSN of a record is ``base_lsn + offset``. Offsets are u32 and start at 0.
+    The LSN of a record is ``base_lsn + offset``. Offsets are u32 and start at 0. ``nodeset``,
+    ``replication`` and ``zones`` form its ``QuorumRule``.
     """
 
     partition: int
@@ -56,6 +57,7 @@ class SegmentParams(msgspec.Struct, frozen=True, kw_only=True):
     writer: Writer
     nodeset: tuple[Member, ...]
     replication: int
+    zones: tuple[str, ...] = ()
 
     @property
     def key(self) -> SegmentKey:
@@ -64,11 +66,6 @@ class SegmentParams(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def ref(self) -> SegmentRef:
         return SegmentRef(self.partition, self.index, self.epoch, self.writer.incarnation)
-
-    @property
-    def seal_quorum(self) -> int:
-        """The number of replicas to seal: any n - R + 1 share a member with every write quorum."""
-        return len(self.nodeset) - self.replication + 1
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True, gc=False):

@@ -17,6 +17,10 @@ from perdure.core.errors import MembershipRefused
 
 CLUSTER_KEY = "cluster"
 CLUSTER_FORMAT_VERSION = 1
+# A cluster gets this format with the zone quorum. Releases before 0.6.0 refuse it: they would
+# recover a segment by the wrong rule, and drop its zones when they change the chain.
+ZONE_QUORUM_FORMAT_VERSION = 2
+CLUSTER_FORMAT_VERSION_MAX = ZONE_QUORUM_FORMAT_VERSION
 NODES_PREFIX = "nodes/"
 
 
@@ -55,6 +59,17 @@ class MemberState(StrEnum):
     VOTER = "voter"
 
 
+class ZoneQuorum(StrEnum):
+    """Whether new segments commit a record only when it is in two zones.
+
+    ``AUTO``: not yet, but as soon as the cluster is ready for it. ``OFF``: an operator disabled it.
+    """
+
+    AUTO = "auto"
+    ON = "on"
+    OFF = "off"
+
+
 _STORAGE_STEPS = {
     StorageState.PROVISIONING: (
         StorageState.READ_WRITE,
@@ -82,11 +97,15 @@ _WORKER_STEPS = {
 
 
 class ClusterMeta(msgspec.Struct, frozen=True):
-    """The value of the register ``cluster``, fixed when the cluster is created.
+    """The value of the register ``cluster``.
 
     ``replication`` is the number of copies that commit a record, ``partition_replicas`` the number
-    of nodes that hold a partition's tables. Only the promotion of a single node to a cluster
-    changes these two.
+    of nodes that hold a partition's tables. The promotion of a single node to a cluster changes
+    these two.
+
+    ``continued_in`` is the zone in which an operator continued after the loss of the other one,
+    until the zone quorum is on again. If that zone has too few nodes, ``replication`` is lowered
+    and ``full_replication`` has the value to return to; otherwise it is 0.
     """
 
     format: int
@@ -95,6 +114,9 @@ class ClusterMeta(msgspec.Struct, frozen=True):
     partition_count: int
     replication: int = 1
     partition_replicas: int = 1
+    zone_quorum: ZoneQuorum = ZoneQuorum.AUTO
+    continued_in: str = ""
+    full_replication: int = 0
 
 
 class Addresses(msgspec.Struct, frozen=True):

@@ -1,6 +1,6 @@
-"""Chooses nodesets for new segments, replica sets for partitions, and leaders among the replicas.
+"""Chooses replica sets for partitions, and leaders among the replicas.
 
-All three functions change as little as possible, spread over zones first, and then balance. They
+Both functions change as little as possible, spread over zones first, and then balance. They
 are deterministic: every node computes the same result. The result is balanced if no node has two
 more than another, unless no move (for leaders: no chain of moves) could improve it.
 """
@@ -10,23 +10,10 @@ from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
-from perdure.cluster.protocol.log_types import Member, NodeId
+from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.hashing import hash_parts
 
 ReplicaSets = Mapping[int, tuple[NodeId, ...]]
-
-
-class LogCandidate(msgspec.Struct, frozen=True):
-    """A log server that may store new segments.
-
-    ``load`` counts the open segments that it stores already. ``is_alive`` is the failure detector's
-    opinion.
-    """
-
-    member: Member
-    zone: str = ""
-    load: int = 0
-    is_alive: bool = True
 
 
 class WorkerCandidate(msgspec.Struct, frozen=True):
@@ -41,52 +28,6 @@ class WorkerCandidate(msgspec.Struct, frozen=True):
     host: str = ""
     is_down: bool = False
     is_lost: bool = False
-
-
-# --- Nodesets -------------------------------------------------------------------------------------
-
-
-def choose_nodeset(
-    partition: int,
-    me: NodeId,
-    candidates: Sequence[LogCandidate],
-    previous: Collection[NodeId],
-    replication: int,
-) -> tuple[Member, ...] | None:
-    """Returns the replicas for a segment that ``me`` will write, preferably with ``me`` among them.
-
-    Members of the ``previous`` segment are preferred, unless they store more than their share. Log
-    servers that are down fill the remaining places. Without them, a segment that is opened while
-    one of three nodes restarts would have two replicas, and could not lose one of them even after
-    the restart. Returns None if fewer than ``replication`` candidates are alive.
-    """
-    if sum(candidate.is_alive for candidate in candidates) < replication:
-        return None
-    size = min(2 * replication - 1, len(candidates))
-    share = sum(candidate.load for candidate in candidates) / len(candidates) + 1
-    left = {candidate.member.node: candidate for candidate in candidates}
-    zones = Counter[str]()
-    chosen: list[Member] = []
-
-    def rank(candidate: LogCandidate) -> tuple[bool, bool, int, bool, bool, int, int]:
-        node = candidate.member.node
-        is_busy = candidate.load > share
-        return (
-            node != me,
-            not candidate.is_alive,
-            zones[candidate.zone],
-            is_busy,
-            node not in previous,
-            candidate.load,
-            hash_parts(partition, node),
-        )
-
-    while len(chosen) < size:
-        candidate = min(left.values(), key=rank)
-        del left[candidate.member.node]
-        zones[candidate.zone] += 1
-        chosen.append(candidate.member)
-    return tuple(chosen)
 
 
 # --- Replica sets ---------------------------------------------------------------------------------

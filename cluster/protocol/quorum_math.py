@@ -1,14 +1,87 @@
-"""Flexible-quorum arithmetic for a segment with n replicas, of which R must store each record.
+"""The quorums of a segment. All of them are derived from ``QuorumRule.is_write_quorum``.
 
-A write quorum is any R replicas; a seal quorum is any n - R + 1. Each seal quorum shares a replica
-with each write quorum (Howard et al., Flexible Paxos, 2016). With ``R > n / 2`` two writers can't
-both commit, even if metadata is wrong (I-20).
+A write quorum is any R of the n replicas, in at least two zones if the segment records zones. A
+seal quorum is any set whose complement is not a write quorum, so it shares a replica with each
+write quorum (Howard et al., Flexible Paxos, 2016). With ``R > n / 2`` two writers can't both
+commit, even if metadata is wrong (I-20).
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import combinations
 
-from perdure.cluster.protocol.log_types import Member, NodeId
+import msgspec
+
+from perdure.cluster.protocol.log_types import Member, NodeId, SegmentParams
 from perdure.core.invariant import invariant
+
+
+class QuorumRule(msgspec.Struct, frozen=True):
+    """The replicas of a segment, and which sets of them commit a record.
+
+    ``zones`` is empty if only the number of copies matters. Otherwise it has the zone of each
+    member of ``nodeset`` at the time the segment was opened. A member without a zone counts as a
+    copy but not as a zone, because it may be in any of them.
+
+    The methods take distinct nodes of the nodeset.
+    """
+
+    nodeset: tuple[Member, ...]
+    replication: int
+    zones: tuple[str, ...] = ()
+
+    @property
+    def nodes(self) -> list[NodeId]:
+        return [member.node for member in self.nodeset]
+
+    def is_write_quorum(self, nodes: Collection[NodeId]) -> bool:
+        """True if a record is committed once these nodes have it (I-4, I-27)."""
+        if len(nodes) < self.replication:
+            return False
+        if not self.zones:
+            return True
+        placed = zip(self.nodeset, self.zones, strict=True)
+        return len({zone for member, zone in placed if zone and member.node in nodes}) > 1
+
+    def is_seal_quorum(self, nodes: Collection[NodeId]) -> bool:
+        """True if nothing can be committed without these nodes."""
+        return not self.is_write_quorum([m.node for m in self.nodeset if m.node not in nodes])
+
+    def is_count_enough(self) -> bool:
+        """True if any R replicas are a write quorum, as with one replica in each zone."""
+        return all(map(self.is_write_quorum, combinations(self.nodes, self.replication)))
+
+    def complete_quorum(
+        self, holders: Collection[NodeId], candidates: Sequence[NodeId]
+    ) -> list[NodeId] | None:
+        """Returns the candidates that ``holders`` need for a write quorum, or None if all fail to.
+
+        Earlier candidates are preferred, and none of the result is redundant.
+        """
+        for count in range(len(candidates) + 1):
+            if self.is_write_quorum([*holders, *candidates[:count]]):
+                break
+        else:
+            return None
+        needed = list(candidates[:count])
+        for node in reversed(needed[:-1]):
+            others = [other for other in needed if other != node]
+            if self.is_write_quorum([*holders, *others]):
+                needed = others
+        return needed
+
+    def committed_tail(self, acked_tails: Mapping[NodeId, int]) -> int:
+        """Returns the highest tail that a write quorum has acknowledged."""
+        holders: list[NodeId] = []
+        for node in sorted(acked_tails, key=acked_tails.__getitem__, reverse=True):
+            holders.append(node)
+            if self.is_write_quorum(holders):
+                return acked_tails[node]
+        return 0
+
+
+def rule_of(params: SegmentParams) -> QuorumRule:
+    """Returns the quorum rule of a segment."""
+    return QuorumRule(params.nodeset, params.replication, params.zones)
 
 
 def check_nodeset_size(nodes: int, replication: int) -> None:
@@ -22,7 +95,7 @@ def check_nodeset_size(nodes: int, replication: int) -> None:
 
 
 def committed_tail(acked_tails: Iterable[int], replication: int) -> int:
-    """Returns the R-th largest acknowledged tail: everything below it is on a write quorum."""
+    """A faster ``QuorumRule.committed_tail`` for segments where any R replicas are a quorum."""
     ordered = sorted(acked_tails, reverse=True)
     return ordered[replication - 1] if len(ordered) >= replication else 0
 
@@ -37,28 +110,30 @@ def recovered_tail(kgt: int, held: Iterable[int]) -> int:
 
 
 class Confirmations:
-    """Counts how many replicas confirm that their segment isn't sealed.
+    """Collects the replicas that confirm that their segment isn't sealed.
 
-    R confirmations prove that no later segment existed when the replicas answered. A process that
-    opens a later segment first seals n - R + 1 replicas, and one of these would be among the R.
+    A write quorum of confirmations proves that no later segment existed when the replicas were
+    asked. A process that opens a later segment first seals a seal quorum, which includes one of
+    them.
     """
 
-    def __init__(self, nodeset: Iterable[Member], replication: int) -> None:
-        self._nodes = {member.node for member in nodeset}
-        self._replication = replication
-        self._responses: dict[NodeId, bool] = {}
+    def __init__(self, rule: QuorumRule) -> None:
+        self._rule = rule
+        self._possible = {member.node for member in rule.nodeset}
+        self._confirmed: set[NodeId] = set()
 
     def add(self, node: NodeId, is_confirmed: bool) -> None:
-        """Records a replica's response; a later one replaces it."""
-        if node in self._nodes:
-            self._responses[node] = is_confirmed
+        """Records a replica's response. Each replica responds once."""
+        if not is_confirmed:
+            self._possible.discard(node)
+        elif node in self._possible:
+            self._confirmed.add(node)
 
     @property
     def is_confirmed(self) -> bool:
-        return sum(self._responses.values()) >= self._replication
+        return self._rule.is_write_quorum(self._confirmed)
 
     @property
     def is_refuted(self) -> bool:
-        """True if R confirmations can no longer be reached."""
-        refusals = sum(not answer for answer in self._responses.values())
-        return len(self._nodes) - refusals < self._replication
+        """True if a write quorum of confirmations can no longer be reached."""
+        return not self._rule.is_write_quorum(self._possible)

@@ -9,6 +9,7 @@ at the LSN where the one before it ends.
 import msgspec
 
 from perdure.cluster.protocol.log_types import Member, NodeId, SegmentParams, Writer
+from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.core.errors import MembershipRefused
 from perdure.core.invariant import invariant
 
@@ -19,7 +20,7 @@ class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
     """A segment in the chain. ``tail_lsn`` is its exclusive end, or None while the segment is open.
 
     ``is_under_replicated``: the segment was closed with fewer than ``replication`` copies of its
-    last records, because an operator's policy allowed that.
+    last records, because an operator's policy allowed that. ``zones``: as in ``QuorumRule``.
     """
 
     index: int
@@ -30,6 +31,11 @@ class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
     nodeset: tuple[Member, ...]
     replication: int
     is_under_replicated: bool = False
+    zones: tuple[str, ...] = ()
+
+    @property
+    def rule(self) -> QuorumRule:
+        return QuorumRule(self.nodeset, self.replication, self.zones)
 
     def params(self, partition: int) -> SegmentParams:
         """Returns the parameters that the segment's replicas and sequencer use."""
@@ -41,6 +47,7 @@ class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
             writer=self.writer,
             nodeset=self.nodeset,
             replication=self.replication,
+            zones=self.zones,
         )
 
 
@@ -132,6 +139,7 @@ def extend(
     nodeset: tuple[Member, ...],
     replication: int,
     is_under_replicated: bool = False,
+    zones: tuple[str, ...] = (),
 ) -> PartitionMeta | None:
     """Closes the open segment at ``tail_offset`` and opens the next one in the claimed epoch.
 
@@ -153,8 +161,9 @@ def extend(
         chain[-1] = msgspec.structs.replace(
             last, tail_lsn=base_lsn, is_under_replicated=is_under_replicated
         )
+    epoch, writer = own_claim.epoch, own_claim.writer
     chain.append(
-        SegmentMeta(index, base_lsn, None, own_claim.epoch, own_claim.writer, nodeset, replication)
+        SegmentMeta(index, base_lsn, None, epoch, writer, nodeset, replication, False, zones)
     )
     return msgspec.structs.replace(meta, chain=tuple(chain), allowed=None)
 

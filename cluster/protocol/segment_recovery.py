@@ -7,7 +7,7 @@ over.
 
 Invariants: only members of the nodeset with a synced seal count, identified by node and disk. The
 tail is the first offset at or above the highest kgt that none of them holds (I-8). Recovery ends
-only when every offset from kgt to the tail has R synced copies (I-9), unless fewer are allowed.
+only when every offset from kgt to the tail is on a write quorum (I-9), unless less is allowed.
 
 With ``Survivors``, recovery needs no quorum: an operator confirmed that the other disks are lost.
 Then all survivors must respond, and commits that none of them has are lost.
@@ -18,7 +18,7 @@ from collections.abc import Collection
 import msgspec
 
 from perdure.cluster.protocol.log_types import Member, SealOk, SegmentParams
-from perdure.cluster.protocol.quorum_math import recovered_tail
+from perdure.cluster.protocol.quorum_math import recovered_tail, rule_of
 from perdure.core.invariant import invariant
 
 _RANGE_RECORDS_MAX = 1024
@@ -74,7 +74,7 @@ class Permissions(msgspec.Struct, frozen=True):
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """The result: everything below ``tail`` is committed or has R synced copies.
+    """The result: everything below ``tail`` is committed or synced on a write quorum.
 
     With ``Survivors``, records below ``holes_below`` may be missing; 0 means that none above kgt
     are.
@@ -92,10 +92,9 @@ class RecoveryCore:
     """Recovers one segment, once."""
 
     def __init__(self, params: SegmentParams, permissions: Permissions) -> None:
-        self._params = params
+        self._rule = rule_of(params)
         self._survivors = survivors = permissions.survivors
         self._members = params.nodeset if survivors is None else survivors.members
-        self._needed = params.seal_quorum if survivors is None else len(survivors.members)
         self._is_degraded_allowed = permissions.is_degraded_allowed or survivors is not None
         self._replies: dict[Member, SealOk] = {}
         self._crcs: dict[int, int] = {}
@@ -103,7 +102,7 @@ class RecoveryCore:
         self._unavailable: set[Member] = set()
         self._kgt = 0
         self._tail: int | None = None
-        if not self._needed:
+        if not self._members:
             self._find_tail()
 
     @property
@@ -120,7 +119,7 @@ class RecoveryCore:
             return
         self._unavailable.discard(member)
         self._replies[member] = reply
-        if len(self._replies) >= self._needed:
+        if self._has_enough_seals():
             self._find_tail()
 
     def on_repaired(self, repair: Repair) -> None:
@@ -146,17 +145,20 @@ class RecoveryCore:
             return Seal(asked) if asked else Wait("seal_quorum", self.unanswered)
         repairs: dict[tuple[Member, Member], list[int]] = {}
         is_short = False
+        previous: set[Member] | None = None
+        targets: list[Member] = []
         for offset in sorted(self._copies):
             copies = self._copies[offset]
-            needed = self._params.replication - len(copies)
-            if needed <= 0:
+            if self._rule.is_write_quorum([member.node for member in copies]):
                 continue
             sources = [m for m in self._members if m in copies - self._unavailable]
-            targets = self._targets(copies)
-            is_short = is_short or len(targets) < needed
+            if copies != previous:  # neighbouring offsets are mostly on the same replicas
+                previous = copies
+                targets, is_complete = self._targets(copies)
+                is_short = is_short or not is_complete
             if not sources:
                 return Wait("repair_source", tuple(m for m in self._members if m in copies))
-            for target in targets[:needed]:
+            for target in targets:
                 repairs.setdefault((sources[0], target), []).append(offset)
         if repairs:
             return Copy(tuple(_ranges(repairs)))
@@ -171,10 +173,19 @@ class RecoveryCore:
         offsets = range(tail - 1, self._kgt - 1, -1)
         return next((offset + 1 for offset in offsets if offset not in self._copies), 0)
 
-    def _targets(self, copies: Collection[Member]) -> list[Member]:
-        """Returns the members that can take copies, sealed ones first."""
+    def _has_enough_seals(self) -> bool:
+        if self._survivors is not None:
+            return not self.unanswered
+        return self._rule.is_seal_quorum([member.node for member in self._replies])
+
+    def _targets(self, copies: Collection[Member]) -> tuple[list[Member], bool]:
+        """Returns the members to copy to, preferably sealed ones, and whether they are enough."""
         available = [m for m in self._members if m not in copies and m not in self._unavailable]
-        return sorted(available, key=lambda member: member not in self._replies)
+        available.sort(key=lambda member: member not in self._replies)
+        needed = self._rule.complete_quorum([m.node for m in copies], [m.node for m in available])
+        if needed is None:
+            return available, False
+        return [member for member in available if member.node in needed], True
 
     def _find_tail(self) -> None:
         self._kgt = max((reply.kgt for reply in self._replies.values()), default=0)

@@ -1,12 +1,15 @@
 """The only writer of an open segment: assigns offsets, sends batches to the replicas, and commits.
 
-An offset is assigned once (I-1). It is committed when R replicas have acknowledged a tail above it
-to *this* sequencer; commits form a prefix (I-4). A replica may skip only records below the
+An offset is assigned once (I-1). It is committed when a write quorum has acknowledged a tail above
+it to *this* sequencer; commits form a prefix (I-4). A replica may skip only records below the
 committed tail that the same message names (I-5). A new process or epoch opens a new segment.
 
 A batch goes at once to as many replicas as a commit needs. The others are *deferred*: they get what
 has gathered, once per tick, and replace a replica that is down or slow. Batches stay in memory
 until all replicas have them. A replica that lags too far skips committed records.
+
+If the segment spans zones, the sequencer measures how long each replica takes to acknowledge, and
+defers the distant ones.
 """
 
 from collections import deque
@@ -29,13 +32,14 @@ from perdure.cluster.protocol.log_types import (
     StoreAck,
     StoreRefused,
 )
-from perdure.cluster.protocol.quorum_math import check_nodeset_size, committed_tail
+from perdure.cluster.protocol.quorum_math import check_nodeset_size, committed_tail, rule_of
 from perdure.core.invariant import invariant
 from perdure.core.limits import (
     COMMIT_STALL_MS,
     DEFERRED_BYTES_MAX,
     FABRIC_QUEUE_BYTES_HIGH,
     PEER_IN_FLIGHT_BYTES_MAX,
+    PEER_NEARER_MS,
     PEER_SLOW_MS,
     REPLICA_BACKLOG_BYTES_MAX,
     REPLICA_BACKLOG_MS_MAX,
@@ -47,6 +51,8 @@ from perdure.core.limits import (
 from perdure.storage.wal_format import Record, encode_own_record, encode_record
 
 _OFFSETS_MAX = 1 << 31
+# Weight of a round trip that is longer than the estimate. A shorter one replaces the estimate.
+_ROUND_TRIP_GAIN = 0.125
 
 
 class Batch(msgspec.Struct):
@@ -112,6 +118,9 @@ class ReplicaProgress(msgspec.Struct):
     refusal: further refusals for the same gap cause no resend. ``kgt`` is the committed tail that
     the replica was sent last. Commits wait for a replica that ``is_slow``, and not for one that
     ``is_deferred``.
+
+    ``round_trip_s`` estimates the time from a store to its ack, if the segment spans zones. The
+    store that is being timed was sent at ``timed_since`` and ends at ``timed_tail``, or that is 0.
     """
 
     member: Member
@@ -124,6 +133,9 @@ class ReplicaProgress(msgspec.Struct):
     kgt: int = 0
     is_deferred: bool = False
     is_slow: bool = False
+    round_trip_s: float | None = None
+    timed_tail: int = 0
+    timed_since: float = 0.0
 
     def start_timeout(self, now: float) -> None:
         """Starts the timeout for an ack, unless an earlier one is still running."""
@@ -142,6 +154,10 @@ class SequencerCore:
     ) -> None:
         check_nodeset_size(len(params.nodeset), params.replication)
         self.params = params
+        self._rule = rule_of(params)
+        self._spans_zones = bool(params.zones)
+        self._is_count_enough = self._rule.is_count_enough()
+        self._has_new_round_trips = False
         self._queued = queued
         self.next_offset = 0
         self.committed = 0
@@ -187,8 +203,11 @@ class SequencerCore:
         )
 
     def prefer_replicas(self, nodes: Sequence[NodeId]) -> None:
-        """Sends records first to these nodes, because followers read there."""
-        if nodes != self._preferred:
+        """Sends records first to these nodes, because followers read there.
+
+        In a segment that spans zones, distance decides instead.
+        """
+        if nodes != self._preferred and not self._spans_zones:
             self._preferred = nodes
             self._remote_peers.sort(key=lambda peer: peer.member.node not in nodes)
             self._assign_deferred()
@@ -288,6 +307,8 @@ class SequencerCore:
                 invariant(first <= self.committed, "only committed records are skipped (I-5)")
                 peer.sent = first
             sends.extend((peer.member.node, store) for store in self._next_batches(peer, room))
+            if self._spans_zones and not peer.timed_tail and peer.sent > peer.acked:
+                peer.timed_tail, peer.timed_since = peer.sent, now
         return sends
 
     def _next_batches(self, peer: ReplicaProgress, room: int) -> list[Store]:
@@ -338,6 +359,8 @@ class SequencerCore:
             peer.sent = max(peer.sent, peer.acked)
             peer.waiting_since = now
             peer.rewound_to = None
+            if 0 < peer.timed_tail <= peer.acked:
+                self._record_round_trip(peer, now - peer.timed_since)
             if peer.is_slow:
                 peer.is_slow = False
                 self._assign_deferred()
@@ -382,6 +405,7 @@ class SequencerCore:
         peer.waiting_since = now
         peer.rewound_to = None
         peer.is_slow = False
+        peer.timed_tail = 0
         self._assign_deferred()
         return self._commit(now)
 
@@ -410,13 +434,15 @@ class SequencerCore:
         for peer in self._peers.values():
             waits = peer.state is PeerState.LIVE and peer.sent > peer.acked
             waited_ms = (now - peer.waiting_since) * 1000 if waits else 0.0
-            if waited_ms > PEER_SLOW_MS:
+            if waited_ms > PEER_SLOW_MS + 1000 * (peer.round_trip_s or 0.0):
                 self._mark_slow(peer)
             if waited_ms > STORE_RETRY_MS and not peer.is_local:
                 peer.waiting_since = now
                 if not self._queued(peer.member.node):  # else it may still be queued
                     peer.sent = peer.acked
                     peer.rewound_to = None
+        if self._has_new_round_trips:
+            self._order_by_distance()
         self._release_batches(now)
         is_idle = self.next_offset - len(self._batch) == self.committed
         if self.stopped is not None or is_idle or not self._remote_peers:
@@ -433,11 +459,13 @@ class SequencerCore:
     # --- Internals ------------------------------------------------------------------------------
 
     def _commit(self, now: float) -> Committed | None:
-        if self._remote_peers:
+        if not self._remote_peers:
+            tail = self._peers[self.params.writer.node].acked
+        elif self._is_count_enough:
             tails = [peer.acked for peer in self._peers.values()]
             tail = committed_tail(tails, self.params.replication)
         else:
-            tail = self._peers[self.params.writer.node].acked
+            tail = self._rule.committed_tail({n: peer.acked for n, peer in self._peers.items()})
         has_advanced = tail > self.committed
         for _ in range(tail - self.committed):
             self._window_bytes -= self._sizes.popleft()
@@ -474,13 +502,36 @@ class SequencerCore:
             peer.is_slow = True
             self._assign_deferred()
 
+    def _record_round_trip(self, peer: ReplicaProgress, seconds: float) -> None:
+        known = peer.round_trip_s
+        if known is not None and seconds > known:
+            seconds = known + (seconds - known) * _ROUND_TRIP_GAIN
+        peer.round_trip_s, peer.timed_tail = seconds, 0
+        self._has_new_round_trips = True
+
+    def _order_by_distance(self) -> None:
+        """Puts the nearest replicas first. A deferred one moves up only if it is clearly nearer."""
+        self._has_new_round_trips = False
+        self._remote_peers.sort(
+            key=lambda peer: (peer.round_trip_s or 0.0) + peer.is_deferred * PEER_NEARER_MS / 1000
+        )
+        self._assign_deferred()
+
     def _assign_deferred(self) -> None:
-        """Defers the replicas that no commit needs while enough others are live and fast."""
-        needed = self.params.replication
-        for peer in (*self._local_peers, *self._remote_peers):
-            is_well = peer.state is PeerState.LIVE and not peer.is_slow
-            peer.is_deferred = is_well and needed <= 0
-            needed -= is_well
+        """Defers the replicas that no commit needs while enough others are live and fast.
+
+        A replica at an unknown distance is neither deferred nor relied on.
+        """
+        local = [p.member.node for p in self._local_peers if self._is_reliable(p)]
+        remote = [p.member.node for p in self._remote_peers if self._is_reliable(p)]
+        needed = self._rule.complete_quorum(local, remote)
+        for peer in self._remote_peers:
+            node = peer.member.node
+            peer.is_deferred = needed is not None and node in remote and node not in needed
+
+    def _is_reliable(self, peer: ReplicaProgress) -> bool:
+        is_measured = peer.is_local or not self._spans_zones or peer.round_trip_s is not None
+        return peer.state is PeerState.LIVE and not peer.is_slow and is_measured
 
     def _rewind(self, peer: ReplicaProgress, tail: int, now: float) -> None:
         if tail >= peer.acked and peer.rewound_to != tail:
@@ -492,8 +543,8 @@ class SequencerCore:
             return None
         peer.state = PeerState.SEALED
         self._assign_deferred()
-        sealed = sum(each.state is PeerState.SEALED for each in self._peers.values())
-        if sealed >= self.params.seal_quorum:
+        sealed = [n for n, each in self._peers.items() if each.state is PeerState.SEALED]
+        if self._rule.is_seal_quorum(sealed):
             return self._stop(reason)
         return ReplicaSealed(peer.member.node, reason)
 

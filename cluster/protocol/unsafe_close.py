@@ -25,7 +25,7 @@ class SurvivingReplica(msgspec.Struct, frozen=True):
 
 
 class Examination(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a segment that lost disks. ``needed`` replicas allow a regular takeover.
+    """The state of a segment that lost disks. Any ``needed`` replicas allow a regular takeover.
 
     ``unreachable`` replicas may still return, ``lost`` ones don't. Everything below ``known_lsn``
     was committed. The segment ends at or above ``tail_lsn``. Records below ``begins_lsn`` may be
@@ -120,9 +120,9 @@ def _replica(member: Member, base_lsn: int, state: SegmentState | None) -> Survi
 def _with_refusal(found: Examination, applied_lsn: int) -> Examination:
     refusal: str | None = None
     count = len(found.counted)
-    if count >= found.needed:
+    if found.segment.rule.is_seal_quorum([replica.member.node for replica in found.counted]):
         refusal = (
-            f"{count} of its replicas respond, and {found.needed} are enough for a regular "
+            f"{count} of its replicas respond, which is enough for a regular "
             "takeover, which loses nothing: `perdure cluster status` shows what it waits for"
         )
     elif found.unreachable:

@@ -199,7 +199,6 @@ class ClusterRuntime:
             sender=self._replication_sender,
             batcher=self._batcher,
             nodeset=lambda partition: self.plane.nodeset(partition),
-            replication=self._replication,
             announcement=self._factory.announcement,
             register=lambda partition: self.plane.membership.partition_register(partition),
             on_opened=self._on_opened,
@@ -387,11 +386,6 @@ class ClusterRuntime:
             self._reported_leaders[PartitionId(partition)] = epoch, writer
             self.gateway.on_leader_changed(PartitionId(partition))
 
-    def _replication(self) -> int:
-        cluster = self.plane.membership.cluster
-        assert cluster is not None  # known before any partition is led
-        return cluster.replication
-
     def _first_lsn(self, partition: int) -> int:
         """Returns the first LSN in the partition's chain. Replicas may have trimmed further."""
         meta = self.plane.membership.partitions[partition]
@@ -518,8 +512,8 @@ class _PartitionDisks:
         opened = segment_chain.open_segment(membership.partitions[partition])
         if opened is None:
             return False
-        lost = sum(is_lost_for_good(membership.nodes, member) for member in opened.nodeset)
-        return len(opened.nodeset) - lost < opened.replication
+        left = [m.node for m in opened.nodeset if not is_lost_for_good(membership.nodes, m)]
+        return not opened.rule.is_write_quorum(left)
 
     def has_only_tables(self, partition: int, lsn: int, holders: tuple[Member, ...]) -> bool:
         """Returns True if a record is in the tables of other replicas, and in no log any longer.

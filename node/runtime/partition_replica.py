@@ -20,6 +20,7 @@ from perdure.cluster.log.segment_log import LogBatcher, SegmentLog
 from perdure.cluster.log.takeover import Plan, Takeover, check_history, take_over
 from perdure.cluster.metadata.register_store import MetadataStore, Versioned
 from perdure.cluster.protocol.log_types import Member, NodeId, SegmentParams, Writer
+from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.cluster.protocol.segment_chain import last_unsafe_epoch
 from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.transport.interface import Transport
@@ -76,8 +77,7 @@ class ReplicaPorts(msgspec.Struct, frozen=True, kw_only=True):
     log_server: LogServer
     sender: ReplicationSender
     batcher: LogBatcher
-    nodeset: Callable[[int], tuple[Member, ...]]
-    replication: Callable[[], int]
+    nodeset: Callable[[int], QuorumRule]
     announcement: Callable[[int], Announce]
     register: Callable[[int], Versioned | None]
     on_opened: Callable[[int, Takeover], None]
@@ -157,10 +157,12 @@ class PartitionReplica:
         ports = self._ports
         known = None if self._has_unfinished_claim else ports.register(self._partition)
         self._has_unfinished_claim = True
+        rule = ports.nodeset(self._partition)
         plan = Plan(
             sender=ports.sender,
-            nodeset=ports.nodeset(self._partition),
-            replication=ports.replication(),
+            nodeset=rule.nodeset,
+            replication=rule.replication,
+            zones=rule.zones,
             reason=reason,
             seen_epoch=seen_epoch,
             known=known,

@@ -119,14 +119,14 @@ def test_verify_passes_if_only_the_next_trim_is_missing(
 
 def test_seal_asks_for_confirmation(terminal: Terminal, admin: FakeAdminServer) -> None:
     path = "/perdure/logs/0/seal"
-    sealed = SealResult(4, MEMBERS[:2], MEMBERS[2:], 2)
+    sealed = SealResult(4, MEMBERS[:2], MEMBERS[2:], True)
     admin.documents["PATCH", path] = (200, to_document(seal_json(PART, sealed, SEEN)))
     address = ("--admin-url", admin.url)
     done = terminal.type("log", "seal", "0", *address, answer="n\n")
     assert (done.code, admin.requests) == (exit_codes.INTERRUPTED, [])
     done = terminal.type("log", "seal", "0", "--yes", *address)
     assert (done.code, "node-1, node-2" in done.out) == (0, True)
-    too_few = SealResult(4, MEMBERS[:1], MEMBERS[1:], 2)
+    too_few = SealResult(4, MEMBERS[:1], MEMBERS[1:], False)
     admin.documents["PATCH", path] = (200, to_document(seal_json(PART, too_few, SEEN)))
     done = terminal.type("log", "seal", "0", "--yes", *address)
     assert (done.code, "may still commit" in done.err) == (exit_codes.FAILED, True)

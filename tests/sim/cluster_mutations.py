@@ -1,6 +1,6 @@
 """Mutations that each break a rule of a cluster. The simulation must notice every one."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any
 
@@ -12,7 +12,8 @@ from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.segment_recovery import Recoverer
 from perdure.cluster.protocol.log_messages import TailState
 from perdure.cluster.protocol.log_replica import Segment
-from perdure.cluster.protocol.log_types import SegmentKey, SegmentParams
+from perdure.cluster.protocol.log_types import NodeId, SegmentKey
+from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.cluster.protocol.segment_recovery import Recovered
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId
@@ -108,8 +109,8 @@ def _never_reset(self: DeliveryDeadline) -> None:
     """Never resets a connection because data isn't acknowledged."""
 
 
-def _seal_short(self: SegmentParams) -> int:
-    return max(1, len(self.nodeset) - self.replication)
+def _seal_short(self: QuorumRule, nodes: Collection[NodeId]) -> bool:
+    return len(nodes) >= max(1, len(self.nodeset) - self.replication)
 
 
 MUTATIONS = (
@@ -127,9 +128,7 @@ MUTATIONS = (
         "followers read what isn't committed",
         ((LogServer, "tail", _read_to_the_end), (LogServer, "_readable", _readable_to_the_end)),
     ),
-    Mutation(
-        "seal by n - R", ((SegmentParams, "seal_quorum", property(_seal_short)),), range(10, 40)
-    ),
+    Mutation("seal by n - R", ((QuorumRule, "is_seal_quorum", _seal_short),), range(10, 40)),
     Mutation(
         "a paused leader doesn't confirm its leadership",
         ((Fence, "is_fresh", _always_fresh),),

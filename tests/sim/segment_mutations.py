@@ -4,7 +4,7 @@ one.
 A mutation replaces a method of a state machine, or changes the ``Rules`` of the simulation.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 
 import msgspec
@@ -13,15 +13,16 @@ from tests.sim.segment_actors import Rules
 from perdure.cluster.protocol.log_replica import ReplicaCore, Segment
 from perdure.cluster.protocol.log_types import (
     Member,
+    NodeId,
     SealOk,
     SegmentKey,
-    SegmentParams,
     SegmentRef,
     SegmentState,
     Store,
     StoreAck,
     StoreRefused,
 )
+from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.cluster.protocol.segment_recovery import Recovered, RecoveryCore, Seal, Step, Wait
 from perdure.cluster.protocol.sequencer import Event, SequencerCore
 from perdure.storage.wal_format import Frame, FrameHeader, FrameType
@@ -37,8 +38,8 @@ HELLO = SequencerCore.on_hello
 FIND_TAIL = RecoveryCore._find_tail
 
 
-def _seal_short(params: SegmentParams) -> int:
-    return max(1, len(params.nodeset) - params.replication)
+def _seal_short(rule: QuorumRule, nodes: Collection[NodeId]) -> bool:
+    return len(nodes) >= max(1, len(rule.nodeset) - rule.replication)
 
 
 def _forget_seals(core: ReplicaCore, header: FrameHeader, body: bytes) -> None:
@@ -175,9 +176,7 @@ class Mutation:
 MUTATIONS = (
     Mutation(
         name="seal by n - R",
-        patches=(
-            ("perdure.cluster.protocol.log_types.SegmentParams.seal_quorum", property(_seal_short)),
-        ),
+        patches=(("perdure.cluster.protocol.quorum_math.QuorumRule.is_seal_quorum", _seal_short),),
     ),
     Mutation(name="reply before the sync", rules=Rules(replies_follow_sync=False)),
     Mutation(

@@ -154,7 +154,7 @@ class FakeReplica:
         if opened is not None:
             await self._seal(opened)
         assert claimed.claim is not None
-        nodeset = self.life.plane.nodeset(self.partition)
+        nodeset = self.life.plane.nodeset(self.partition).nodeset
         extended = segment_chain.extend(claimed, claimed.claim, 1, nodeset, REPLICATION)
         assert extended is not None
         await self._write(version, extended)

@@ -112,7 +112,7 @@ def disjoint(spans: Spans) -> Spans:
 def test_copies_are_counted_per_offset(held: list[Spans]) -> None:
     digests = [[Extent(first, count, 0) for first, count in each] for each in held]
     parts = coverage(digests, 2, 18)
-    counted = {o: copies for first, end, copies in parts for o in range(first, end)}
+    counted = {o: len(holders) for first, end, holders in parts for o in range(first, end)}
     assert counted == {
         o: sum(any(first <= o < first + count for first, count in each) for each in held)
         for o in range(2, 18)

@@ -9,28 +9,17 @@ from functools import partial
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
-from perdure.cluster.protocol.log_types import Member, NodeId
+from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.placement import (
-    LogCandidate,
     WorkerCandidate,
-    choose_nodeset,
     place_leaders,
     place_replicas,
 )
-from perdure.cluster.protocol.quorum_math import check_nodeset_size
 
 
 def _ids(*nodes: int) -> tuple[NodeId, ...]:
     return tuple(NodeId(node) for node in nodes)
-
-
-def _logs(count: int, zones: int = 0) -> list[LogCandidate]:
-    return [
-        LogCandidate(Member(NodeId(n), b"%d" % n), f"z{n % zones}" if zones else "")
-        for n in range(1, count + 1)
-    ]
 
 
 def _workers(count: int, zones: int = 0) -> list[WorkerCandidate]:
@@ -41,86 +30,6 @@ def _workers(count: int, zones: int = 0) -> list[WorkerCandidate]:
 
 def _unplaced(count: int) -> dict[int, tuple[NodeId, ...]]:
     return dict.fromkeys(range(count), ())
-
-
-def _nodes(members: tuple[Member, ...] | None) -> list[int]:
-    assert members is not None
-    return [member.node for member in members]
-
-
-# --- Nodesets -----------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("candidates", "replication", "size"),
-    [(1, 1, 1), (5, 1, 1), (2, 2, 2), (3, 2, 3), (9, 2, 3), (3, 3, 3), (4, 3, 4), (9, 3, 5)],
-)
-def test_nodeset_has_at_most_2r_minus_1_replicas(
-    candidates: int, replication: int, size: int
-) -> None:
-    chosen = choose_nodeset(0, NodeId(1), _logs(candidates), (), replication)
-    assert len(set(_nodes(chosen))) == size
-    check_nodeset_size(size, replication)
-
-
-def test_nodeset_needs_enough_live_nodes() -> None:
-    assert choose_nodeset(0, NodeId(1), _logs(1), (), 2) is None
-    assert choose_nodeset(0, NodeId(1), [], (), 1) is None
-
-
-def test_dead_log_servers_only_fill_up_a_nodeset() -> None:
-    logs = _logs(3)
-    logs[1] = replace(logs[1], is_alive=False)
-    assert sorted(_nodes(choose_nodeset(0, NodeId(1), logs, (), 2))) == [1, 2, 3]
-    # If there are enough others, it is left out.
-    many = [*logs, LogCandidate(Member(NodeId(4), b"4"), load=9)]
-    assert sorted(_nodes(choose_nodeset(0, NodeId(1), many, _ids(2), 2))) == [1, 3, 4]
-    logs[2] = replace(logs[2], is_alive=False)
-    assert choose_nodeset(0, NodeId(1), logs, (), 2) is None
-
-
-def test_nodeset_starts_with_the_writer() -> None:
-    for partition in range(50):
-        assert _nodes(choose_nodeset(partition, NodeId(7), _logs(9, 3), (), 2))[0] == 7
-        assert 12 not in _nodes(choose_nodeset(partition, NodeId(12), _logs(9, 3), (), 2))
-
-
-def test_previous_members_are_kept_unless_overloaded() -> None:
-    chosen = choose_nodeset(0, NodeId(1), _logs(9), _ids(4, 6), 2)
-    assert sorted(_nodes(chosen)) == [1, 4, 6]
-    candidates = [
-        LogCandidate(candidate.member, load=5 if candidate.member.node == 4 else 0)
-        for candidate in _logs(9)
-    ]
-    assert 4 not in _nodes(choose_nodeset(0, NodeId(1), candidates, _ids(4, 6), 2))
-
-
-@given(
-    st.integers(1, 12), st.integers(1, 4), st.integers(1, 3), st.integers(0, 99), st.integers(1, 12)
-)
-def test_nodeset_spreads_over_zones(
-    candidates: int, zones: int, replication: int, partition: int, me: int
-) -> None:
-    logs = _logs(candidates, zones)
-    chosen = choose_nodeset(partition, NodeId(me), logs, _ids(2, 4, 6), replication)
-    if candidates < replication:
-        assert chosen is None
-        return
-    zone = {candidate.member.node: candidate.zone for candidate in logs}
-    used = Counter(zone[NodeId(node)] for node in _nodes(chosen))
-    room = Counter(zone.values())
-    for one, other in itertools.permutations(room, 2):
-        # No zone has two more than another one that has unused nodes.
-        assert used[one] - used[other] <= 1 or used[other] == room[other]
-
-
-def test_nodesets_spread_over_log_servers() -> None:
-    named = Counter(
-        node
-        for partition in range(300)
-        for node in _nodes(choose_nodeset(partition, NodeId(1 + partition % 6), _logs(6), (), 2))
-    )
-    assert max(named.values()) - min(named.values()) < 60
 
 
 # --- Replica sets -------------------------------------------------------------------------------

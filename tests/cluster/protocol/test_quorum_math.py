@@ -1,14 +1,16 @@
 """Tests the arithmetic of quorums against all subsets of replicas."""
 
+import random
 from itertools import combinations, product
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from perdure.cluster.protocol.log_types import Member, NodeId, SegmentParams, Writer
+from perdure.cluster.protocol.log_types import Member, NodeId
 from perdure.cluster.protocol.quorum_math import (
     Confirmations,
+    QuorumRule,
     check_nodeset_size,
     committed_tail,
     recovered_tail,
@@ -47,24 +49,64 @@ def test_allowed_nodeset_sizes(nodes: int, replication: int) -> None:
 
 @pytest.mark.parametrize(("nodes", "replication"), sorted(ALLOWED))
 def test_seal_quorums_meet_write_quorums(nodes: int, replication: int) -> None:
-    members = tuple(Member(NodeId(n + 1), b"") for n in range(nodes))
-    params = SegmentParams(
-        partition=0,
-        index=0,
-        base_lsn=1,
-        epoch=1,
-        writer=Writer(NodeId(1), 1, 1),
-        nodeset=members,
-        replication=replication,
-    )
-    writes = [set(quorum) for quorum in combinations(members, replication)]
-    for seal in combinations(members, params.seal_quorum):
-        assert all(write & set(seal) for write in writes)
-    if params.seal_quorum > 1:
-        smaller = [set(each) for each in combinations(members, params.seal_quorum - 1)]
-        assert any(not write & seal for write in writes for seal in smaller)
+    rule = QuorumRule(_members(nodes), replication)
+    for subset in _subsets(rule):
+        assert rule.is_write_quorum(subset) == (len(subset) >= replication)
+        assert rule.is_seal_quorum(subset) == (len(subset) > nodes - replication)
+
+
+def _subsets(rule: QuorumRule) -> list[set[NodeId]]:
+    sizes = range(len(rule.nodeset) + 1)
+    return [set(each) for size in sizes for each in combinations(rule.nodes, size)]
+
+
+def _draw_rule(dice: random.Random) -> QuorumRule:
+    """Draws a rule with up to seven members in up to three zones; some have no zone."""
+    replication = dice.randint(2, 4)
+    size = dice.randint(replication, 2 * replication - 1)
+    zones = ["a", "b", *dice.choices(dice.choice(("a", "ab", "abc", ["a", "b", ""])), k=size - 2)]
+    dice.shuffle(zones)
+    return QuorumRule(_members(size), replication, tuple(zones))
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_zone_quorums_intersect(seed: int) -> None:
+    rule = _draw_rule(random.Random(seed))
+    writes = [each for each in _subsets(rule) if rule.is_write_quorum(each)]
+    assert writes
+    for subset in _subsets(rule):
+        assert rule.is_seal_quorum(subset) == all(subset & write for write in writes)
     # Two writers can't both commit, even if metadata is wrong (I-20).
     assert all(one & other for one in writes for other in writes)
+    # Whichever zone is lost, along with the nodes without a zone, the rest has every commit (I-27).
+    for lost in set(rule.zones):
+        placed = zip(rule.nodes, rule.zones, strict=True)
+        rest = {node for node, zone in placed if zone not in (lost, "")}
+        assert rule.is_seal_quorum(rest) and all(rest & write for write in writes)
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_commits_repairs_and_confirmations_follow_the_rule(seed: int) -> None:
+    dice = random.Random(seed)
+    rule = _draw_rule(dice)
+    tails = {node: dice.randrange(6) for node in rule.nodes}
+    assert rule.committed_tail(tails) == max(
+        min(tails[node] for node in each) for each in _subsets(rule) if rule.is_write_quorum(each)
+    )
+    if rule.is_count_enough():
+        assert rule.committed_tail(tails) == committed_tail(tails.values(), rule.replication)
+
+    holder, *others = dice.sample(rule.nodes, dice.randint(1, len(rule.nodes)))
+    needed = rule.complete_quorum([holder], others)
+    assert (needed is not None) == rule.is_write_quorum([holder, *others])
+    if needed is not None:
+        assert rule.is_write_quorum([holder, *needed])
+        assert not any(rule.is_write_quorum({holder, *needed} - {node}) for node in needed)
+
+    confirmations = Confirmations(rule)
+    for node in rule.nodes:
+        confirmations.add(node, node in others)
+    assert confirmations.is_confirmed == rule.is_write_quorum(others) != confirmations.is_refuted
 
 
 @given(st.lists(st.integers(0, 20), max_size=7), st.integers(1, 7))
@@ -96,7 +138,7 @@ def test_confirmations_for_all_responses(nodes: int, replication: int) -> None:
     """Confirmed if R replicas confirm; refuted as soon as R can't be reached."""
     members = _members(nodes)
     for responses in product((True, False, None), repeat=nodes):
-        confirmations = Confirmations(members, replication)
+        confirmations = Confirmations(QuorumRule(members, replication))
         confirmations.add(NodeId(99), True)
         for member, response in zip(members, responses, strict=True):
             if response is not None:

@@ -184,7 +184,7 @@ def test_recovered_tail_covers_all_commits(
         )
     params = _params(count, replication)
     core = RecoveryCore(params, Permissions())
-    answering = dice.sample(range(count), params.seal_quorum)
+    answering = dice.sample(range(count), count - params.replication + 1)
     for number in answering:
         held = {offset: offset for offset in nodes[number].held if offset >= nodes[number].kgt}
         core.on_sealed(_sealed(MEMBERS[number], nodes[number].kgt, held))

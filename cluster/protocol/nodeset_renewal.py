@@ -1,0 +1,115 @@
+"""Decides which open segments the controller replaces, because their nodesets could be better."""
+
+from collections.abc import Callable, Collection
+
+import msgspec
+
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import ClusterMeta, Nodes, ZoneQuorum
+from perdure.cluster.protocol.nodesets import (
+    LogCandidate,
+    NodesetRequest,
+    choose_nodeset,
+    log_candidates,
+    rate,
+)
+from perdure.cluster.protocol.quorum_math import QuorumRule
+from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
+from perdure.core.limits import NODESET_RETRY_MS
+
+
+class _Servers(msgspec.Struct, frozen=True):
+    """The log servers, as a leader would see them now, and with brief outages ignored."""
+
+    cluster: ClusterMeta
+    now: list[LogCandidate]
+    lasting: list[LogCandidate]
+
+
+class _Verdict(msgspec.Struct, frozen=True):
+    """Whether the segment of ``epoch`` could be improved, and since when it may be renewed."""
+
+    request: NodesetRequest
+    epoch: int
+    is_improvable: bool
+    not_before: int = 0
+
+
+def nodeset_request(
+    cluster: ClusterMeta, partition: int, meta: PartitionMeta, leader: NodeId
+) -> NodesetRequest:
+    """Returns the requirements for the next segment that ``leader`` opens."""
+    return NodesetRequest(
+        partition=partition,
+        leader=leader,
+        replication=cluster.replication,
+        spans_zones=cluster.zone_quorum is ZoneQuorum.ON,
+        tables=meta.replicas.current,
+        previous=meta.chain[-1].rule.nodes if meta.chain else (),
+    )
+
+
+def has_outdated_zones(cluster: ClusterMeta, nodes: Nodes, segment: SegmentMeta) -> bool:
+    """True if the zone quorum or the zone of a member has changed since the segment was opened."""
+    if cluster.zone_quorum is not ZoneQuorum.ON:
+        return bool(segment.zones)
+    return segment.zones != tuple(nodes[m.node].zone for m in segment.nodeset if m.node in nodes)
+
+
+class NodesetRenewal:
+    """Compares open segments with what their leaders would choose now, and caches the results."""
+
+    def __init__(self) -> None:
+        self._servers: _Servers | None = None
+        self._verdicts: dict[int, _Verdict] = {}
+
+    def update(
+        self,
+        cluster: ClusterMeta,
+        nodes: Nodes,
+        is_alive: Callable[[NodeId], bool],
+        lost: Collection[NodeId],
+    ) -> None:
+        """Begins a round. The ``lost`` nodes have been dead for so long that they are replaced."""
+        lasting = log_candidates(nodes, lambda node: node not in lost)
+        servers = _Servers(cluster, log_candidates(nodes, is_alive), lasting)
+        if servers != self._servers:
+            self._servers = servers
+            self._verdicts.clear()
+
+    def can_open(self, partition: int, meta: PartitionMeta) -> bool:
+        """True if the partition's leader could open a segment that commits."""
+        return self._choose(self._request(partition, meta)) is not None
+
+    def is_due(self, now: int, partition: int, meta: PartitionMeta) -> bool:
+        """True if a new segment would have a better nodeset, or the configured number of copies."""
+        opened, known = meta.chain[-1], self._verdicts.get(partition)
+        request = msgspec.structs.replace(self._request(partition, meta), previous=())
+        if known is None or (known.request, known.epoch) != (request, opened.epoch):
+            has_failed = known is not None and known.is_improvable and known.request == request
+            known = self._verdicts[partition] = _Verdict(
+                request,
+                opened.epoch,
+                self._is_improvable(request, opened),
+                now + NODESET_RETRY_MS if has_failed else now,
+            )
+        return known.is_improvable and now >= known.not_before
+
+    def _is_improvable(self, request: NodesetRequest, opened: SegmentMeta) -> bool:
+        assert self._servers is not None
+        wanted = self._choose(request)
+        if wanted is None:
+            return False
+        extra_copies = opened.replication - request.replication
+        if extra_copies not in ((0, 1) if request.spans_zones else (0,)):
+            return True
+        lasting, tables = self._servers.lasting, request.tables
+        return rate(wanted, lasting, tables) > rate(opened.rule, lasting, tables)
+
+    def _request(self, partition: int, meta: PartitionMeta) -> NodesetRequest:
+        assert self._servers is not None
+        return nodeset_request(self._servers.cluster, partition, meta, meta.chain[-1].writer.node)
+
+    def _choose(self, request: NodesetRequest) -> QuorumRule | None:
+        assert self._servers is not None
+        return choose_nodeset(request, self._servers.now)

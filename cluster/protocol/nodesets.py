@@ -1,0 +1,187 @@
+"""Chooses the replicas of a new segment, and rates nodesets by the failures that they survive.
+
+A nodeset normally has 2R - 1 members, of which R commit a record. With the zone quorum that may not
+be enough: in zones (a, a, b), nothing commits without the one node in b. The nodeset then gets one
+or two more members and one more copy, as in (a, a, b, b) with three copies, which keeps I-20.
+
+The leader chooses, and the controller renews a segment only if the same choice rates higher than
+the present nodeset. A renewal therefore removes its own cause.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from enum import IntEnum
+from typing import NamedTuple
+
+import msgspec
+
+from perdure.cluster.protocol.log_types import Member, NodeId
+from perdure.cluster.protocol.membership import Nodes
+from perdure.cluster.protocol.quorum_math import QuorumRule
+from perdure.core.hashing import hash_parts
+
+
+class LogCandidate(msgspec.Struct, frozen=True):
+    """A log server that may store new segments.
+
+    ``load`` counts the open segments that it stores already. ``is_alive`` is the failure detector's
+    opinion. If ``host`` is empty, the node is its own host.
+    """
+
+    member: Member
+    zone: str = ""
+    load: int = 0
+    is_alive: bool = True
+    host: str = ""
+
+    @property
+    def host_key(self) -> str | NodeId:
+        return self.host or self.member.node
+
+
+class NodesetRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """The segment that ``leader`` will write.
+
+    ``tables`` are the nodes with the partition's tables, and ``previous`` the members of its last
+    segment. ``spans_zones``: a commit needs two zones.
+    """
+
+    partition: int
+    leader: NodeId
+    replication: int
+    spans_zones: bool = False
+    tables: Collection[NodeId] = ()
+    previous: Collection[NodeId] = ()
+
+
+class Tolerance(IntEnum):
+    """The largest failure domain of which a segment can lose any one and still commit."""
+
+    NONE = 0
+    NODE = 1
+    HOST = 2
+    ZONE = 3
+
+
+class Rating(NamedTuple):
+    """The merits of a nodeset, most important first. In each field, higher is better."""
+
+    has_distinct_hosts: bool
+    tolerance_now: Tolerance
+    tolerance_when_all_are_up: Tolerance
+    minus_dead: int
+    minus_size: int
+    minus_largest_zone: int
+    tables: int
+
+
+def log_candidates(
+    nodes: Nodes, is_alive: Callable[[NodeId], bool], load: Mapping[NodeId, int] | None = None
+) -> list[LogCandidate]:
+    """Returns the nodes that may store new segments."""
+    load = load or {}
+    return [
+        LogCandidate(
+            value.member(node), value.zone, load.get(node, 0), is_alive(node), value.host_name
+        )
+        for node, value in sorted(nodes.items())
+        if value.may_store
+    ]
+
+
+def choose_nodeset(
+    request: NodesetRequest, candidates: Sequence[LogCandidate]
+) -> QuorumRule | None:
+    """Returns the replicas and the rule of a new segment, or None if it could not commit now.
+
+    The leader comes first. The others are spread over hosts and zones, and are preferably the nodes
+    with the tables, so that followers read their own disks. Log servers that are down fill the
+    remaining places. Without them, a segment that is opened while one of three nodes restarts would
+    have two replicas, and could not lose one of them even after the restart.
+    """
+    copies = request.replication
+    shapes = [(2 * copies - 1, copies)]
+    orders = [_order(request, candidates, prefers_zones=False)]
+    if request.spans_zones:
+        shapes += [(2 * copies, copies + 1), (2 * copies + 1, copies + 1)]
+        orders.append(_order(request, candidates, prefers_zones=True))
+    usable: list[QuorumRule] = []
+    for size, replication in shapes:
+        for order in orders:
+            chosen = order[:size]
+            zones = tuple(each.zone for each in chosen) if request.spans_zones else ()
+            rule = QuorumRule(tuple(each.member for each in chosen), replication, zones)
+            if rule.is_write_quorum([each.member.node for each in chosen if each.is_alive]):
+                usable.append(rule)
+    return max(usable, key=lambda rule: rate(rule, candidates, request.tables), default=None)
+
+
+def rate(
+    rule: QuorumRule, candidates: Sequence[LogCandidate], tables: Collection[NodeId]
+) -> Rating:
+    """Rates a nodeset. Members that are not among the candidates count as dead."""
+    members = [each for each in candidates if each.member in rule.nodeset]
+    alive = [each for each in members if each.is_alive]
+    return Rating(
+        len({each.host_key for each in members}) == len(members),
+        _tolerance(rule, alive),
+        _tolerance(rule, members),
+        len(alive) - len(rule.nodeset),
+        -len(rule.nodeset),
+        -max(Counter(each.zone for each in members).values(), default=0),
+        sum(each.member.node in tables for each in members),
+    )
+
+
+def _tolerance(rule: QuorumRule, members: Sequence[LogCandidate]) -> Tolerance:
+    nodes = [each.member.node for each in members]
+
+    def survives(domains: Sequence[object]) -> bool:
+        return bool(domains) and all(
+            rule.is_write_quorum([n for n, at in zip(nodes, domains, strict=True) if at != lost])
+            for lost in set(domains)
+        )
+
+    if not survives(nodes):
+        return Tolerance.NONE
+    if not survives([each.host_key for each in members]):
+        return Tolerance.NODE
+    return Tolerance.ZONE if survives([each.zone for each in members]) else Tolerance.HOST
+
+
+def _order(
+    request: NodesetRequest, candidates: Sequence[LogCandidate], *, prefers_zones: bool
+) -> list[LogCandidate]:
+    """Returns the best candidates in order, enough for the largest nodeset.
+
+    ``prefers_zones``: a dead node in another zone comes before a live one in a zone that is used.
+    """
+    share = sum(candidate.load for candidate in candidates) / max(len(candidates), 1) + 1
+    left = list(candidates)
+    zones = Counter[str]()
+    hosts = Counter[str | NodeId]()
+    chosen: list[LogCandidate] = []
+
+    def rank(candidate: LogCandidate) -> tuple[int, ...]:
+        node, is_dead = candidate.member.node, not candidate.is_alive
+        return (
+            node != request.leader,
+            hosts[candidate.host_key],
+            is_dead and not prefers_zones,
+            request.spans_zones and not candidate.zone,
+            zones[candidate.zone],
+            is_dead,
+            node not in request.tables,
+            candidate.load > share,
+            node not in request.previous,
+            candidate.load,
+            hash_parts(request.partition, node),
+        )
+
+    while left and len(chosen) <= 2 * request.replication:
+        candidate = min(left, key=rank)
+        left.remove(candidate)
+        zones[candidate.zone] += 1
+        hosts[candidate.host_key] += 1
+        chosen.append(candidate)
+    return chosen

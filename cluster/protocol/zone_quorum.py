@@ -1,0 +1,168 @@
+"""Decides when a cluster commits records in two zones, and how it continues after losing one.
+
+The functions are pure: they take the registers of the cluster and its nodes, and return changed
+ones or refuse. The register only determines the rule of new segments. Each segment keeps the rule
+that it was opened with.
+"""
+
+from collections.abc import Collection
+from enum import StrEnum
+
+from msgspec.structs import replace
+
+from perdure.cluster.protocol.failure_detector import FailureDetector
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import (
+    ZONE_QUORUM_FORMAT_VERSION,
+    ClusterMeta,
+    NodeMeta,
+    Nodes,
+    WorkerState,
+    ZoneQuorum,
+)
+from perdure.cluster.protocol.nodesets import (
+    LogCandidate,
+    NodesetRequest,
+    Tolerance,
+    choose_nodeset,
+    log_candidates,
+    rate,
+)
+from perdure.cluster.protocol.quorum_math import QuorumRule
+from perdure.core.errors import MembershipRefused
+
+# Heartbeats identify a release by its apply version. Release 0.6.0 introduced the zone quorum.
+_APPLY_VERSION_MIN = 6
+
+
+class ZoneQuorumState(StrEnum):
+    """Whether records are committed in two zones, and if not, why."""
+
+    ON = "on"
+    DISABLED = "disabled"  # by an operator
+    SINGLE_COPY = "single_copy"  # a replication of 1 is exempt
+    SINGLE_ZONE = "single_zone"
+    AWAITS_UPGRADE = "awaits_upgrade"
+    AWAITS_OPT_IN = "awaits_opt_in"  # the loss of one node would stop writes
+    AWAITS_NODES = "awaits_nodes"  # it turns on when more nodes are up
+    READY = "ready"  # the controller is about to turn it on
+
+
+def zone_quorum_state(
+    cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector
+) -> ZoneQuorumState:
+    """Returns the state of the zone quorum, as this node sees the cluster."""
+    if cluster.zone_quorum is ZoneQuorum.ON:
+        return ZoneQuorumState.ON
+    if cluster.zone_quorum is ZoneQuorum.OFF:
+        return ZoneQuorumState.DISABLED
+    if len(storing_zones(nodes)) < 2:
+        return ZoneQuorumState.SINGLE_ZONE
+    if cluster.replication == 1:
+        return ZoneQuorumState.SINGLE_COPY
+    if _older_nodes(nodes, detector):
+        return ZoneQuorumState.AWAITS_UPGRADE
+    if _survives_one_failure(cluster, _staying(nodes, detector.alive())):
+        return ZoneQuorumState.READY
+    if _survives_one_failure(cluster, _staying(nodes, nodes)):
+        return ZoneQuorumState.AWAITS_NODES
+    return ZoneQuorumState.AWAITS_OPT_IN
+
+
+def storing_zones(nodes: Nodes) -> set[str]:
+    """Returns the zones with a node that may store new segments and isn't being drained."""
+    return {value.zone for value in nodes.values() if value.zone and _is_staying(value)}
+
+
+def advance(cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector) -> ClusterMeta | None:
+    """Returns the register after the controller's next step, or None if there is none."""
+    if cluster.full_replication:
+        hosts = {each.host_key for each in _staying(nodes, detector.alive()) if each.is_alive}
+        if len(hosts) < cluster.full_replication:
+            return None
+        return replace(cluster, replication=cluster.full_replication, full_replication=0)
+    if zone_quorum_state(cluster, nodes, detector) is ZoneQuorumState.READY:
+        return _turn_on(cluster)
+    return None
+
+
+def enable(cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector) -> ClusterMeta:
+    """Turns the zone quorum on, even if the loss of one node then stops writes. May be repeated.
+
+    Raises:
+        MembershipRefused: the cluster could not commit with it, or has nodes of older releases.
+    """
+    if cluster.zone_quorum is ZoneQuorum.ON:
+        return cluster
+    if cluster.replication == 1:
+        raise MembershipRefused(
+            "the cluster stores one copy of each record, so a record can't be in two zones"
+        )
+    if older := _older_nodes(nodes, detector):
+        raise MembershipRefused(
+            f"the zone quorum needs release 0.6.0 on all nodes: upgrade or start {', '.join(older)}"
+        )
+    if _choose(cluster, _staying(nodes, detector.alive())) is None:
+        raise MembershipRefused(
+            f"the zone quorum needs {cluster.replication} running nodes in at least two zones: "
+            "start the nodes that are down, or set cluster.zone"
+        )
+    return _turn_on(cluster)
+
+
+def disable(cluster: ClusterMeta) -> ClusterMeta:
+    """Lets new segments commit within one zone, until an operator enables the zone quorum."""
+    return replace(cluster, zone_quorum=ZoneQuorum.OFF, continued_in="")
+
+
+def check_drain(cluster: ClusterMeta, nodes: Nodes, node: NodeId) -> None:
+    """Checks that the cluster can still commit without a node.
+
+    Raises:
+        MembershipRefused: the zone quorum is on, and only one zone would be left.
+    """
+    others = {other: value for other, value in nodes.items() if other != node}
+    is_needed = len(storing_zones(others)) < min(2, len(storing_zones(nodes)))
+    if cluster.zone_quorum is ZoneQuorum.ON and is_needed:
+        raise MembershipRefused(
+            f"without node {nodes[node].name!r}, only one zone has writable storage, and each "
+            "record is stored in two zones: add a node in another zone first, or run `perdure "
+            "cluster zone-quorum disable`"
+        )
+
+
+def _turn_on(cluster: ClusterMeta) -> ClusterMeta:
+    version = max(cluster.format, ZONE_QUORUM_FORMAT_VERSION)
+    return replace(cluster, format=version, zone_quorum=ZoneQuorum.ON, continued_in="")
+
+
+def _older_nodes(nodes: Nodes, detector: FailureDetector) -> list[str]:
+    return [
+        value.name
+        for node, value in sorted(nodes.items())
+        if not value.is_removed and detector.report_of(node).apply_version < _APPLY_VERSION_MIN
+    ]
+
+
+def _is_staying(value: NodeMeta) -> bool:
+    return value.may_store and value.worker is WorkerState.ACTIVE
+
+
+def _staying(nodes: Nodes, alive: Collection[NodeId]) -> list[LogCandidate]:
+    staying = {node: value for node, value in nodes.items() if _is_staying(value)}
+    return log_candidates(staying, alive.__contains__)
+
+
+def _choose(cluster: ClusterMeta, candidates: list[LogCandidate]) -> QuorumRule | None:
+    request = NodesetRequest(
+        partition=0, leader=NodeId(0), replication=cluster.replication, spans_zones=True
+    )
+    return choose_nodeset(request, candidates)
+
+
+def _survives_one_failure(cluster: ClusterMeta, candidates: list[LogCandidate]) -> bool:
+    """True if the zone quorum tolerates the loss of any node, and of any host if counting does."""
+    rule = _choose(cluster, candidates)
+    has_spare_host = len({each.host_key for each in candidates}) > cluster.replication
+    required = Tolerance.HOST if has_spare_host else Tolerance.NODE
+    return rule is not None and rate(rule, candidates, ()).tolerance_now >= required
