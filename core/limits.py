@@ -296,6 +296,9 @@ READER_POLL_MS = 2_000
 READER_RETRY_MS = 200
 # Records that are read from the log at once, for one message.
 READ_CHUNK_BYTES_MAX = 1 * MIB
+# Up to this size, records are read over the session. More would delay its other messages, and get a
+# stream, which needs a new connection.
+READ_INLINE_BYTES_MAX = 256 * KIB
 # Recovery of a segment: timeout for one replica's response, and the pause between two rounds.
 RECOVERY_REQUEST_MS = 5_000
 RECOVERY_RETRY_MS = 500
@@ -634,6 +637,8 @@ METADATA_ENTRIES_BYTES = 4 * MIB
 METADATA_DUMP_CHUNK_BYTES = 64 * KIB
 # Concurrent writes of a member. One message carries all that a peer hasn't acknowledged.
 METADATA_WRITES_IN_FLIGHT_MAX = 8
+# The same for the entries that reads commit. A read that has to wait for one takes twice as long.
+METADATA_BARRIERS_IN_FLIGHT_MAX = 8
 # Largest message between a node and a member.
 METADATA_MESSAGE_BYTES_MAX = 96 * MIB
 # Changed keys that are remembered for watchers. A watcher further behind is notified of all keys.
@@ -675,6 +680,9 @@ ROUTE_RESULT_WAIT_MS = 60_000
 # If an invocation ends within this time, its result is returned with the response that it was
 # accepted. Short calls then need one request instead of two.
 ROUTE_INLINE_RESULT_MS = 50
+# After that, the leader pushes the result. The caller waits this long for it before it asks,
+# because a pushed result is lost if the session ends.
+ROUTE_PUSHED_RESULT_MS = 2_000
 # Results are retained for at least this long, so that a request that is repeated at the next leader
 # finds them.
 ROUTE_RESULT_RETENTION_MS = 2 * ROUTE_TIMEOUT_MS

@@ -66,6 +66,7 @@ log = logger("metadata")
 
 _REQUEST_TIMEOUT_S = 3.0
 _READ_TIMEOUT_S = 1.0
+_PROBE_TIMEOUT_S = 2.0  # includes a new connection: five round trips, possibly to another continent
 R = TypeVar("R", bound=Message)
 MakeSettings = Callable[[str, Mapping[int, str]], MemberSettings]
 """Makes the settings of a member process from its folder and the addresses of all members."""
@@ -173,6 +174,7 @@ class MetadataMember:
             [*connections.values()],
             self._remote_members({name: at for name, at in spare.items() if name not in members}),
             [*connections],
+            has_own=self.own_member.inner is not None,
         )
 
     def _remote_members(self, members: Mapping[str, str]) -> list[MemberConnection]:
@@ -389,11 +391,11 @@ class MetadataMember:
 
         If it doesn't answer at the address in the quorum, tries the one in ``cluster.members``.
         """
-        found = await self._request(address, GetCurrentQuorum(), _READ_TIMEOUT_S)
+        found = await self._request(address, GetCurrentQuorum(), _PROBE_TIMEOUT_S)
         current = self.quorums.current
         configured = self._seeds.get(name, address)
         if found is None and current is not None and configured != address:
-            found = await self._request(configured, GetCurrentQuorum(), _READ_TIMEOUT_S)
+            found = await self._request(configured, GetCurrentQuorum(), _PROBE_TIMEOUT_S)
             if found is not None and found.cluster == current.cluster:
                 self._new_addresses[name] = configured
         return found

@@ -3,6 +3,10 @@
 Each write has a number. If its response is lost, the write is repeated under the same number,
 possibly at another member, and is executed only once. After the timeout its outcome is Unknown.
 Hints come from a long poll at one member; a new member hints at every key.
+
+A request goes to the node's own member first, or else to the member that answered last. If there is
+no response soon, it is also sent to the next member, and the first result counts. So a member that
+was cut off delays a request only briefly, and a slow one can still answer it.
 """
 
 import asyncio
@@ -65,6 +69,7 @@ from perdure.core.limits import (
 from perdure.core.task_supervisor import run_for_good
 
 _RESPONSE_SLACK_MS = 500  # on top of the member's own timeout, for the way to it
+_HEDGE_SHARE = 0.5  # of the member's timeout, after which the next member is asked as well
 
 
 class MemberUnreachable(Exception):
@@ -90,7 +95,8 @@ class RaftMetadata:
         self._connections = list(members)
         self._member_count = len(self._connections)
         self._names: Sequence[str] = ()
-        self._current = 0
+        self._current = 0  # the connection that answered last, and is asked for hints
+        self._has_own = False
         self._clock = clock
         self._client = entropy.bits(62)
         self._number = 0
@@ -105,19 +111,20 @@ class RaftMetadata:
         members: Sequence[MemberConnection],
         fallbacks: Sequence[MemberConnection] = (),
         names: Sequence[str] = (),
+        *,
+        has_own: bool = False,
     ) -> None:
         """Sends requests to these members from now on.
 
         ``fallbacks``: connections to nodes that may have a member. A member of a stopped quorum
         redirects, and the next one is tried. ``names``: display names of ``members``.
+        ``has_own``: the first member runs beside this node.
         """
         self._connections = [*members, *fallbacks]
         self._member_count = len(members)
         self._names = names
-        self._current = 0
-        if self._watcher is not None:
-            self._watcher.cancel()
-            self._watch()
+        self._has_own = has_own
+        self._switch_to(0)
 
     # --- Registers --------------------------------------------------------------------------------
 
@@ -255,6 +262,12 @@ class RaftMetadata:
     def _watch(self) -> None:
         self._watcher = run_for_good(self._poll(), "metadata-watch")
 
+    def _switch_to(self, number: int) -> None:
+        self._current = number
+        if self._watcher is not None:
+            self._watcher.cancel()
+            self._watch()
+
     async def _read(self, key: str, *, is_prefix: bool) -> dict[str, Versioned]:
         response = await self._request(Read(key, is_prefix, METADATA_TRY_MS))
         if not isinstance(response, Registers):
@@ -271,40 +284,68 @@ class RaftMetadata:
         return response.applied.outcome
 
     async def _request(self, request: MemberRequest) -> MemberResponse | None:
-        """Sends a request to the members in turn.
+        """Sends a request to the members in turn, while earlier ones may still respond.
 
         Returns the first result, or None after the timeout.
         """
         timeout_ms = getattr(request, "timeout_ms", METADATA_TRY_MS)
         deadline = self._clock.monotonic() + METADATA_CALL_MS / 1000
-        while (remaining_s := deadline - self._clock.monotonic()) > 0:
-            connection = self._connections[self._current % len(self._connections)]
-            try_s = min(remaining_s, (timeout_ms + _RESPONSE_SLACK_MS) / 1000)
-            sent = request
-            if isinstance(request, Write | ImportRegisters):
-                request = replace(request, is_first=False)
-            try:
-                response = await connection.request(sent, try_s)
-            except MemberUnreachable as failure:
-                self._last_failure = f": {failure}"
-                self._current += 1
-                await asyncio.sleep(METADATA_PAUSE_MS / 1000)
-                continue
-            if isinstance(response, Registers | Done | StatusResponse | Exported):
-                return response
-            self._current += 1
-            if isinstance(response, Redirect):
-                self.on_redirect(response.register)
-            if isinstance(response, Redirect) or isinstance(request, Export | StopQuorum):
-                # These responses come at once: don't repeat the request without a pause.
-                await asyncio.sleep(METADATA_PAUSE_MS / 1000)
-        return None
+        asked: list[MemberConnection] = []
+        pending: dict[MemberConnection, asyncio.Task[MemberResponse | None]] = {}
+        try:
+            while (remaining_s := deadline - self._clock.monotonic()) > 0:
+                idle = [each for each in self._by_preference() if each not in pending]
+                if idle:
+                    asked.append(connection := min(idle, key=asked.count))
+                    try_s = min(remaining_s, (timeout_ms + _RESPONSE_SLACK_MS) / 1000)
+                    pending[connection] = asyncio.create_task(self._ask(connection, request, try_s))
+                    if isinstance(request, Write | ImportRegisters):
+                        request = replace(request, is_first=False)
+                await asyncio.wait(
+                    pending.values(),
+                    timeout=timeout_ms * _HEDGE_SHARE / 1000,
+                    return_when=asyncio.FIRST_COMPLETED,
+                )
+                finished = [each for each, task in pending.items() if task.done()]
+                for connection in finished:
+                    if (response := pending.pop(connection).result()) is not None:
+                        self._prefer(connection)
+                        return response
+                if finished:  # failures may come at once
+                    await asyncio.sleep(METADATA_PAUSE_MS / 1000)
+            return None
+        finally:
+            for task in pending.values():
+                task.cancel()
+
+    async def _ask(
+        self, connection: MemberConnection, request: MemberRequest, timeout_s: float
+    ) -> MemberResponse | None:
+        """Returns the result of one member, or None if it has none."""
+        try:
+            response = await connection.request(request, timeout_s)
+        except MemberUnreachable as failure:
+            self._last_failure = f": {failure}"
+            return None
+        if isinstance(response, Redirect):
+            self.on_redirect(response.register)
+        is_result = isinstance(response, Registers | Done | StatusResponse | Exported)
+        return response if is_result else None
+
+    def _by_preference(self) -> list[MemberConnection]:
+        connections, current = self._connections, self._current
+        return [*connections[: self._has_own], *connections[current:], *connections[:current]]
+
+    def _prefer(self, connection: MemberConnection) -> None:
+        """Asks this member first from now on, also for hints: the previous one may be cut off."""
+        if connection in self._connections and connection is not self._connections[self._current]:
+            self._switch_to(self._connections.index(connection))
 
     async def _poll(self) -> None:
         """Long-polls for changes until cancelled."""
         boot, position = 0, 0
         while True:
-            connection = self._connections[self._current % len(self._connections)]
+            connection = self._connections[self._current]
             request = Watch(boot, position, METADATA_WATCH_MS)
             response = None
             with contextlib.suppress(MemberUnreachable):
@@ -313,6 +354,7 @@ class RaftMetadata:
                 )
             if not isinstance(response, Changes):  # nodes without a member answer at once
                 boot = 0
+                self._current = (self._current + 1) % len(self._connections)
                 await asyncio.sleep(METADATA_PAUSE_MS / 1000)
                 continue
             boot, position = response.boot, response.position

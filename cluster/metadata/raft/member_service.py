@@ -3,8 +3,8 @@
 Everything runs on one event loop, including disk syncs, because the process does nothing else. The
 first failure of the member is final: ``failed`` gets it, and the process ends.
 
-A read commits a barrier first. After that, the member's own registers are current. Concurrent reads
-share a barrier.
+A read commits a barrier first. After that, the member's own registers are current. Reads that
+arrive together share a barrier. Later ones get their own, unless several are in flight already.
 """
 
 import asyncio
@@ -47,6 +47,7 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import MemberStalled
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import (
+    METADATA_BARRIERS_IN_FLIGHT_MAX,
     METADATA_BYTES_MAX,
     METADATA_CHANGES_KEPT,
     METADATA_HEALTH_MS,
@@ -79,8 +80,9 @@ class MemberService:
         self._changes: deque[str] = deque(maxlen=METADATA_CHANGES_KEPT)
         self._position = 0  # number of changes so far
         self._changed = asyncio.Event()
-        self._barrier: asyncio.Task[None] | None = None
-        self._next_barrier: asyncio.Task[None] | None = None
+        self._barrier_slots = asyncio.Semaphore(METADATA_BARRIERS_IN_FLIGHT_MAX)
+        self._barriers: list[asyncio.Task[None]] = []
+        self._next_barrier: asyncio.Task[None] | None = None  # not proposed yet
         self._committed_at: float | None = None
         self._majority_since = clock.monotonic()
         self._is_tick_scheduled = False
@@ -96,7 +98,7 @@ class MemberService:
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None
-        tasks = [at for at in (self._health, self._barrier, self._next_barrier) if at is not None]
+        tasks = [at for at in (self._health, *self._barriers) if at is not None]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -247,26 +249,19 @@ class MemberService:
 
     async def _wait_for_barrier(self) -> None:
         """Waits until this member has applied everything that was committed before the call."""
-        if self._barrier is None or self._barrier.done():
-            self._barrier = self._loop.create_task(self._commit_barrier(), name="metadata-barrier")
-            barrier = self._barrier
-        else:
-            # The current barrier may be older than this call. The next one isn't.
-            if self._next_barrier is None:
-                self._next_barrier = self._loop.create_task(
-                    self._commit_barrier_after(self._barrier), name="metadata-barrier"
-                )
-            barrier = self._next_barrier
-        await asyncio.shield(barrier)
-
-    async def _commit_barrier_after(self, barrier: asyncio.Task[None]) -> None:
-        await asyncio.wait([barrier])
-        self._barrier, self._next_barrier = self._next_barrier, None
-        await self._commit_barrier()
+        # A barrier that was proposed already may be older than this call. The next one isn't.
+        if self._next_barrier is None:
+            barrier = self._loop.create_task(self._commit_barrier(), name="metadata-barrier")
+            barrier.add_done_callback(self._barriers.remove)
+            self._barriers.append(barrier)
+            self._next_barrier = barrier
+        await asyncio.shield(self._next_barrier)
 
     async def _commit_barrier(self) -> None:
-        self._number += 1
-        await self._commit(Barrier(self._client, self._number))
+        async with self._barrier_slots:
+            self._next_barrier = None
+            self._number += 1
+            await self._commit(Barrier(self._client, self._number))
 
     # --- Driving the member -----------------------------------------------------------------------
 

@@ -190,7 +190,8 @@ class SimQuorum:
         members = [RemoteMember(lambda: fabric, f"{other}:5122") for other in others]
         own = [] if node == OUTSIDER else [_LocalMember(self, node)]
         client = RaftMetadata([], self.clock, self.entropy)
-        client.set_members([*own, *members], names=[f"node-{node}"] * len(own) + others)
+        names = [f"node-{node}"] * len(own) + others
+        client.set_members([*own, *members], names=names, has_own=bool(own))
         self._clients.append(client)
         return client
 
