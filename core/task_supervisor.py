@@ -6,12 +6,14 @@ The process can then stop with that error instead of running on without the task
 
 import asyncio
 import sys
-from collections.abc import Coroutine
-from typing import Any
+from collections.abc import Awaitable, Coroutine
+from typing import Any, TypeVar
 
 from perdure.core.structured_logging import logger
 
 log = logger("tasks")
+
+T = TypeVar("T")
 
 
 class Supervisor:
@@ -66,6 +68,19 @@ def run_for_good(work: Coroutine[None, None, None], name: str) -> asyncio.Task[N
     task = asyncio.create_task(work, name=name)
     task.add_done_callback(lambda done: None if done.cancelled() else done.result())
     return task
+
+
+async def run_together(*works: Awaitable[T]) -> list[T]:
+    """Awaits several things concurrently, and returns their results in order.
+
+    The first failure cancels the others. Unlike in a task group, it is raised as it is.
+    """
+    tasks = [asyncio.ensure_future(work) for work in works]
+    try:
+        return await asyncio.gather(*tasks)
+    finally:
+        if unfinished := [task for task in tasks if task.cancel()]:
+            await asyncio.gather(*unfinished, return_exceptions=True)
 
 
 def _fix_timeout_errors() -> None:

@@ -18,7 +18,7 @@ from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import DiskFull, Draining
 from perdure.core.executor import Executor, run_in_executor
 from perdure.core.limits import CALLS_END_MS, SENDS_END_MS
-from perdure.core.task_supervisor import Supervisor
+from perdure.core.task_supervisor import Supervisor, run_together
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.builtin.services import BuiltinServices
 from perdure.node.config.model import Config
@@ -82,7 +82,7 @@ class Node:
         self._started_at = self._clock.monotonic()
         self._storage = self._host_process.storage or FolderStorage(self._folder)
         self._runtime: AnyRuntime | None = None
-        self._cluster_wait: asyncio.Future[Any] | None = None
+        self._cluster_waits: list[asyncio.Future[Any]] = []
         self._metadata: FileMetadata | None = None
         self._bootstrapped: BootstrapResult | None = None
         self._outbound: ServiceClients | None = None
@@ -113,11 +113,14 @@ class Node:
         disk = self._storage.open()
         await self._serve_metrics()
         metadata, identity = await self._open_metadata(disk)
-        await self._open_doors(metadata)
-        await self._open_registry(metadata)
+        # Each read of the metadata may take two round trips between zones.
+        await run_together(
+            self._open_doors(metadata),
+            self._open_registry(metadata),
+            self._open_snapshots(disk, metadata, identity),
+        )
         self._open_tracing(identity)
         outbound = self._open_outbound()
-        await self._open_snapshots(disk, metadata, identity)
         runtime = await self._open_runtime(disk, metadata, identity, outbound)
         if self._bootstrapped is not None:
             self._supervisor.start("registry", self.registry.follow())
@@ -234,7 +237,7 @@ class Node:
 
     async def _wait_for_cluster(self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a step that may wait for other nodes without a timeout; ``cancel_start`` ends it."""
-        self._cluster_wait = task = asyncio.ensure_future(work)
+        self._cluster_waits.append(task := asyncio.ensure_future(work))
         if self._is_stopping:
             task.cancel()
         return await task
@@ -446,8 +449,8 @@ class Node:
     def cancel_start(self) -> None:
         """Ends a ``start`` that waits for other nodes."""
         self._is_stopping = True
-        if self._cluster_wait is not None:
-            self._cluster_wait.cancel()
+        for task in self._cluster_waits:
+            task.cancel()
 
     def end_drain(self) -> None:
         """Makes ``stop`` answer all waiting requests now, with an error that asks to retry."""

@@ -123,12 +123,13 @@ async def join(
     if marker is not None:
         disk_marker = DiskMarker(NodeId(marker.node_id), marker.generation, marker.storage_uuid)
     for lost in range(REGISTER_EDIT_ROUNDS_MAX):
-        nodes = decode_nodes(await store.scan(NODES_PREFIX))
+        registers = await store.scan(NODES_PREFIX)
+        nodes = decode_nodes(registers)
         plan = plan_start(nodes, disk_marker, profile)
         if disk_marker is None and not plan.is_new:
             await _check_name_is_free(plan, nodes[plan.node], is_running)
         write_marker(disk, _marker(cluster, plan))
-        published = await _publish(store, plan, nodes.get(plan.node))
+        published = await _publish(store, plan, nodes.get(plan.node), registers)
         if published is not None:
             _log_joined(plan)
             return Joined(cluster, plan.node, published, plan.decision)
@@ -179,13 +180,16 @@ def _marker(cluster: ClusterMeta, plan: StartPlan) -> Marker:
     )
 
 
-async def _publish(store: Registers, plan: StartPlan, seen: NodeMeta | None) -> NodeMeta | None:
+async def _publish(
+    store: Registers, plan: StartPlan, seen: NodeMeta | None, registers: dict[str, Versioned]
+) -> NodeMeta | None:
     """Publishes this process, unless the register has changed since the plan was made."""
     edited = await edit_register(
         store,
         node_key(plan.node),
         NodeMeta,
         lambda known: plan.value if known == seen else None,
+        registers.get(node_key(plan.node)),
     )
     if edited is None or edited.value.writer(plan.node) != plan.value.writer(plan.node):
         return None

@@ -20,6 +20,7 @@ from perdure.core.limits import (
     REGISTER_RETRY_MS,
 )
 from perdure.core.structured_logging import logger
+from perdure.core.task_supervisor import run_together
 
 log = logger("metadata")
 
@@ -111,8 +112,8 @@ class RegisterCache:
         """
         before = dict(self._newest)
         found: dict[str, Versioned] = {}
-        for prefix in self._prefixes:
-            found.update(await self.store.scan(prefix))
+        for scanned in await run_together(*map(self.store.scan, self._prefixes)):
+            found.update(scanned)
         for key, known in before.items():
             _check(key, known, found.get(key))
         for key, value in found.items():
@@ -152,8 +153,7 @@ class RegisterCache:
             hinted, self._hinted = self._hinted, set()
             if len(hinted) > REGISTER_HINTS_MAX:
                 return
-            for key in sorted(hinted):
-                await self._read(key)
+            await run_together(*map(self._read, sorted(hinted)))
 
     async def _read(self, key: str) -> None:
         known = self._newest.get(key)

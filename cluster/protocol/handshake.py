@@ -26,7 +26,7 @@ from perdure.cluster.protocol.message_codec import (
     Peer,
     encode,
 )
-from perdure.cluster.protocol.peer_admission import Admission
+from perdure.cluster.protocol.peer_admission import STILL_STARTING, Admission
 from perdure.core import limits
 from perdure.core.errors import (
     IncompatibleNode,
@@ -205,6 +205,8 @@ class Handshake:
             raise NotAuthenticated(f"{side} a cluster secret")
         self._check_cluster(hello.cluster, hello.fingerprint, hello.peer)
         me = self._admission.me
+        if me.node == GUEST and hello.expected != GUEST:
+            raise UnknownMember(STILL_STARTING)
         if hello.expected not in (GUEST, me.node):
             raise UnknownMember(
                 f"node {me.node} responds at this address, not node {hello.expected}"

@@ -11,6 +11,8 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import GUEST, Peer
 from perdure.core.errors import IdentityConflict, StaleGeneration, UnknownMember
 
+STILL_STARTING = "the dialled node is still starting, and waits for the metadata"
+
 
 class Admission:
     """The latest known run of each member."""
@@ -51,6 +53,8 @@ class Admission:
             return
         if peer.node == self.me.node:
             self._check_self(peer)
+        if not self._members:
+            raise UnknownMember(STILL_STARTING)
         if peer.node not in self._members:
             raise UnknownMember(f"node {peer.node} is not in this node's list of members")
         known = self._latest.get(peer.node)

@@ -15,7 +15,7 @@ from perdure.cluster.protocol.handshake import (
 )
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer
-from perdure.cluster.protocol.peer_admission import Admission, names_match
+from perdure.cluster.protocol.peer_admission import STILL_STARTING, Admission, names_match
 from perdure.cluster.transport.interface import Counters, Refusal
 from perdure.cluster.transport.network import ConnectionBroken, FrameStream, Network
 from perdure.core import limits
@@ -228,6 +228,8 @@ class Handshaker:
 
 def _grace_ms(refusal: Refusal) -> int:
     """Returns how long a refusal may last until it is reported."""
+    if STILL_STARTING in refusal.reason:
+        return FABRIC_HANG_UP_GRACE_MS
     if refusal.code == UnknownMember.code:
         return FABRIC_NEW_MEMBER_GRACE_MS  # the member lists differ for a moment
     reason = refusal.reason.lower().replace("_", " ")

@@ -2,9 +2,10 @@
 
 import asyncio
 
+import pytest
 from tests.sim.loop import SimLoop, run
 
-from perdure.core.task_supervisor import Supervisor, run_for_good
+from perdure.core.task_supervisor import Supervisor, run_for_good, run_together
 
 
 def test_timeout_error_after_ignored_cancellation() -> None:
@@ -46,3 +47,19 @@ def test_loop_learns_at_once_of_a_task_that_ends() -> None:
         assert [str(each) for each in found] == ["a bug"]
 
     asyncio.run(work())
+
+
+def test_run_together_returns_results_in_order_and_cancels_after_a_failure() -> None:
+    async def fail() -> None:
+        raise KeyError("first")
+
+    async def work(loop: SimLoop) -> None:
+        began = loop.time()
+        assert await run_together(asyncio.sleep(2, "a"), asyncio.sleep(1, "b")) == ["a", "b"]
+        assert loop.time() - began == pytest.approx(2)
+        other = asyncio.ensure_future(asyncio.sleep(10))
+        with pytest.raises(KeyError, match="first"):
+            await run_together(other, fail())
+        assert other.cancelled()
+
+    run(1, work)

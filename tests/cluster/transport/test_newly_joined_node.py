@@ -6,6 +6,7 @@ import pytest
 from tests.cluster.transport.fabric_harness import FabricHarness, on_sim, peer
 
 from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.transport.interface import PeerAddress
 from perdure.core.errors import NotAuthenticated
 from perdure.core.limits import FABRIC_HANG_UP_GRACE_MS, FABRIC_REFUSED_ACTIVE_MS
 
@@ -32,6 +33,24 @@ def test_refusals_of_a_new_member_are_logged_only_if_they_last(
         with caplog.at_level("WARNING", logger="perdure"):
             await asyncio.sleep(4)
         assert len(caplog.records) == 2  # logged again as a new refusal
+
+    on_sim(check)
+
+
+@pytest.mark.parametrize("has_joined", [False, True])
+def test_node_that_waits_for_the_metadata_causes_no_warnings_at_first(
+    caplog: pytest.LogCaptureFixture, has_joined: bool
+) -> None:
+    async def check(harness: FabricHarness) -> None:
+        one, starting = await harness.start(peer(1)), harness.make(peer(2 if has_joined else 0))
+        address = PeerAddress(address=await starting.fabric.listen())
+        one.fabric.set_directory({NodeId(1): one.peer_address, TWO: address})
+        with caplog.at_level("WARNING", logger="perdure"):
+            await asyncio.sleep(FABRIC_HANG_UP_GRACE_MS / 1000 - 1)
+            assert caplog.records == []
+            await asyncio.sleep(5)
+        (lasting,) = one.fabric.statistics().refusals
+        assert "still starting" in lasting.reason
 
     on_sim(check)
 
