@@ -46,6 +46,7 @@ class MetricsEndpoint:
         }
         self._thread = rendering
         self._was_ready = False
+        self._target_lsns: dict[int, int] = {}
 
     def on_exchange(self, exchange: Exchange) -> None:
         """Responds to a complete request."""
@@ -111,7 +112,7 @@ class MetricsEndpoint:
         if (cluster := self.statistics().cluster) is not None:
             from perdure.admin.metrics.readiness import readiness_blockers
 
-            found += readiness_blockers(cluster.status)
+            found += readiness_blockers(cluster.status, self._target_lsns)
         self._was_ready = not found
         return found
 

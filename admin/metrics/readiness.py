@@ -14,8 +14,12 @@ from perdure.core.limits import REPLICA_LAG_RECORDS_MAX
 _HAS_TABLES = ("leader", "candidate", "follower")
 
 
-def readiness_blockers(status: ClusterStatus) -> Iterator[str]:
-    """Yields what the node that made this status still waits for."""
+def readiness_blockers(status: ClusterStatus, targets: dict[int, int]) -> Iterator[str]:
+    """Yields what the node that made this status still waits for.
+
+    ``targets`` is updated, and must be passed again. It has each leader's position when this node
+    first saw it. The tables have to reach that, because a few missed records may be large.
+    """
     own = status.own
     if own is None:
         yield "the node was removed from the cluster"
@@ -27,17 +31,21 @@ def readiness_blockers(status: ClusterStatus) -> Iterator[str]:
             yield "its metadata member follows no leader yet"
     if own.value.storage is StorageState.PROVISIONING:
         yield "it doesn't store log records yet"
-    behind = [part.partition for part in status.partitions if _is_behind(status, part)]
+    behind = [part.partition for part in status.partitions if _is_behind(status, part, targets)]
     if behind:
         yield f"its tables of {list_partitions(behind)} are not up to date yet"
 
 
-def _is_behind(status: ClusterStatus, part: PartitionStatus) -> bool:
-    return any(
-        replica.node == status.seen_by
-        and not replica.is_coming
-        and (
-            replica.role not in _HAS_TABLES or (replica.lag_records or 0) >= REPLICA_LAG_RECORDS_MAX
-        )
-        for replica in part.replicas
-    )
+def _is_behind(status: ClusterStatus, part: PartitionStatus, targets: dict[int, int]) -> bool:
+    replicas = {replica.node: replica for replica in part.replicas}
+    own = replicas.get(status.seen_by)
+    if own is None or own.is_coming:
+        return False
+    if own.role not in _HAS_TABLES:
+        return True
+    if part.leader is None or part.leader not in replicas:
+        # A replica that is neither dead nor has reported yet may be the leader.
+        return any(replica.role == "unknown" and not replica.is_coming for replica in part.replicas)
+    newest = replicas[part.leader].applied_lsn
+    target = targets[part.partition] = min(targets.get(part.partition, newest), newest)
+    return own.applied_lsn < target or (own.lag_records or 0) >= REPLICA_LAG_RECORDS_MAX

@@ -5,7 +5,7 @@ With ``until`` it returns at that LSN, for a node that is about to lead.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from typing import NoReturn
 
@@ -13,7 +13,6 @@ import msgspec
 
 from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.partition_register import decode_meta, partition_key
-from perdure.cluster.log.segment_recovery import first_of
 from perdure.cluster.log.takeover import check_history
 from perdure.cluster.metadata.register_store import MetadataStore
 from perdure.cluster.protocol.log_messages import (
@@ -36,7 +35,7 @@ from perdure.cluster.protocol.log_reader import (
 from perdure.cluster.protocol.log_types import Member, SegmentKey
 from perdure.cluster.protocol.segment_chain import PartitionMeta, unsafe_close_of
 from perdure.cluster.transport.interface import Transport
-from perdure.core.errors import LogDamaged, LogTrimmed, PerdureError
+from perdure.core.errors import LogDamaged, LogTrimmed, PerdureError, Unreachable
 from perdure.core.limits import (
     READER_GATHER_MS,
     READER_POLL_MS,
@@ -50,6 +49,7 @@ from perdure.storage.wal_format import Record
 log = logger("log")
 
 _TIMEOUT_S = RECOVERY_REQUEST_MS / 1000
+_SOURCE_S = READER_SOURCE_MS / 1000
 
 Deliver = Callable[[list[Record]], Awaitable[None]]
 """Handles records, in order. The follower reads on when it returns."""
@@ -128,11 +128,15 @@ class Follower:
         self._news = _News()
         self._watching: tuple[SegmentKey, Callable[[], object]] | None = None
         self._polled = 0
+        self._chunk_timeout: asyncio.Timeout | None = None  # while a stream's next chunk is awaited
 
     def disable_batching(self) -> None:
         """Delivers each new record at once from now on, because callers wait for them."""
         self._news.is_urgent = True
         self._news.wake()
+        # The source of a stream may be the leader that this node replaces because it hangs.
+        if self._chunk_timeout is not None and not self._chunk_timeout.expired():
+            self._chunk_timeout.reschedule(asyncio.get_running_loop().time() + _SOURCE_S)
 
     async def run(self, deliver: Deliver, until: int | None = None) -> None:
         """Delivers records, and returns once all records below ``until`` were delivered.
@@ -155,10 +159,14 @@ class Follower:
     async def _advance(self, deliver: Deliver) -> None:
         step = self._core.step()
         match step:
-            case Fetch():
-                records = self._core.on_records(step, await self._fetch(step))
-                if records:
+            case Fetch() if step.source == self._ports.server.member:
+                key = self._partition, step.segment.index
+                chunk = self._ports.server.read(key, step.lower, step.upper)
+                if records := self._core.on_records(step, chunk):
                     await deliver(records)
+            case Fetch():
+                async with aclosing(self._fetch(step)) as chunks:
+                    await self._deliver_chunks(step, chunks, deliver)
             case WaitTail():
                 await self._wait_tail(step)
             case ReadChain():
@@ -221,26 +229,61 @@ class Follower:
 
     # --- Records --------------------------------------------------------------------------------
 
-    async def _fetch(self, fetch: Fetch) -> Records | None:
-        segment = fetch.segment
-        key = self._partition, segment.index
-        if fetch.source == self._ports.server.member:
-            return self._ports.server.read(key, fetch.lower, fetch.upper)
-        transport = self._ports.transport
+    async def _deliver_chunks(
+        self, fetch: Fetch, chunks: AsyncIterator[Records | None], deliver: Deliver
+    ) -> None:
+        """Delivers chunks for as long as their source remains the best one for the next record."""
+        async for chunk in chunks:
+            if not (records := self._core.on_records(fetch, chunk)):
+                return
+            await deliver(records)
+            step = self._core.step()
+            if not isinstance(step, Fetch) or step.source != fetch.source:
+                return
+            if self._core.next_lsn >= fetch.segment.base_lsn + fetch.upper:
+                return
+
+    async def _fetch(self, fetch: Fetch) -> AsyncGenerator[Records | None, None]:
+        """Yields records from another node, or None once it fails.
+
+        A few records come over the session. Otherwise the response shows that the node is alive,
+        so its stream gets a longer timeout, for each chunk.
+        """
+        segment, node, transport = fetch.segment, fetch.source.node, self._ports.transport
         if transport is None:
-            return None
+            yield None
+            return
+        key = self._partition, segment.index
         closed = segment.tail_lsn - segment.base_lsn if segment.tail_lsn is not None else None
         is_unsafe = unsafe_close_of(self._meta, segment.index) is not None
         request = ReadSegment(
             *key, fetch.lower, fetch.upper, False, closed, self._core.version, is_unsafe
         )
         # A hanging writer keeps its sessions for seconds, and a new leader can't wait that long.
-        timeout_ms = READER_SOURCE_MS if self._core.has_alternative(fetch) else RECOVERY_REQUEST_MS
+        timeout_s = _SOURCE_S if self._core.has_alternative(fetch) else _TIMEOUT_S
         try:
-            async with asyncio.timeout(timeout_ms / 1000):
-                return await first_of(transport.stream(fetch.source.node, request))
+            chunk = await transport.request(node, request, timeout_s)
+        except Unreachable:
+            chunk = None
+        except PerdureError:
+            yield None
+            return
+        if chunk is not None:
+            yield chunk
+            return
+        async with aclosing(transport.stream(node, request)) as chunks:
+            while (chunk := await self._next_chunk(chunks)) is not None:
+                yield chunk
+        yield None
+
+    async def _next_chunk(self, chunks: AsyncIterator[Records]) -> Records | None:
+        try:
+            async with asyncio.timeout(_TIMEOUT_S) as self._chunk_timeout:
+                return await anext(chunks, None)
         except (PerdureError, TimeoutError):
             return None
+        finally:
+            self._chunk_timeout = None
 
     # --- Tails ----------------------------------------------------------------------------------
 

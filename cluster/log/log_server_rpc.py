@@ -29,8 +29,8 @@ from perdure.cluster.protocol.log_messages import (
 from perdure.cluster.protocol.log_types import Member, StoreAck, StoreRefused
 from perdure.cluster.protocol.message_codec import Message, Peer, Request
 from perdure.cluster.transport.interface import Respond, Transport
-from perdure.core.errors import PerdureError
-from perdure.core.limits import RECOVERY_REQUEST_MS, REPLICA_STAGED_BYTES_MAX
+from perdure.core.errors import PartitionUnavailable, PerdureError, Unreachable
+from perdure.core.limits import READ_INLINE_BYTES_MAX, RECOVERY_REQUEST_MS, REPLICA_STAGED_BYTES_MAX
 
 R = TypeVar("R")
 
@@ -71,6 +71,7 @@ class LogServerRpc:
         transport.serve(RepairSegment, self._answer)
         transport.serve(CloseSegment, self._close)
         transport.serve(TrimSegment, self._trim)
+        transport.serve(ReadSegment, self._read_inline)
         transport.serve_stream(ReadSegment, self._read)
         transport.serve_stream(WatchTail, self._watch)
         transport.serve_stream(DigestSegment, self._digest)
@@ -109,17 +110,26 @@ class LogServerRpc:
     def _trim(self, peer: Peer, message: TrimSegment, respond: Respond) -> None:
         self._server.trim_for(message.ref, message.up_to)
 
+    def _read_inline(self, peer: Peer, request: ReadSegment, respond: Respond) -> None:
+        chunk = self._read_chunk(request, request.lower)
+        if chunk is None:
+            raise PartitionUnavailable("this replica can't read these records now")
+        if sum(map(len, chunk.records)) > READ_INLINE_BYTES_MAX:
+            # Earlier releases respond with this error to every such request.
+            raise Unreachable("these records are only served as a stream")
+        respond(chunk)
+
     async def _read(self, peer: Peer, request: ReadSegment) -> AsyncGenerator[Records, None]:
-        key, lower = (request.partition, request.segment), request.lower
-        if request.closed_tail is not None:
-            self._server.close_segment(key, request.closed_tail, request.version, request.is_unsafe)
-        read = partial(self._server.read, key, for_repair=request.for_repair)
-        while lower < request.upper:
-            chunk = read(lower, request.upper)
-            if chunk is None:
-                return
+        lower = request.lower
+        while lower < request.upper and (chunk := self._read_chunk(request, lower)) is not None:
             yield chunk
             lower = chunk.first_offset + len(chunk.records)
+
+    def _read_chunk(self, request: ReadSegment, lower: int) -> Records | None:
+        key = request.partition, request.segment
+        if request.closed_tail is not None and lower == request.lower:
+            self._server.close_segment(key, request.closed_tail, request.version, request.is_unsafe)
+        return self._server.read(key, lower, request.upper, for_repair=request.for_repair)
 
     async def _watch(self, peer: Peer, request: WatchTail) -> AsyncGenerator[TailState, None]:
         key = request.partition, request.segment

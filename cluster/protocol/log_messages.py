@@ -125,6 +125,8 @@ class Records(Message, frozen=True, tag=0x010F):
 class ReadSegment(Request[Records], frozen=True, tag=0x010E):
     """Streams the readable records in ``[lower, upper)``.
 
+    As a request over the session it returns the first chunk, or ``Unreachable`` if that is large.
+
     ``for_repair`` is set by recoverers, which may read uncommitted records of a sealed segment.
     ``closed_tail`` is the segment's end in version ``version`` of the chain, in case the replica
     doesn't know it yet. ``is_unsafe`` is as in ``CloseSegment``.

@@ -20,6 +20,10 @@ def seen_by_three(status: ClusterStatus, *members: MemberStatus) -> ClusterStatu
     )
 
 
+def blockers(status: ClusterStatus) -> list[str]:
+    return [*readiness_blockers(status, {})]
+
+
 FOLLOWING = MemberStatus(name="node-3", has_leader=True)
 
 
@@ -33,23 +37,53 @@ FOLLOWING = MemberStatus(name="node-3", has_leader=True)
     ],
 )
 def test_node_waits_for_its_metadata_member(members: tuple[MemberStatus, ...]) -> None:
-    (found,) = readiness_blockers(seen_by_three(cluster(), *members))
+    (found,) = blockers(seen_by_three(cluster(), *members))
     assert found == "its metadata member follows no leader yet"
 
 
 def test_node_that_has_caught_up_is_ready() -> None:
-    assert list(readiness_blockers(seen_by_three(cluster(), FOLLOWING))) == []
+    assert blockers(seen_by_three(cluster(), FOLLOWING)) == []
     standby = node(THREE)
     value = msgspec.structs.replace(standby.value, metadata=MemberState.STANDBY)
     seen = cluster(node(ONE), node(TWO), replace(standby, value=value))
-    assert list(readiness_blockers(seen_by_three(seen))) == []
+    assert blockers(seen_by_three(seen)) == []
 
 
 def test_node_waits_for_log_and_tables() -> None:
     opening = cluster(node(ONE), node(TWO), node(THREE, storage=StorageState.PROVISIONING))
-    (found,) = readiness_blockers(seen_by_three(opening, FOLLOWING))
+    (found,) = blockers(seen_by_three(opening, FOLLOWING))
     assert found == "it doesn't store log records yet"
     behind = cluster(part=partition(lag=REPLICA_LAG_RECORDS_MAX))
-    (found,) = readiness_blockers(seen_by_three(behind, FOLLOWING))
+    (found,) = blockers(seen_by_three(behind, FOLLOWING))
     assert found == "its tables of partition 0 are not up to date yet"
-    assert list(readiness_blockers(seen_by_three(cluster(part=partition(None)), FOLLOWING))) == []
+    assert blockers(seen_by_three(cluster(part=partition(None)), FOLLOWING)) == []
+
+
+def _at(leader_lsn: int, own_lsn: int) -> ClusterStatus:
+    part = partition(lag=leader_lsn - own_lsn)
+    replicas = tuple(
+        replace(each, applied_lsn=own_lsn if each.node == THREE else leader_lsn)
+        for each in part.replicas
+    )
+    return seen_by_three(cluster(part=replace(part, replicas=replicas)), FOLLOWING)
+
+
+def test_node_applies_all_that_it_missed_but_need_not_overtake_a_busy_leader() -> None:
+    targets: dict[int, int] = {}
+    assert [*readiness_blockers(_at(600, 0), targets)]
+    assert [*readiness_blockers(_at(620, 599), targets)]
+    assert not [*readiness_blockers(_at(640, 600), targets)]
+
+
+def test_node_does_not_wait_for_records_that_an_unsafe_close_removed() -> None:
+    targets: dict[int, int] = {}
+    assert [*readiness_blockers(_at(600, 0), targets)]
+    assert not [*readiness_blockers(_at(400, 400), targets)]
+
+
+@pytest.mark.parametrize(("role", "waits"), [("unknown", True), ("gone", False)])
+def test_node_waits_to_hear_from_a_possible_leader(role: str, waits: bool) -> None:
+    part = partition(None)
+    replicas = (replace(part.replicas[0], role=role), *part.replicas[1:])
+    status = cluster(part=replace(part, replicas=replicas))
+    assert bool(blockers(seen_by_three(status, FOLLOWING))) is waits

@@ -6,11 +6,14 @@ from collections.abc import Awaitable, Callable
 import pytest
 from tests.cluster.simulated_nodes import SimulatedNodes, SlowDisk, simulate
 
+from perdure.cluster.protocol.log_messages import ReadSegment
 from perdure.cluster.protocol.log_types import Member
+from perdure.cluster.transport.fabric import Fabric
 from perdure.core.errors import LogDamaged, LogTrimmed
 from perdure.core.limits import (
     DEFERRED_BYTES_MAX,
     READER_GATHER_MS,
+    RECOVERY_REQUEST_MS,
     RELEASE_DELAY_MS,
     REPLICATION_ROUND_MS,
     REPLICATION_TICK_MS,
@@ -115,6 +118,93 @@ def test_node_outside_nodeset_can_follow() -> None:
         await world.nodes[1].running.write(*_payloads(5, 51))
         await world.until(lambda: len(found) == 55)
         assert [r.payload for r in found] == _payloads(55)
+
+    simulate(body, nodes=4)
+
+
+def _count_streams(monkeypatch: pytest.MonkeyPatch) -> list[object]:
+    """Returns a list that collects the reads for which a connection is opened."""
+    reads, stream = list[object](), Fabric.stream
+
+    def counted(fabric: Fabric, to: int, request: object) -> object:
+        if isinstance(request, ReadSegment):
+            reads.append(request)
+        return stream(fabric, to, request)
+
+    monkeypatch.setattr(Fabric, "stream", counted)
+    return reads
+
+
+@pytest.mark.parametrize("is_source_older", [False, True])
+def test_follower_without_a_log_opens_no_connections_for_new_records(
+    monkeypatch: pytest.MonkeyPatch, is_source_older: bool
+) -> None:
+    reads = _count_streams(monkeypatch)
+
+    async def body(world: SimulatedNodes) -> None:
+        one, found = world.nodes[0].running, world.nodes[3].running.follow()
+        if is_source_older:
+            del one.fabric._handlers.messages[ReadSegment]
+        await one.lead()
+        for number in range(1, 10):
+            await one.write(b"%d" % number)
+            await world.until(lambda: len(found) == number)  # noqa: B023
+        assert len(reads) == (9 if is_source_older else 0)
+
+    simulate(body, nodes=4)
+
+
+def _use_small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("perdure.cluster.log.log_server.READ_CHUNK_BYTES_MAX", 200)
+    monkeypatch.setattr("perdure.cluster.log.log_server_rpc.READ_INLINE_BYTES_MAX", 100)
+    monkeypatch.setattr("perdure.core.limits.FABRIC_STREAM_CREDIT_BYTES", 200)
+    monkeypatch.setattr("perdure.cluster.transport.streaming._GRANT_BYTES", 100)
+
+
+async def _write_backlog(world: SimulatedNodes) -> list[bytes]:
+    """Writes records that take many round trips to read, and moves the nodes far apart."""
+    payloads = [b"%200d" % number for number in range(40)]
+    await world.nodes[0].running.lead()
+    for payload in payloads:
+        await world.nodes[0].running.write(payload)
+    await asyncio.sleep(1)
+    world.network.faults.latency_min = world.network.faults.latency_max = 0.125
+    return payloads
+
+
+def test_distant_follower_catches_up_over_one_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    reads = _count_streams(monkeypatch)
+    _use_small_chunks(monkeypatch)
+
+    async def body(world: SimulatedNodes) -> None:
+        payloads, began = await _write_backlog(world), world.loop.time()
+        assert [payload for _, payload in await world.nodes[3].running.read(until=41)] == payloads
+        assert world.loop.time() - began > RECOVERY_REQUEST_MS / 1000  # the timeout of one chunk
+        assert len(reads) == 1
+
+    simulate(body, nodes=4)
+
+
+def test_next_leader_leaves_a_stream_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    _use_small_chunks(monkeypatch)
+
+    async def body(world: SimulatedNodes) -> None:
+        await _write_backlog(world)
+        found: list[Record] = []
+
+        async def deliver(records: list[Record]) -> None:
+            found.extend(records)
+
+        follower = world.nodes[3].running.follower()
+        world.nodes[3].running.start(follower.run(deliver))
+        await world.until(lambda: len(found) > 3)
+        world.network.isolate(world.nodes[0].host)
+        world.network.faults.latency_min = world.network.faults.latency_max = 0.001
+        await asyncio.sleep(0.3)
+        began = world.loop.time()
+        follower.disable_batching()
+        await world.until(lambda: len(found) == 40)
+        assert world.loop.time() - began < 1
 
     simulate(body, nodes=4)
 
