@@ -127,7 +127,8 @@ class OtherNodes:
         roles = {node: membership.nodes[node].roles for node in membership.members()}
         return [node for node, found in roles.items() if NodeRole.WORKER in found]
 
-    def _on_request(self, _: Peer, request: TakeProcess, respond: Respond) -> None:
+    def _on_request(self, peer: Peer, request: TakeProcess, respond: Respond) -> None:
+        relay = self._membership().nodes.get(peer.node)
         process = Process(
             id=request.process,
             machine=request.machine,
@@ -140,6 +141,7 @@ class OtherNodes:
             pid_namespace=request.pid_namespace,
             is_draining=request.is_draining,
             zone=request.zone,
+            relay_zone=relay.zone if relay is not None else "",
         )
         respond(self._transport.expect_pipe(self._accept(process, request.is_local)))
 

@@ -50,6 +50,7 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
     is_draining: bool = False
     pid_namespace: str = ""
     zone: str = ""  # empty if it is unknown
+    relay_zone: str = ""  # of the node that passes its connections on
 
 
 class ConnectedProcesses:
@@ -136,8 +137,8 @@ class ConnectedProcesses:
         )
 
     def is_distant(self, process: Process) -> bool:
-        """Returns whether a process is known to be in another zone than this node."""
-        return bool(self.zone and process.zone) and process.zone != self.zone
+        """Returns whether requests to a process are known to leave this node's zone."""
+        return bool(self.zone) and not {process.zone, process.relay_zone} <= {self.zone, ""}
 
     def is_responsive(self, id: str) -> bool:
         """Returns whether a process is connected and answers pings."""

@@ -31,7 +31,7 @@ class Node:
         self.taken: list[tuple[Process, bool]] = []
         self.transports: list[asyncio.Transport] = []
         self.knows_program = True
-        worker = SimpleNamespace(roles=(NodeRole.WORKER,))
+        worker = SimpleNamespace(roles=(NodeRole.WORKER,), zone="a")
         membership = SimpleNamespace(nodes={ONE: worker, TWO: worker}, members=lambda: [ONE, TWO])
         self.others = OtherNodes(member.fabric, SystemClock(), lambda: membership, self._accept)
 
@@ -62,6 +62,7 @@ def test_bytes_pass_between_a_process_and_another_node(on) -> None:
         (there,) = two.transports
         ((taken, is_local),) = two.taken
         assert (taken.id, taken.caller, taken.is_relayed, is_local) == ("p", "key/shop", True, True)
+        assert (taken.zone, taken.relay_zone) == ("", "a")
         there.write(b"request")
         await until(lambda: process.received == b"request")
         await second.fabric.aclose()  # as if that node had ended

@@ -63,3 +63,30 @@ def test_process_is_disconnected_when_its_credentials_are_refused(
         assert all(_NODES in each.headers for each in app.exchanges)
 
     run(work)
+
+
+@pytest.mark.parametrize(
+    ("node_zone", "zone", "relay_zone", "is_distant"),
+    [
+        ("a", "", "", False),
+        ("a", "a", "a", False),
+        ("a", "b", "", True),
+        ("a", "", "b", True),
+        ("a", "a", "b", True),
+        ("", "b", "c", False),
+    ],
+)
+def test_worker_is_distant_if_it_or_its_relay_is_in_another_zone(
+    node_zone: str, zone: str, relay_zone: str, is_distant: bool
+) -> None:
+    process = Process(
+        id="p",
+        machine="m",
+        pid=1,
+        deployment="d",
+        caller="",
+        since_ms=0,
+        zone=zone,
+        relay_zone=relay_zone,
+    )
+    assert ConnectedProcesses(None, list, print, node_zone).is_distant(process) is is_distant
