@@ -2,11 +2,74 @@
 
 Other keys name a piece of work, which only one invocation does. These name a request, and a handler
 that gathers calls accepts them.
+
+The hash of an idempotency key selects one of a service's 512 buckets, and the bucket selects the
+partition. A node names the buckets that it leads in a response header, and the client then draws
+random keys until one falls into them. The header is only advice: every node accepts every key.
 """
 
+import struct
+from collections.abc import Callable, Iterable
+
 PREFIX = "perdure-auto-"
+BUCKETS_HEADER = b"x-perdure-buckets"
+"""A hexadecimal number in which bit n stands for bucket n."""
+
+_BUCKETS = 512
+_DRAWS_MAX = 128  # enough for 99.5 % of the calls if a node leads one partition in 24
+_U64 = 0xFFFF_FFFF_FFFF_FFFF
+_HASHED_BYTES = len(PREFIX) + 32 + 1
+# XXH3 mixes an input of 33 to 64 bytes as four pairs of words, with the start of its secret.
+_WORDS = struct.Struct("<8Q")
+_SECRET = _WORDS.unpack(
+    bytes.fromhex(
+        "b8fe6c3923a44bbe7c01812cf721ad1cded46de9839097db7240a4a4b7b3671f"
+        "cb79e64eccc0e578825ad07dccff7221b8084674f743248ee03590e6813a264c"
+    )
+)
 
 
 def is_automatic(key: str) -> bool:
     """Returns whether a client has added an idempotency key by itself."""
     return key.startswith(PREFIX)
+
+
+def make_key(random_bits: Callable[[int], int], buckets: int = 0) -> str:
+    """Returns a new random key, if possible in one of ``buckets``, from ``decode_buckets``.
+
+    The choice costs at most 7 of the key's 128 random bits.
+    """
+    for _ in range(_DRAWS_MAX):
+        key = f"{PREFIX}{random_bits(128):032x}"
+        if not buckets or buckets >> bucket_of(key) & 1:
+            break
+    return key
+
+
+def bucket_of(key: str) -> int:
+    """Returns the bucket of a key from ``make_key``.
+
+    This is XXH3-64 for exactly that length, because clients don't depend on the xxhash package.
+    """
+    text = key.encode() + b"\xff"
+    words = _WORDS.unpack(text[:16] + text[-16:] + text[16:32] + text[-32:-16])
+    total = _HASHED_BYTES * 0x9E3779B185EBCA87
+    for at in (0, 2, 4, 6):
+        product = (words[at] ^ _SECRET[at]) * (words[at + 1] ^ _SECRET[at + 1])
+        total += (product ^ product >> 64) & _U64
+    total &= _U64
+    total = (total ^ total >> 37) * 0x165667919E3779F9 & _U64
+    return (total ^ total >> 32) % _BUCKETS
+
+
+def encode_buckets(buckets: Iterable[int]) -> bytes:
+    """Returns the value of ``BUCKETS_HEADER``."""
+    return b"%x" % sum(1 << bucket for bucket in buckets)
+
+
+def decode_buckets(value: bytes) -> int:
+    """Returns the bits in a value of ``BUCKETS_HEADER``, or 0 if it is malformed."""
+    try:
+        return int(value, 16) % (1 << _BUCKETS)
+    except ValueError:
+        return 0

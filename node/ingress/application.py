@@ -74,6 +74,7 @@ from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.model import OutputRules, ServiceType
 from perdure.node.streams.stream_access import StreamAccess
 from perdure.node.tracing.tracer_type import Tracer
+from perdure.proto.automatic_keys import BUCKETS_HEADER, is_automatic
 from perdure.web.exchange import Exchange
 from perdure.web.header_fields import combine
 
@@ -275,6 +276,9 @@ class IngressApplication:
                 (pending.id, pending.is_new),
                 response.status,
             )
+        if pending.advice:
+            headers = [*response.headers, (BUCKETS_HEADER, pending.advice)]
+            response = Response(response.status, headers, response.body)
         self._respond(pending.exchange, response)
 
     # --- One method per kind of request ---------------------------------------------------------
@@ -392,6 +396,11 @@ class IngressApplication:
         else:
             pending = self._track(PendingCall, exchange, call.service, "call")
             pending.expect(command.id, command.target.kind, route.handler.output)
+        advise = self._gateway.advise
+        if advise is not None and (key := command.idempotency_key) is not None:
+            is_placed_by_key = call.key is None and call.scope is None and rule is None
+            if is_placed_by_key and is_automatic(key):
+                pending.advice = advise(call.service, partition_key_of(command.id))
         self._propose(command, command.id, pending, pending.on_applied)
 
     def _fetch(self, exchange: Exchange, invocation: InvocationId, verb: Verb) -> None:

@@ -43,6 +43,7 @@ class Pending:
     __slots__ = (
         "_application",
         "_stop_waiting",
+        "advice",
         "exchange",
         "id",
         "is_closed",
@@ -64,6 +65,7 @@ class Pending:
         self.id: InvocationId | None = None
         self.is_closed = False
         self.is_new = False  # whether it started the invocation
+        self.advice = b""  # the buckets for the client's next idempotency keys
         exchange.on_disconnect = self.on_disconnect
 
     def respond(self, response: Response, is_invocation: bool = False) -> None:

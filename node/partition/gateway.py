@@ -62,6 +62,9 @@ Cancel = Callable[[], None]
 """Ends a wait: its callback is no longer called."""
 
 
+AdviseClient = Callable[[str, int], bytes]
+"""Returns ``BUCKETS_HEADER`` for a service and the partition key of a call, or nothing."""
+
 PlaceCall = Callable[[str, int], int]
 """Returns the partition key of a call that any partition may run, for its service and a random
 bucket."""
@@ -104,6 +107,11 @@ class Gateway(Protocol):
 
     @property
     def place(self) -> PlaceCall: ...
+
+    @property
+    def advise(self) -> AdviseClient | None:
+        """None if this node leads all partitions."""
+        ...
 
     def propose(
         self,
@@ -166,6 +174,7 @@ class LocalGateway:
     ) -> None:
         self._partitions = partitions
         self.place = place
+        self.advise: AdviseClient | None = None
 
     @property
     def partition_count(self) -> int:

@@ -287,6 +287,8 @@ class Leader:
             producer_id=source,
             producer_seq=sequence,
         )
+        if self.fence is not None:
+            self.fence.on_append()
         self._log.append(proposal, Proposed(command, None))
         self._received[source] = sequence
         return 0

@@ -12,7 +12,7 @@ class Applied(Message, frozen=True, tag=0x0401):
     ``accepted`` or ``existing`` is set for invocations, and ``verdict`` for operators' requests.
     Other commands have no outcome. ``result``: set if the caller waits for the invocation and it
     has ended already. ``refused``: the fields of ``Refused``. ``run``: the call has joined this
-    invocation.
+    invocation. ``will_push``: the leader will send ``ResultPushed``.
     """
 
     accepted: int | None = None
@@ -21,18 +21,31 @@ class Applied(Message, frozen=True, tag=0x0401):
     result: Result | None = None
     refused: tuple[str, str, int] | None = None
     run: InvocationId | None = None
+    will_push: bool = False
 
 
 class Propose(Request[Applied], frozen=True, tag=0x0402):
     """Asks the partition's leader to apply an encoded command.
 
-    ``is_awaited``: the sender will wait for the invocation's result next.
+    ``is_awaited``: the sender will wait for the invocation's result next. ``ticket``: if not 0, the
+    sender accepts a ``ResultPushed`` with this number.
     """
 
     partition: int
     partition_key: int
     command: bytes
     is_awaited: bool = False
+    ticket: int = 0
+
+
+class ResultPushed(Message, frozen=True, tag=0x0418):
+    """Sends the result of an invocation to the node that proposed it, which saves a request.
+
+    Without a result, or if this message is lost, that node sends ``WatchInvocation``.
+    """
+
+    ticket: int
+    result: Result | None = None
 
 
 class InvocationFound(Message, frozen=True, tag=0x0403):
@@ -72,7 +85,7 @@ class WatchInvocation(Request[Ended], frozen=True, tag=0x0406):
 
 
 class UnwatchInvocation(Message, frozen=True, tag=0x0407):
-    """Cancels the ``WatchInvocation`` with the same ticket."""
+    """Cancels the ``WatchInvocation`` or ``ResultPushed`` with the same ticket."""
 
     ticket: int
 

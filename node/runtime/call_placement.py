@@ -6,6 +6,9 @@ that come one after the other share a partition: they then share its batches in 
 flushes, too. While the node is busy and the others are less so, more and more calls get a random
 partition. So they spread over all nodes even if clients use only one. If all are equally busy, that
 would only add work.
+
+The partition of a call with an idempotency key follows from that key alone. A client that generates
+its keys is told which buckets to choose (``proto/automatic_keys.py``), by the same rule.
 """
 
 from collections.abc import Callable
@@ -13,9 +16,8 @@ from collections.abc import Callable
 from perdure.core.hashing import SERVICE_BUCKETS, service_bucket_partition_key
 from perdure.core.ids import PartitionId, partition_of
 from perdure.core.limits import CONCURRENT_INVOCATIONS_MAX
+from perdure.proto.automatic_keys import encode_buckets
 
-# A node that leads a third of the partitions finds one of them in 99 % of the cases.
-_TRIES = 12
 _BUSY_PERCENT = 70  # of a core
 _LESS_BUSY_PERCENT = 20  # by so much less the others have to be busy
 _SMOOTHING = 4  # measurements, about as many as there are between two reports to other nodes
@@ -41,7 +43,12 @@ class CallPlacement:
         self._count = partition_count
         self._leads = leads
         self._together = max(slots // _SLOT_SHARE, 1)
-        self._bucket = self._left = 0  # of the calls that share a partition
+        self._left = 0  # of the calls that share a partition
+        self._partition: PartitionId | None = None  # that they share; None if the node leads none
+        self._draw = 0  # chooses their bucket
+        self._cursor = 0  # the partition at which the next search begins
+        self._buckets: dict[str, dict[PartitionId, list[int]]] = {}  # by service
+        self._advice: dict[str, bytes] = {}  # by service, until the next measurement
         self._placed = _SHARES
         self._measured = 0.0, 0.0
         self._busy_percent = 0.0
@@ -56,6 +63,7 @@ class CallPlacement:
 
         ``others_percent``: the mean ``busy_percent`` of the other nodes.
         """
+        self._advice.clear()
         before_s, used_s = self._measured
         self._measured = at_s, cpu_s
         percent = 100 * (cpu_s - used_s) / max(at_s - before_s, 0.001)
@@ -68,11 +76,43 @@ class CallPlacement:
     def place(self, service: str, bucket: int) -> int:
         """Returns the partition key of a call. ``bucket``: a random one of the service."""
         if bucket % _SHARES < self._placed:
-            if not self._left:
-                self._bucket, self._left = bucket, self._together
+            buckets = self._buckets.get(service) or self._list_buckets(service)
+            partition = self._partition
+            if not self._left or (
+                partition is not None and not (partition in buckets and self._leads(partition))
+            ):
+                partition = self._partition = self._find_next(buckets)
+                self._draw, self._left = bucket, self._together
             self._left -= 1
-            for draw in range(self._bucket, self._bucket + _TRIES):
-                key = service_bucket_partition_key(service, draw % SERVICE_BUCKETS)
-                if self._leads(partition_of(key, self._count)):
-                    return key
+            if partition is not None:
+                own = buckets[partition]
+                bucket = own[self._draw % len(own)]
         return service_bucket_partition_key(service, bucket)
+
+    def advise(self, service: str, partition_key: int) -> bytes:
+        """Returns the buckets for a client's next keys, or nothing if this key was suitable."""
+        if self._placed == _SHARES and self._leads(partition_of(partition_key, self._count)):
+            return b""
+        advice = self._advice.get(service)
+        if advice is None:
+            wanted = {each for each in range(SERVICE_BUCKETS) if each % _SHARES >= self._placed}
+            buckets = self._buckets.get(service) or self._list_buckets(service)
+            wanted.update(*(own for partition, own in buckets.items() if self._leads(partition)))
+            advice = self._advice[service] = encode_buckets(wanted)
+        return advice
+
+    def _find_next(self, buckets: dict[PartitionId, list[int]]) -> PartitionId | None:
+        """Returns the next partition in turn that this node leads, and that has buckets."""
+        for number in range(self._cursor, self._cursor + self._count):
+            partition = PartitionId(number % self._count)
+            if partition in buckets and self._leads(partition):
+                self._cursor = partition + 1
+                return partition
+        return None
+
+    def _list_buckets(self, service: str) -> dict[PartitionId, list[int]]:
+        found = self._buckets[service] = {}
+        for bucket in range(SERVICE_BUCKETS):
+            partition = partition_of(service_bucket_partition_key(service, bucket), self._count)
+            found.setdefault(partition, []).append(bucket)
+        return found

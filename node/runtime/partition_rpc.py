@@ -32,6 +32,7 @@ from perdure.node.partition.rpc_messages import (
     InvocationFound,
     MessagesDropped,
     Propose,
+    ResultPushed,
     UnwatchInvocation,
     WatchInvocation,
     encode_outcome,
@@ -67,39 +68,74 @@ class PartitionRpc:
         transport.serve(MessagesDropped, self._messages_dropped)
         transport.on_session(self._on_session)
 
-    def _propose(self, _: Peer, request: Propose, respond: Respond) -> None:
+    def _propose(self, peer: Peer, request: Propose, respond: Respond) -> None:
         command = decode_command(request.command)
         leader = self._led(request.partition).leader
 
         def applied(outcome: Outcome) -> None:
             if request.is_awaited and isinstance(outcome, Accepted) and isinstance(command, Invoke):
                 id = run_of(command, outcome)
-                self._answer_with_result(leader, id, outcome, respond)
+                self._answer_with_result(
+                    leader, id, outcome, (peer.writer, request.ticket), respond
+                )
             else:
                 respond(encode_outcome(outcome))
 
         propose_once(leader, command, request.partition_key, applied, respond)
 
     def _answer_with_result(
-        self, leader: Leader, invocation: InvocationId, outcome: Accepted, respond: Respond
+        self,
+        leader: Leader,
+        invocation: InvocationId,
+        outcome: Accepted,
+        ticket: _Ticket,
+        respond: Respond,
     ) -> None:
-        """Includes the result in the response if the invocation ends soon. That saves a request."""
+        """Includes the result in the response if the invocation ends soon, or else pushes it later.
+
+        Either way the caller needs no second request, for which this node would have to confirm
+        its leadership if the invocation had ended in the meantime.
+        """
+        has_responded = False
 
         def on_result(result: Result | PerdureError) -> None:
             timer.cancel()
             found = None if isinstance(result, PerdureError) else result
-            respond(msgspec.structs.replace(encode_outcome(outcome), result=found))
+            if has_responded:
+                self._push(ticket, found)
+            else:
+                respond(msgspec.structs.replace(encode_outcome(outcome), result=found))
 
-        def give_up() -> None:
+        def stop() -> None:
+            timer.cancel()
             forget()
-            respond(encode_outcome(outcome))
+
+        def respond_without_result() -> None:
+            nonlocal has_responded, timer
+            has_responded, will_push = True, ticket[1] != 0
+            if will_push:
+                self._watches[ticket] = stop
+                timer = self._loop.call_later(ROUTE_RESULT_WAIT_MS / 1000, self._forget, ticket)
+            else:
+                forget()
+            respond(msgspec.structs.replace(encode_outcome(outcome), will_push=will_push))
 
         try:
             forget = leader.wait(invocation, on_result)
         except PerdureError:
             respond(encode_outcome(outcome))  # this node stopped leading: the caller asks the next
             return
-        timer = self._loop.call_later(ROUTE_INLINE_RESULT_MS / 1000, give_up)
+        timer = self._loop.call_later(ROUTE_INLINE_RESULT_MS / 1000, respond_without_result)
+
+    def _push(self, ticket: _Ticket, result: Result | None) -> None:
+        self._watches.pop(ticket, None)
+        writer, number = ticket
+        session = self._transport.session(writer.node)
+        if session is None or session.writer != writer:
+            return  # another process of that node would use the same numbers for other calls
+        # Unlike a response, a one-way message doesn't wait for room in the queue.
+        is_full = self._transport.queued_bytes(writer.node) > FABRIC_QUEUE_BYTES_HIGH
+        self._transport.send(writer.node, ResultPushed(number, None if is_full else result))
 
     def _look_up(self, _: Peer, request: FindInvocation, respond: Respond) -> None:
         local = self._led(request.partition)
@@ -115,12 +151,13 @@ class PartitionRpc:
         self._replies.start(look(), respond)
 
     def _watch(self, peer: Peer, request: WatchInvocation, respond: Respond) -> None:
+        ticket = peer.writer, request.ticket
+        self._forget(ticket)  # the request replaces a push
         local = self._led(request.partition)
         found = find_invocation(local.processor.store, request.invocation)
         if found is None or found.result is not None:
             self._replies.start(self._find_ended(local, request), respond)
             return
-        ticket = peer.writer, request.ticket
 
         def on_result(result: Result | PerdureError) -> None:
             timer.cancel()

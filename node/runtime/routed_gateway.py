@@ -14,7 +14,8 @@ from itertools import count
 from typing import NamedTuple, TypeVar
 
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.transport.interface import Transport
+from perdure.cluster.protocol.message_codec import Peer
+from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import (
     NotImplementedHere,
     OutcomeUnknown,
@@ -31,6 +32,7 @@ from perdure.core.ids import (
 from perdure.core.limits import (
     CONCURRENT_INVOCATIONS_MAX,
     FABRIC_QUEUE_BYTES_HIGH,
+    ROUTE_PUSHED_RESULT_MS,
     ROUTE_REQUEST_TIMEOUT_MS,
     ROUTE_RESULT_WAIT_MS,
     ROUTE_RETRY_MS_INITIAL,
@@ -44,6 +46,7 @@ from perdure.engine.tables.invocations import Result
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.partition.gateway import (
+    AdviseClient,
     Cancel,
     FoundInvocation,
     LocalGateway,
@@ -58,6 +61,7 @@ from perdure.node.partition.rpc_messages import (
     Applied,
     FindInvocation,
     Propose,
+    ResultPushed,
     UnwatchInvocation,
     WatchInvocation,
     decode_outcome,
@@ -79,12 +83,26 @@ T = TypeVar("T")
 
 
 class _Sent(NamedTuple):
-    """A command that waits for the leader on another node. ``resend`` asks the next leader."""
+    """A command that waits for the leader on another node. ``resend`` asks the next leader.
+
+    ``pushed``: a result that has overtaken the response, which travels over another session.
+    """
 
     partition: PartitionId
     node: NodeId
     cancel: Cancel
     resend: Cancel
+    pushed: ResultPushed | None = None
+
+
+class _Awaited(NamedTuple):
+    """A caller that waits for a pushed result. ``ask`` requests the result instead."""
+
+    partition: PartitionId
+    node: NodeId
+    on_result: Callable[[Result], None]
+    ask: Cancel
+    timer: asyncio.TimerHandle
 
 
 class RoutedGateway:
@@ -107,13 +125,18 @@ class RoutedGateway:
         self._transport = transport
         self.placement = CallPlacement(partition_count, self.leads, slots)
         self.place = self.placement.place
+        self.advise: AdviseClient | None = self.placement.advise
         self._tickets = count(1)
         self._tasks: set[asyncio.Task[None]] = set()
         self._early_results: dict[InvocationId, Result] = {}  # received along with the outcome
         self._leader_changes: dict[PartitionId, asyncio.Future[None]] = {}  # set on a new leader
         self._requests: dict[asyncio.Timeout, tuple[PartitionId, NodeId]] = {}  # repeatable ones
         self._sent: dict[int, _Sent] = {}
+        self._promised: dict[InvocationId, tuple[NodeId, int]] = {}  # pushes: leader and ticket
+        self._awaited: dict[int, _Awaited] = {}
         self._loop = asyncio.get_running_loop()
+        transport.serve(ResultPushed, self._on_pushed)
+        transport.on_session(self._on_session)
 
     @property
     def partition_count(self) -> int:
@@ -122,7 +145,7 @@ class RoutedGateway:
     @property
     def pending(self) -> int:
         """Number of requests that wait for another node or for a new leader."""
-        return len(self._tasks) + len(self._sent)
+        return len(self._tasks) + len(self._sent) + len(self._awaited)
 
     def leads(self, partition: PartitionId) -> bool:
         return self._led_here(partition) is not None
@@ -178,6 +201,8 @@ class RoutedGateway:
         partition = partition_of(partition_key_of(invocation), self._count)
         if (result := self._early_results.pop(invocation, None)) is not None:
             return self._loop.call_soon(waiter, result).cancel
+        if self._promised and (promised := self._promised.pop(invocation, None)) is not None:
+            return self._wait_for_push(invocation, partition, waiter, *promised)
         local = self._led_here(partition)
         if local is None or not _is_in_progress(local, invocation):
             # The invocation may have ended since its command was applied: the leader knows.
@@ -237,12 +262,18 @@ class RoutedGateway:
                 del self._sent[ticket]
                 sent.cancel()
                 sent.resend()
+        for awaited in [*self._awaited.values()]:
+            if awaited.partition == partition:
+                awaited.ask()
 
     async def aclose(self) -> None:
         """Cancels all requests that wait for another node."""
         for sent in self._sent.values():
             sent.cancel()
         self._sent.clear()
+        for awaited in self._awaited.values():
+            awaited.timer.cancel()
+        self._awaited.clear()
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
@@ -279,16 +310,24 @@ class RoutedGateway:
             self._start(self._propose(command, partition_key, on_applied, on_lost, is_awaited))
 
         def on_response(response: Applied | PerdureError) -> None:
-            if self._sent.pop(ticket, None) is None:
+            if (sent := self._sent.pop(ticket, None)) is None:
                 return  # the next leader was asked already
             if isinstance(response, Applied):
-                self._report(command, decode_outcome(response), response.result, on_applied)
+                outcome = decode_outcome(response)
+                if sent.pushed is not None:
+                    self._report(command, outcome, sent.pushed.result, on_applied)
+                elif response.will_push and isinstance(command, Invoke):
+                    self._report_promise(
+                        run_of(command, outcome), node, ticket, outcome, on_applied
+                    )
+                else:
+                    self._report(command, outcome, response.result, on_applied)
             elif isinstance(response, (*TRANSIENT, OutcomeUnknown)):
                 resend()
             else:
                 on_lost(response)
 
-        request = Propose(partition, partition_key, encode_command(command), is_awaited)
+        request = Propose(partition, partition_key, encode_command(command), is_awaited, ticket)
         cancel = transport.call(node, request, ROUTE_REQUEST_TIMEOUT_MS / 1000, on_response)
         self._sent[ticket] = _Sent(partition, node, cancel, resend)
         return True
@@ -340,7 +379,64 @@ class RoutedGateway:
         on_applied(outcome)
         self._early_results.pop(id, None)
 
-    async def _wait(self, invocation: InvocationId, partition: PartitionId, waiter: Waiter) -> None:
+    def _report_promise(
+        self, id: InvocationId, node: NodeId, ticket: int, outcome: Outcome, on_applied: OnApplied
+    ) -> None:
+        self._promised[id] = node, ticket  # in case ``on_applied`` calls ``wait``
+        on_applied(outcome)
+        if self._promised.pop(id, None) is not None:
+            self._transport.send(node, UnwatchInvocation(ticket))
+
+    def _wait_for_push(
+        self, id: InvocationId, partition: PartitionId, waiter: Waiter, node: NodeId, ticket: int
+    ) -> Cancel:
+        """Waits for the result that a leader will push, and asks for it if it doesn't come soon."""
+        cancel_request: Cancel | None = None
+
+        def stop() -> bool:
+            timer.cancel()
+            return self._awaited.pop(ticket, None) is not None
+
+        def on_result(result: Result) -> None:
+            stop()
+            waiter(result)
+
+        def ask() -> None:
+            nonlocal cancel_request
+            stop()
+            cancel_request = self._start(self._wait(id, partition, waiter, ticket))
+
+        def cancel() -> None:
+            if cancel_request is not None:
+                cancel_request()
+            elif stop():
+                self._transport.send(node, UnwatchInvocation(ticket))
+
+        timer = self._loop.call_later(ROUTE_PUSHED_RESULT_MS / 1000, ask)
+        self._awaited[ticket] = _Awaited(partition, node, on_result, ask, timer)
+        return cancel
+
+    def _on_session(self, peer: Peer, is_up: bool) -> None:
+        if not is_up:
+            for awaited in [*self._awaited.values()]:
+                if awaited.node == peer.node:
+                    awaited.ask()
+
+    def _on_pushed(self, _: Peer, message: ResultPushed, __: Respond) -> None:
+        if (sent := self._sent.get(message.ticket)) is not None:
+            self._sent[message.ticket] = sent._replace(pushed=message)
+        elif (awaited := self._awaited.get(message.ticket)) is None:
+            return  # the caller has left, or has asked for the result
+        elif message.result is None:
+            awaited.ask()
+        else:
+            awaited.on_result(message.result)
+
+    async def _wait(
+        self, invocation: InvocationId, partition: PartitionId, waiter: Waiter, push_ticket: int = 0
+    ) -> None:
+        """Requests the result. The first request uses ``push_ticket``, which ends the push."""
+
         async def call_local(local: LocalPartition) -> Result:
             # This node's tables may be newer than those of the leaders that were asked before.
             found = await find_confirmed(local, invocation)
@@ -356,7 +452,8 @@ class RoutedGateway:
                 forget()
 
         async def call_node(node: NodeId) -> Result:
-            ticket = next(self._tickets)
+            nonlocal push_ticket
+            ticket, push_ticket = push_ticket or next(self._tickets), 0
             request = WatchInvocation(partition, invocation, ticket)
             try:
                 ended = await self._transport.request(node, request, ROUTE_RESULT_WAIT_MS / 1000)

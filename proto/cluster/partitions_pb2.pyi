@@ -7,19 +7,21 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Propose(_message.Message):
-    __slots__ = ("partition", "partition_key", "command", "is_awaited")
+    __slots__ = ("partition", "partition_key", "command", "is_awaited", "ticket")
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     PARTITION_KEY_FIELD_NUMBER: _ClassVar[int]
     COMMAND_FIELD_NUMBER: _ClassVar[int]
     IS_AWAITED_FIELD_NUMBER: _ClassVar[int]
+    TICKET_FIELD_NUMBER: _ClassVar[int]
     partition: int
     partition_key: int
     command: bytes
     is_awaited: bool
-    def __init__(self, partition: _Optional[int] = ..., partition_key: _Optional[int] = ..., command: _Optional[bytes] = ..., is_awaited: _Optional[bool] = ...) -> None: ...
+    ticket: int
+    def __init__(self, partition: _Optional[int] = ..., partition_key: _Optional[int] = ..., command: _Optional[bytes] = ..., is_awaited: _Optional[bool] = ..., ticket: _Optional[int] = ...) -> None: ...
 
 class Applied(_message.Message):
-    __slots__ = ("accepted", "existing", "verdict", "success", "failure", "refused", "run")
+    __slots__ = ("accepted", "existing", "verdict", "success", "failure", "refused", "run", "will_push")
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     EXISTING_FIELD_NUMBER: _ClassVar[int]
     VERDICT_FIELD_NUMBER: _ClassVar[int]
@@ -27,6 +29,7 @@ class Applied(_message.Message):
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
+    WILL_PUSH_FIELD_NUMBER: _ClassVar[int]
     accepted: int
     existing: ExistingInvocation
     verdict: str
@@ -34,7 +37,8 @@ class Applied(_message.Message):
     failure: Failure
     refused: RefusedInvocation
     run: bytes
-    def __init__(self, accepted: _Optional[int] = ..., existing: _Optional[_Union[ExistingInvocation, _Mapping]] = ..., verdict: _Optional[str] = ..., success: _Optional[_Union[Success, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., refused: _Optional[_Union[RefusedInvocation, _Mapping]] = ..., run: _Optional[bytes] = ...) -> None: ...
+    will_push: bool
+    def __init__(self, accepted: _Optional[int] = ..., existing: _Optional[_Union[ExistingInvocation, _Mapping]] = ..., verdict: _Optional[str] = ..., success: _Optional[_Union[Success, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., refused: _Optional[_Union[RefusedInvocation, _Mapping]] = ..., run: _Optional[bytes] = ..., will_push: _Optional[bool] = ...) -> None: ...
 
 class RefusedInvocation(_message.Message):
     __slots__ = ("pool", "pattern", "retry_after_ms")
@@ -139,6 +143,16 @@ class Ended(_message.Message):
     success: Success
     failure: Failure
     def __init__(self, success: _Optional[_Union[Success, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ...) -> None: ...
+
+class ResultPushed(_message.Message):
+    __slots__ = ("ticket", "success", "failure")
+    TICKET_FIELD_NUMBER: _ClassVar[int]
+    SUCCESS_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    ticket: int
+    success: Success
+    failure: Failure
+    def __init__(self, ticket: _Optional[int] = ..., success: _Optional[_Union[Success, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ...) -> None: ...
 
 class UnwatchInvocation(_message.Message):
     __slots__ = ("ticket",)

@@ -12,7 +12,7 @@ from urllib.parse import quote, urlsplit
 import msgspec
 
 from perdure.core.entropy import SystemEntropy
-from perdure.proto.automatic_keys import PREFIX
+from perdure.proto.automatic_keys import BUCKETS_HEADER, decode_buckets, make_key
 from perdure.sdk.api.calls import handler_of, target_of
 from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
@@ -73,6 +73,7 @@ class Client:
         self._base = parts.path.rstrip("/")
         self._headers = {"authorization": f"Bearer {token}"} if token else {}
         self._http = http
+        self._buckets: dict[str, int] = {}  # by service: those that the server has advised
         self.payloads = codec or Unchanged()
 
     async def __aenter__(self) -> Self:
@@ -208,7 +209,7 @@ class ClientCall:
         self._scope = scope
         self._headers = headers
         self._delay = delay
-        self._headers["idempotency-key"] = idempotency_key or f"{PREFIX}{_ENTROPY.bits(128):032x}"
+        self._idempotency_key = idempotency_key
 
     async def call(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
@@ -237,7 +238,10 @@ class ClientCall:
         handler, key = target_of(target)
         signature = handler.signature
         parts = [handler.service_name, *([key] if key is not None else ()), handler.name]
-        headers = dict(self._headers)
+        buckets = self._client._buckets
+        if not self._idempotency_key:
+            self._idempotency_key = make_key(_ENTROPY.bits, buckets.get(handler.service_name, 0))
+        headers = {**self._headers, "idempotency-key": self._idempotency_key}
         if handler.kind == "WORKFLOW":
             del headers["idempotency-key"]  # its key does that
         if self._scope is not None:
@@ -251,7 +255,11 @@ class ClientCall:
         if body:
             headers["content-type"] = signature.content_type or BINARY
             body = self._client.payloads.encode(body)
-        return signature.result, (await self._client.fetch("POST", path, body, headers)).body
+        response = await self._client.fetch("POST", path, body, headers)
+        for name, value in response.headers:
+            if name == BUCKETS_HEADER:
+                buckets[handler.service_name] = decode_buckets(value)
+        return signature.result, response.body
 
 
 def _is_unused(response: WholeResponse | StreamFailure) -> bool:

@@ -11,6 +11,7 @@ import pytest
 from opentelemetry import trace
 
 from perdure import AccessRefused, Service, SyncClient, TerminalError, Unreachable
+from perdure.core.hashing import SERVICE_BUCKETS, hash_parts
 
 shop = Service("Shop", elsewhere=True)
 BY_HANDLER = {"x-restate-error-source": "invocation"}
@@ -67,6 +68,18 @@ def test_calls_are_repeated_while_a_proxy_has_no_server(proxy: Proxy) -> None:
     assert _count(proxy, (502, {}, b"<h1>Bad Gateway</h1>"), (503, {}, b""), (200, {}, b"7")) == 7
     assert len(proxy.keys) == 3
     assert len(set(proxy.keys)) == 1
+
+
+def test_generated_keys_follow_the_advice_of_the_server(proxy: Proxy) -> None:
+    proxy.answers = [(200, {"x-perdure-buckets": "f" * 64}, b"1"), (200, {}, b"1")]
+    with SyncClient(f"http://127.0.0.1:{proxy.server_port}") as client:
+        for _ in range(20):
+            client.call(count)
+        client.using(idempotency_key="mine").call(count)
+    _, *advised, own = proxy.keys
+    assert len({*advised}) == 19
+    assert all(hash_parts(key) % SERVICE_BUCKETS < 256 for key in advised)
+    assert own == "mine"
 
 
 def test_an_absent_server_is_no_result(proxy: Proxy) -> None:

@@ -64,6 +64,7 @@ class ClusterClients:
                 partition_key_of(request.command.id),
                 partial(self._on_accepted, node_client, request, request.is_acknowledged, reply),
                 partial(_resolve, reply),
+                is_awaited=request.command.id[-1] % 2 == 0,
             )
             try:
                 async with asyncio.timeout(self._dice.choice((2.0, 8.0, 30.0))):

@@ -116,6 +116,7 @@ class NodeClient:
         partition_key: int,
         on_applied: Callable[[Outcome], None],
         on_lost: Callable[[PerdureError], None],
+        is_awaited: bool = False,
     ) -> None:
         """Like ``RoutedGateway.propose``, but reports all errors through ``on_lost``."""
 
@@ -124,7 +125,8 @@ class NodeClient:
                 on_lost(PartitionUnavailable("the node is gone"))
                 return
             try:
-                self.life.host.gateway.propose(command, partition_key, on_applied, on_lost)
+                gateway = self.life.host.gateway
+                gateway.propose(command, partition_key, on_applied, on_lost, is_awaited=is_awaited)
             except PerdureError as error:
                 on_lost(error)
 

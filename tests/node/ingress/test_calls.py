@@ -326,3 +326,21 @@ def test_calls_enter_shared_pools(runner: ScenarioRunner, client: Client) -> Non
         runner.harness.catalogue, "shared_pools", {"Greeter/greet": HandlerPools(members)}
     ):
         runner.run(scenario())
+
+
+def test_only_generated_keys_of_plain_services_get_advice(
+    runner: ScenarioRunner, client: Client
+) -> None:
+    async def advice(target: str, key: str) -> str | None:
+        reply = await client.post(target, "Ada", idempotency_key=fresh(key))
+        return reply.headers.get("x-perdure-buckets")
+
+    async def scenario() -> None:
+        assert await advice("/Greeter/greet", "perdure-auto-") is None
+        with patch.object(runner.harness.runtime.gateway, "advise", lambda *_: b"f0"):
+            assert await advice("/Greeter/greet", "perdure-auto-") == "f0"
+            assert await advice("/Greeter/greet/send", "perdure-auto-") == "f0"
+            assert await advice("/Greeter/greet", "order-") is None
+            assert await advice(f"/Counter/{fresh('key')}/add", "perdure-auto-") is None
+
+    runner.run(scenario())

@@ -1,11 +1,15 @@
 """Tests on which partition a node runs calls that any partition may run."""
 
+import random
 from collections import Counter
 from itertools import groupby
 
-from perdure.core.hashing import SERVICE_BUCKETS
+import pytest
+
+from perdure.core.hashing import SERVICE_BUCKETS, idempotent_service_partition_key
 from perdure.core.ids import partition_of
 from perdure.node.runtime.call_placement import CallPlacement
+from perdure.proto.automatic_keys import decode_buckets, make_key
 
 PARTITIONS = 24
 ALL, OWN = {*range(PARTITIONS)}, {*range(8)}
@@ -32,8 +36,7 @@ class Node:
 
 def test_calls_go_to_all_partitions_of_this_node() -> None:
     chosen = Counter(Node(OWN).place(20_000))
-    assert {*chosen} >= OWN
-    assert sum(chosen[own] for own in OWN) > 0.98 * 20_000
+    assert chosen == dict.fromkeys(OWN, 2_500)
 
 
 def test_calls_that_follow_each_other_share_a_partition_but_not_all_its_slots() -> None:
@@ -70,3 +73,46 @@ def test_the_busier_a_node_is_the_more_calls_spread_over_all() -> None:
     assert node.placement.busy_percent > 95
     node.run(5, 1.0, others_percent=75.0)
     assert kept() < 0.4
+
+
+@pytest.mark.parametrize(("partitions", "nodes"), [(8, 3), (24, 12), (24, 24), (128, 24)])
+def test_all_calls_stay_on_their_node_at_any_cluster_size(partitions: int, nodes: int) -> None:
+    for node in range(nodes):
+        placement = CallPlacement(partitions, lambda each, node=node: each % nodes == node, 32)
+        for number in range(60):
+            key = placement.place(f"Service{number % 3 == 0}", number * 197 % SERVICE_BUCKETS)
+            assert partition_of(key, partitions) % nodes == node
+
+
+def test_calls_leave_a_partition_as_soon_as_another_node_leads_it() -> None:
+    own = {3, 7}
+    node = Node(own)
+    own.remove(node.place(1)[0])
+    assert {*node.place(5)} == own
+
+
+def _keys_after_advice(node: Node, count: int) -> list[int]:
+    """Returns the partitions of calls by a client that follows the node's advice."""
+    dice, buckets, found = random.Random(1), 0, []
+    for _ in range(count):
+        key = idempotent_service_partition_key("Greeter", make_key(dice.getrandbits, buckets))
+        found.append(partition_of(key, PARTITIONS))
+        if advice := node.placement.advise("Greeter", key):
+            buckets = decode_buckets(advice)
+    return found
+
+
+def test_generated_keys_stay_on_the_node_after_the_first_miss() -> None:
+    found = _keys_after_advice(Node(OWN), 300)
+    assert sum(partition not in OWN for partition in found) == 1
+    assert {*found} >= OWN
+
+
+def test_generated_keys_spread_while_the_node_is_busy() -> None:
+    node = Node(OWN)
+    node.run(10, 0.9)
+    assert {*_keys_after_advice(node, 500)} == ALL
+
+
+def test_generated_keys_are_random_if_the_node_leads_nothing() -> None:
+    assert {*_keys_after_advice(Node(set()), 500)} == ALL

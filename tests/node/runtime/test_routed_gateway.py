@@ -32,6 +32,7 @@ from perdure.node.partition.rpc_messages import (
     FindInvocation,
     InvocationFound,
     Propose,
+    ResultPushed,
     encode_outcome,
 )
 from perdure.node.runtime.partition_rpc import PartitionRpc
@@ -105,6 +106,7 @@ class RemoteLeader:
         leaders = Leaders()
         leaders.leader = TWO
         fabric = self.caller.fabric
+        del fabric._handlers.messages[ResultPushed]  # the new gateway replaces the first one
         return life, RoutedGateway(NodeId(1), life.host.partitions, PARTITIONS, leaders, fabric)
 
     async def close(self) -> None:
