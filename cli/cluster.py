@@ -168,23 +168,30 @@ def promote(loaded: Loaded, undo: bool, as_json: bool) -> None:
 
 @cluster.command()
 @click.argument("names", metavar="[NODE]...", type=identifier, nargs=-1)
+@click.option("--auto", is_flag=True, help="Let the cluster replace failed or crowded voters.")
 @admin_options
-def voters(context: CliContext, names: tuple[str, ...]) -> None:
+def voters(context: CliContext, names: tuple[str, ...], auto: bool) -> None:
     """Show which nodes hold the metadata, or move it to one, three or five NODEs.
 
     A majority of the present ones must be up, because the new ones copy the metadata from them.
     This takes two or three seconds. Calls continue, but no node can become leader meanwhile.
+
+    By default, the cluster replaces voters that have failed or share a zone or host. Naming NODEs
+    turns that off, unless you add --auto. On its own, --auto turns it back on.
     """
-    if not names:
+    if not names and not auto:
         document = context.client.get("/perdure/metadata/voters")
     else:
         query = "names=" + ",".join(quote(name, safe="") for name in names)
+        query += "&auto=true" * auto
         document = context.client.request("PATCH", f"/perdure/metadata/voters?{query}").document
 
     def show() -> None:
         facts = [("voters", ", ".join(str(name) for name in _names(document, "voters")))]
         if following := _names(document, "following"):
             facts.append(("moving to", ", ".join(str(name) for name in following)))
+        if document.get("voters"):
+            facts.append(("placement", "automatic" if document.get("is_automatic") else "manual"))
         emit_facts(facts)
 
     context.emit(document, show)

@@ -665,6 +665,13 @@ METADATA_RESTART_FIRST_MS = 100
 METADATA_RESTART_MAX_MS = 10_000
 # How long an operator's request to change the members stays open.
 QUORUM_MOVE_MS = 20_000
+# Interval at which the controller checks the metadata voters, if other nodes could replace them.
+VOTER_CHECK_MS = 10_000
+# A voter counts as failed after it hasn't voted for this long. Most nodes return earlier.
+VOTER_REPAIR_MS = 5 * 60 * 1000
+# The metadata moves automatically only after the same move has been the best one for this long,
+# with none of its nodes restarting. This is also the shortest time between two automatic moves.
+VOTER_SETTLE_MS = 2 * 60 * 1000
 # How often a node checks which members can be reached, and how often while one can't.
 METADATA_CHECK_MS = 10_000
 METADATA_RECHECK_MS = 1_000

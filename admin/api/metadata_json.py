@@ -52,10 +52,14 @@ class MetadataBackup(msgspec.Struct):
 
 
 class Voters(msgspec.Struct, kw_only=True):
-    """The nodes that hold the metadata. `following`: those that are taking it over."""
+    """The nodes that hold the metadata. `following`: those that are taking it over.
+
+    `is_automatic`: the cluster replaces failed or crowded voters by itself.
+    """
 
     quorum: Count
     voters: list[str]
+    is_automatic: bool
     following: Given[list[str]] = UNSET
 
 

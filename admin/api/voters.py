@@ -11,14 +11,14 @@ from perdure.admin.api.metadata_json import Voters
 from perdure.admin.api.requests import Request, Response, json_response
 from perdure.admin.api.routes import Success
 from perdure.admin.maintenance.cluster_status import NodeStatus
-from perdure.cluster.metadata.raft.configuration import (
-    QUORUM_KEY,
-    Quorum,
-    Quorums,
-    begin_move,
-    decode_quorums,
+from perdure.cluster.control.voter_moves import (
+    VoterPolicy,
+    is_automatic,
+    plan_quorum,
+    read_quorum_register,
+    set_policy,
 )
-from perdure.cluster.metadata.raft.member_storage import draw_storages
+from perdure.cluster.metadata.raft.configuration import QUORUM_KEY, Quorum, Quorums, begin_move
 from perdure.cluster.metadata.register_edits import edit_register
 from perdure.cluster.metadata.register_store import MetadataStore
 from perdure.cluster.protocol.failure_detector import NodeState
@@ -28,6 +28,7 @@ from perdure.core.limits import FD_TICK_MS, QUORUM_MOVE_MS
 from perdure.node.access.rights import Right
 
 NAMES = parameters.text("names", "The nodes, separated by commas.")
+AUTO = parameters.flag("auto", "Let the cluster replace failed or crowded voters afterwards.")
 ROUTES = Routes("metadata")
 
 
@@ -37,14 +38,15 @@ ROUTES = Routes("metadata")
 async def get_voters(context: Context, request: Request) -> Voters:
     """The nodes that hold the metadata, and those to which it is moving."""
     store = plane_of(context).membership.store
-    return _voters(context, await _read(store))
+    found = await read_quorum_register(store)
+    return _voters(context, found, is_auto=await is_automatic(store, found))
 
 
 @ROUTES.add(
     "PATCH",
     "/perdure/metadata/voters",
     right=Right.OWN,
-    query=(NAMES,),
+    query=(NAMES, AUTO),
     returns=(
         Success(200, Voters, "These nodes hold the metadata."),
         Success(202, Voters, "The move has begun, and takes longer."),
@@ -52,25 +54,34 @@ async def get_voters(context: Context, request: Request) -> Voters:
     errors=(400, 404, 409, 503),
 )
 async def set_voters(context: Context, request: Request) -> Response:
-    """Move the metadata to one, three or five running nodes."""
+    """Move the metadata to one, three or five running nodes.
+
+    It stays on these nodes unless `auto` is true. With `auto`, the names are optional.
+    """
     store = plane_of(context).membership.store
     names = [name for name in (request.get(NAMES) or "").split(",") if name]
-    seen = context.cluster.status()
+    seen, is_auto = context.cluster.status(), request.get(AUTO)
     chosen = [find_node(seen, name) for name in names]
-    if not chosen:
+    if not chosen and not is_auto:
         raise BadRequest("name the nodes: ?names=NODE,NODE,NODE")
+    if not _voting(context):
+        raise MembershipRefused("no node votes: the metadata is kept in an etcd")
+    known = await read_quorum_register(store)
+    if not chosen:
+        await set_policy(store, VoterPolicy(is_automatic=True))
+        return json_response(200, _voters(context, known, is_auto=True))
     wanted = _plan(context, chosen)
-    known = await _read(store)
     has_disks = known.current is None or known.current.disks == wanted.disks
-    if set(wanted.members) != _voting(context) or not has_disks:
+    is_move = set(wanted.members) != _voting(context) or not has_disks
+    if is_move:
+        begin_move(known, wanted)  # a request that is refused must not change the policy
+    await set_policy(store, VoterPolicy(is_auto))
+    if is_move:
         await edit_register(store, QUORUM_KEY, Quorums, lambda known: begin_move(known, wanted))
-    return await _wait(context, store, set(wanted.members))
+    return await _wait(context, store, set(wanted.members), is_auto=is_auto)
 
 
 def _plan(context: Context, chosen: list[NodeStatus]) -> Quorum:
-    voting = _voting(context)
-    if not voting:
-        raise MembershipRefused("no node votes: the metadata is kept in an etcd")
     for node in chosen:
         if node.state is not NodeState.ALIVE:
             raise MembershipRefused(
@@ -79,37 +90,26 @@ def _plan(context: Context, chosen: list[NodeStatus]) -> Quorum:
             )
         if NodeRole.METADATA not in node.value.roles:
             raise MembershipRefused(f"node {node.value.name!r} may hold no metadata")
-    # In the order of their ids: the same nodes make the same list.
-    chosen = sorted(chosen, key=lambda node: node.node)
-    places = range(1, len(chosen) + 1)
-    return Quorum(
-        number=0,
-        cluster=context.cluster.status().cluster.fingerprint,
-        members={node.value.name: node.value.addresses.fabric for node in chosen},
-        storages=draw_storages(places, context.entropy),
-        disks=dict(zip(places, (node.value.storage_uuid for node in chosen), strict=True)),
-    )
+    nodes = {node.node: node.value for node in chosen}
+    return plan_quorum(nodes, nodes, context.cluster.status().cluster.fingerprint, context.entropy)
 
 
-async def _wait(context: Context, store: MetadataStore, names: set[str]) -> Response:
+async def _wait(
+    context: Context, store: MetadataStore, names: set[str], *, is_auto: bool
+) -> Response:
     """Waits for the move: a second or two in which the metadata does not respond."""
     deadline = context.clock.monotonic() + QUORUM_MOVE_MS / 1000
     found = Quorums()
     while context.clock.monotonic() < deadline:
         try:
-            found = await _read(store)
+            found = await read_quorum_register(store)
         except MetadataUnavailable:
             continue  # reading it took its time
         plane_of(context).membership.hint_nodes()
         if found.following is None and _voting(context) == names:
-            return json_response(200, _voters(context, found))
+            return json_response(200, _voters(context, found, is_auto=is_auto))
         await asyncio.sleep(FD_TICK_MS / 1000)
-    return json_response(202, _voters(context, found))
-
-
-async def _read(store: MetadataStore) -> Quorums:
-    found = await store.get(QUORUM_KEY)
-    return decode_quorums(found.value) if found is not None else Quorums()
+    return json_response(202, _voters(context, found, is_auto=is_auto))
 
 
 def _voting(context: Context) -> set[str]:
@@ -117,10 +117,11 @@ def _voting(context: Context) -> set[str]:
     return {node.value.name for node in nodes if node.value.metadata is MemberState.VOTER}
 
 
-def _voters(context: Context, quorums: Quorums) -> Voters:
+def _voters(context: Context, quorums: Quorums, *, is_auto: bool) -> Voters:
     following = quorums.following
     return Voters(
         quorum=quorums.number,
         voters=sorted(_voting(context)),
         following=list(following.members) if following is not None else UNSET,
+        is_automatic=is_auto and bool(_voting(context)),
     )

@@ -22,6 +22,7 @@ from perdure.cluster.control.partition_leadership import (
     Replica,
 )
 from perdure.cluster.control.register_cache import retry_until_available
+from perdure.cluster.control.voter_moves import VoterMover
 from perdure.cluster.metadata.register_store import Registers
 from perdure.cluster.protocol import membership as edits
 from perdure.cluster.protocol import segment_chain
@@ -102,6 +103,13 @@ class ControlPlane:
             self.detector,
             ports.transport,
             ports.clock,
+        )
+        self._voter_mover = VoterMover(
+            self.membership,
+            self.detector,
+            lambda: self.controller.core.is_active,
+            ports.clock,
+            ports.entropy,
         )
         ports.transport.serve(Identify, self._on_probe, guests=True)
         self._tasks: list[asyncio.Task[None]] = []
@@ -216,6 +224,7 @@ class ControlPlane:
         self._tasks.append(supervisor.start("storage", self._keep_serving_storage()))
         if NodeRole.ADMIN in self.joined.value.roles:
             self._tasks.append(supervisor.start("controller", self.controller.run()))
+            self._tasks.append(supervisor.start("voters", self._voter_mover.run()))
 
     async def stop(self, timeout_s: float) -> None:
         """Hands over the partitions that this node leads, then announces its end."""

@@ -97,6 +97,7 @@ class _ReplicaPlan:
         self._nodes = {candidate.node: candidate for candidate in candidates}
         self._host = {candidate.node: _host_of(candidate) for candidate in candidates}
         self._zone_rank = {zone: rank - len(leader_zones) for rank, zone in enumerate(leader_zones)}
+        self._zone_rank[""] = 1  # a node without a zone may be in any of the others
         self._targets = [each.node for each in candidates if not (each.is_down or each.is_lost)]
         self._copies = min(copies, len(candidates))
         self._pinned = pinned

@@ -112,11 +112,14 @@ def trim_floor(policy: TrimPolicy, durability: Durability) -> int:
 def failure_domains(nodes: Nodes) -> dict[NodeId, str]:
     """Returns the zone of each node that can hold tables, or its host if there is only one zone.
 
-    Nodes that are down are included until they are drained or their disks are marked lost.
+    Nodes that are down are included until they are drained or their disks are marked lost. Among
+    several zones, a node without a zone is left out, because it may be in any of them.
     """
     usable = {n: value for n, value in nodes.items() if value.may_work and not value.is_disk_lost}
-    has_zones = len({value.zone for value in usable.values()}) > 1
-    return {node: value.zone if has_zones else value.host_name for node, value in usable.items()}
+    zones = {node: value.zone for node, value in usable.items() if value.zone}
+    if len(set(zones.values())) > 1:
+        return zones
+    return {node: value.host_name for node, value in usable.items()}
 
 
 def _lsn_of_domains(durability: Durability) -> int:

@@ -210,6 +210,7 @@ class ClusterBootstrap:
         self._fabric = fabric
         if not self._config.etcd.endpoints:
             self._metadata_member.serve(fabric)
+            self._metadata_member.check_published_state(joined.value.metadata)
         return BootstrapResult(registers, joined, fabric)
 
     async def _open_registers(self, guest: Fabric) -> OpenRegisters:

@@ -149,6 +149,12 @@ class MetadataMember:
         names = current.members if current is not None else self._seeds
         return MemberState.VOTER if self._me in names else MemberState.STANDBY
 
+    def check_published_state(self, state: MemberState) -> None:
+        """Corrects the role with which this node has joined, if the quorum changed meanwhile."""
+        if state is not self.state:
+            self._are_roles_published = False
+            self._wakeup.set()
+
     def open_registers(self) -> RaftMetadata:
         """Opens the cluster's registers. ``run`` keeps them connected when the quorum changes."""
         self._registers = RaftMetadata([], self._clock, self._entropy)

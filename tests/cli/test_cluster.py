@@ -86,6 +86,10 @@ def test_voters_are_shown_and_changed(terminal: Terminal, admin: FakeAdminServer
     named = terminal.type("cluster", "voters", "node-1", "node-2", "node-3", *address)
     assert "node-1, node-2, node-3" in named.out
     assert "moving to" in named.out
+    assert ["placement", "manual"] in named.table
+    admin.documents["PATCH", f"{path}?names=&auto=true"] = (200, {**moving, "is_automatic": True})
+    released = terminal.type("cluster", "voters", "--auto", *address)
+    assert ["placement", "automatic"] in released.table
 
 
 def test_promotion_needs_data_directory(terminal: Terminal, tmp_path: Path) -> None:

@@ -18,6 +18,7 @@ from perdure.cluster.metadata.raft.member import MemberPorts, RaftMember, Sizes,
 from perdure.cluster.metadata.raft.peer_connection import MemberIdentity
 from perdure.cluster.metadata.raft.state_machine import Applied
 from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.cluster.transport.fabric import Fabric
 from perdure.core.errors import PerdureError
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.bootstrap.cluster_bootstrap import ClusterBootstrap
@@ -58,7 +59,11 @@ class VoterNode(Process):
         supervisor.start("membership", membership.run())
         self.membership, self.registers = membership, formed.registers
         supervisor.start("client", self._use(self.registers))
+        self.on_started(fabric, supervisor)
         raise await supervisor.wait_failed()
+
+    def on_started(self, fabric: Fabric, supervisor: Supervisor) -> None:
+        """Lets a subclass start further parts of the node."""
 
     async def _use(self, registers: RaftMetadata) -> None:
         world = self.world
@@ -70,7 +75,7 @@ class VoterNode(Process):
                 await client.step()
             await asyncio.sleep(world.dice.random())
 
-    async def name_voters(self, names: list[str]) -> None:
+    async def name_voters(self, names: list[str], *, is_auto: bool = False) -> None:
         """Chooses the voters through the code of the admin API."""
         cluster = SimpleNamespace(
             status=self._status, control_plane=SimpleNamespace(membership=self.membership)
@@ -80,7 +85,7 @@ class VoterNode(Process):
             method="PATCH",
             version=0,
             parameters={},
-            query={"names": ",".join(names)},
+            query={"names": ",".join(names), "auto": str(is_auto).lower()},
             content_type=None,
             body=b"",
         )

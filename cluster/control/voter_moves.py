@@ -1,0 +1,158 @@
+"""Starts moves of the metadata quorum: for an operator, or automatically on the controller.
+
+The register ``voters`` says whether the cluster may choose its voters. Without it, the cluster may
+only while it has its first quorum: any later one was chosen by an operator of an earlier release.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection
+
+import msgspec
+
+from perdure.cluster.control.membership import Membership
+from perdure.cluster.metadata.raft.client import RaftMetadata
+from perdure.cluster.metadata.raft.configuration import (
+    QUORUM_KEY,
+    Quorum,
+    Quorums,
+    begin_move,
+    decode_quorums,
+)
+from perdure.cluster.metadata.raft.member_storage import draw_storages
+from perdure.cluster.metadata.register_edits import edit_register
+from perdure.cluster.metadata.register_store import MetadataStore
+from perdure.cluster.protocol.failure_detector import FailureDetector
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import Nodes
+from perdure.cluster.protocol.voter_placement import VoterPlanner, VoterView, voters_of
+from perdure.core.clock import Clock
+from perdure.core.entropy import Entropy
+from perdure.core.errors import MetadataConflict, MetadataUnavailable
+from perdure.core.limits import VOTER_CHECK_MS
+from perdure.core.structured_logging import logger
+
+log = logger("controller")
+
+VOTERS_KEY = "voters"
+
+
+class VoterPolicy(msgspec.Struct, frozen=True):
+    """The value of the register ``voters``."""
+
+    is_automatic: bool
+
+
+async def read_quorum_register(store: MetadataStore) -> Quorums:
+    """Returns the current and the next quorum."""
+    found = await store.get(QUORUM_KEY)
+    return decode_quorums(found.value) if found is not None else Quorums()
+
+
+async def is_automatic(store: MetadataStore, quorums: Quorums) -> bool:
+    """True if the cluster may choose its voters."""
+    found = await store.get(VOTERS_KEY)
+    if found is None:
+        return quorums == Quorums()
+    return msgspec.msgpack.decode(found.value, type=VoterPolicy).is_automatic
+
+
+async def set_policy(store: MetadataStore, policy: VoterPolicy) -> None:
+    """Lets the cluster choose its voters from now on, or stops it from doing so."""
+    await edit_register(
+        store, VOTERS_KEY, VoterPolicy, lambda known: policy if known != policy else None
+    )
+
+
+def plan_quorum(
+    nodes: Nodes, voters: Collection[NodeId], fingerprint: str, entropy: Entropy
+) -> Quorum:
+    """Returns a quorum of these nodes for ``begin_move``. The same nodes give the same list."""
+    values = [nodes[node] for node in sorted(voters)]
+    places = range(1, len(values) + 1)
+    return Quorum(
+        number=0,
+        cluster=fingerprint,
+        members={value.name: value.addresses.fabric for value in values},
+        storages=draw_storages(places, entropy),
+        disks=dict(zip(places, (value.storage_uuid for value in values), strict=True)),
+    )
+
+
+class VoterMover:
+    """Moves the metadata off failed or crowded voters, while ``is_controller`` returns True."""
+
+    def __init__(
+        self,
+        membership: Membership,
+        detector: FailureDetector,
+        is_controller: Callable[[], bool],
+        clock: Clock,
+        entropy: Entropy,
+    ) -> None:
+        self._membership = membership
+        self._detector = detector
+        self._is_controller = is_controller
+        self._clock = clock
+        self._entropy = entropy
+        self._planner = VoterPlanner()
+
+    async def run(self) -> None:
+        """Checks the voters at intervals, until cancelled. Returns at once with etcd."""
+        store = self._membership.store
+        while isinstance(store, RaftMetadata):
+            await asyncio.sleep(VOTER_CHECK_MS / 1000)
+            try:
+                await self._check(store)
+            except (MetadataUnavailable, MetadataConflict) as failure:
+                self._planner.pause()
+                log.warning("metadata.unavailable", reason=str(failure))
+
+    async def _check(self, store: RaftMetadata) -> None:
+        membership = self._membership
+        has_choice = 1 < len(voters_of(membership.nodes)) < len(membership.members())
+        observed = await self._observe(store) if has_choice and self._is_controller() else None
+        if observed is None:
+            self._planner.pause()
+            return
+        seen, view = observed
+        voters = self._planner.decide(round(self._clock.monotonic() * 1000), view)
+        if voters is None:
+            return
+        assert membership.cluster is not None
+        wanted = plan_quorum(view.nodes, voters, membership.cluster.fingerprint, self._entropy)
+        policy = await edit_register(
+            store, VOTERS_KEY, VoterPolicy, lambda known: None if known else VoterPolicy(True)
+        )
+        if policy is None or not policy.value.is_automatic:
+            return
+        log.info("controller.voters.moved", members=[*wanted.members])
+        await edit_register(
+            store,
+            QUORUM_KEY,
+            Quorums,
+            lambda known: begin_move(known, wanted) if (known or Quorums()) == seen else None,
+        )
+
+    async def _observe(self, store: RaftMetadata) -> tuple[Quorums, VoterView] | None:
+        """Returns the state of the quorum, or None if it must not move or has just moved."""
+        seen = await read_quorum_register(store)
+        if seen.following is not None or not await is_automatic(store, seen):
+            return None
+        members = {member.name: member for member in await store.member_statuses()}
+        nodes, detector = dict(self._membership.nodes), self._detector
+        voters = voters_of(nodes)
+        if members.keys() != {nodes[node].name for node in voters}:
+            return None
+        own_version = detector.report_of(detector.me.node).apply_version
+        return seen, VoterView(
+            quorum=seen.number,
+            nodes=nodes,
+            states={node: detector.state(node) for node in nodes},
+            voting={node for node in voters if members[nodes[node].name].has_leader},
+            fit={
+                node
+                for node in detector.alive()
+                if detector.report_of(node).apply_version == own_version
+                and not detector.report_of(node).is_disk_unfit
+            },
+        )

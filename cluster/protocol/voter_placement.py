@@ -1,0 +1,150 @@
+"""Decides when the metadata moves to other voters without an operator, and to which ones.
+
+A move can't be undone once the old quorum is stopped. So the voters that stay always work and are a
+majority of the new quorum: the metadata remains available even if the newcomers never vote. The
+number of voters doesn't change.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+
+import msgspec
+
+from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.cluster.protocol.log_types import NodeId, Writer
+from perdure.cluster.protocol.membership import (
+    MemberState,
+    NodeMeta,
+    NodeRole,
+    Nodes,
+    WorkerState,
+)
+from perdure.core.limits import VOTER_REPAIR_MS, VOTER_SETTLE_MS
+
+
+class VoterView(msgspec.Struct, frozen=True, kw_only=True):
+    """The planner's input, while the metadata is readable and isn't moving.
+
+    ``quorum`` is the number of the current quorum. ``voting`` has the voters whose member process
+    responds and knows a Raft leader. ``fit`` has the nodes that run this release, have a working
+    disk, and are alive.
+    """
+
+    quorum: int
+    nodes: Nodes
+    states: Mapping[NodeId, NodeState]
+    voting: Collection[NodeId]
+    fit: Collection[NodeId]
+
+
+class VoterPlanner:
+    """Proposes a move once the same one has been the best for ``VOTER_SETTLE_MS``.
+
+    That delay starts again after each move, so it also limits their rate.
+    """
+
+    def __init__(self) -> None:
+        self._silent_since: dict[NodeId, int] = {}
+        # Processes that were alive but didn't vote, for example because a firewall blocks their
+        # member's port. They aren't chosen again until they restart.
+        self._unable: set[Writer] = set()
+        self._proposal: tuple[int, frozenset[Writer]] | None = None
+        self._proposed_at = 0
+
+    def pause(self) -> None:
+        """Restarts all delays, because this node can't observe the quorum or may not move it."""
+        self._silent_since.clear()
+        self._proposal = None
+
+    def decide(self, now: int, view: VoterView) -> frozenset[NodeId] | None:
+        """Returns the voters to which the metadata should move now, or None."""
+        wanted = self._choose(now, view)
+        if wanted is None:
+            self._proposal = None
+            return None
+        proposal = (view.quorum, frozenset(view.nodes[node].writer(node) for node in wanted))
+        if proposal != self._proposal:
+            self._proposal, self._proposed_at = proposal, now
+        return wanted if now - self._proposed_at >= VOTER_SETTLE_MS else None
+
+    def _choose(self, now: int, view: VoterView) -> frozenset[NodeId] | None:
+        nodes, voters = view.nodes, voters_of(view.nodes)
+        silent = voters.difference(view.voting)
+        self._silent_since = {node: self._silent_since.get(node, now) for node in silent}
+        failed = {n for n, since in self._silent_since.items() if now - since >= VOTER_REPAIR_MS}
+        self._unable |= {nodes[n].writer(n) for n in failed if view.states[n] is NodeState.ALIVE}
+        if not (voters - failed).issubset(view.fit) or silent != failed:
+            return None
+        spare = [
+            node
+            for node in view.fit
+            if node not in voters
+            and can_vote(nodes[node])
+            and nodes[node].writer(node) not in self._unable
+        ]
+        if failed:
+            return replace_voters(nodes, voters, failed, spare)
+        return spread_voters(nodes, voters, spare)
+
+
+def voters_of(nodes: Nodes) -> frozenset[NodeId]:
+    """Returns the nodes that hold the metadata. There are none with etcd."""
+    known = ((node, value) for node, value in nodes.items() if not value.is_removed)
+    return frozenset(node for node, value in known if value.metadata is MemberState.VOTER)
+
+
+def can_vote(value: NodeMeta) -> bool:
+    """True if the node may hold the metadata and isn't leaving the cluster."""
+    is_staying = not value.is_removed and value.worker is WorkerState.ACTIVE
+    return is_staying and NodeRole.METADATA in value.roles and not value.is_disk_lost
+
+
+def replace_voters(
+    nodes: Nodes, voters: frozenset[NodeId], failed: Collection[NodeId], spare: Collection[NodeId]
+) -> frozenset[NodeId] | None:
+    """Returns the voters with all ``failed`` ones replaced, or None if that isn't an improvement.
+
+    As long as a failed voter may return with its disk, its replacement neither shares a host with
+    another voter nor leaves all voters in one zone.
+    """
+    wanted = voters.difference(failed)
+    if 2 * len(wanted) <= len(voters) or len(spare) < len(failed):
+        return None
+    for _ in failed:
+        options = [wanted | {node} for node in sorted(spare) if node not in wanted]
+        wanted = min(options, key=lambda option: _crowding(nodes, option))
+    if all(nodes[node].is_disk_lost for node in failed):
+        return wanted
+    shares_hosts = _crowding(nodes, wanted)[0] > _crowding(nodes, voters)[0]
+    is_confined = len(_zones(nodes, wanted)) < min(2, len(_zones(nodes, voters)))
+    return None if shares_hosts or is_confined else wanted
+
+
+def spread_voters(
+    nodes: Nodes, voters: frozenset[NodeId], spare: Collection[NodeId]
+) -> frozenset[NodeId] | None:
+    """Returns the voters with one replaced so that fewer share a host or a zone, or None."""
+    options = (
+        voters - {old} | {new}
+        for old in sorted(voters, reverse=True)
+        for new in sorted(spare)
+        if new not in voters
+    )
+    best = min(options, key=lambda option: _crowding(nodes, option), default=voters)
+    return best if _crowding(nodes, best) < _crowding(nodes, voters) else None
+
+
+def _crowding(nodes: Nodes, voters: Collection[NodeId]) -> tuple[int, int]:
+    """Counts the pairs of voters that share a host, and those that may share a zone."""
+    values = [nodes[node] for node in voters]
+    named = [value.zone for value in values if value.zone]
+    unknown = _pairs([""] * len(values)) - _pairs([""] * len(named))
+    return _pairs((value.zone, value.host_name) for value in values), _pairs(named) + unknown
+
+
+def _pairs(domains: Iterable[object]) -> int:
+    return sum(count * (count - 1) // 2 for count in Counter(domains).values())
+
+
+def _zones(nodes: Nodes, voters: Collection[NodeId]) -> set[str]:
+    return {nodes[node].zone for node in voters} - {""}
