@@ -1,4 +1,4 @@
-"""``perdure snapshots``: takes, lists, shows, checks and restores snapshots.
+"""``perdure snapshots``: takes, lists, shows, checks, splits and restores snapshots.
 
 ``create`` needs a running node. All other commands read the destination directly.
 """
@@ -6,6 +6,7 @@
 import functools
 import threading
 from collections.abc import Callable
+from pathlib import Path
 
 import click
 from msgspec.structs import replace
@@ -22,11 +23,12 @@ from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet
 from perdure.storage.object_store import ObjectStore
 
 _POLL_SECONDS = 0.5
+_PROGRESS_INTERVAL_MS = 2_000
 
 
 @click.group(cls=CommandGroup)
 def snapshots() -> None:
-    """Take, check and restore snapshots.
+    """Take, check, split and restore snapshots.
 
     A set has a snapshot of every partition, all of the same moment, the registered services, API
     keys and rules.
@@ -104,12 +106,21 @@ def show(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: bool
 
 
 @snapshots.command()
+@click.option(
+    "--final",
+    is_flag=True,
+    help="Fail unless all nodes are in read-only mode, so that nothing runs after the set.",
+)
 @admin_options
-def create(context: CliContext) -> None:
+def create(context: CliContext, final: bool) -> None:
     """Take a set of snapshots now, and wait for it."""
+    if final:
+        _check_read_only(context)
     before = {row.get("name") for row in _sets(context)}
     response = context.client.request("POST", "/perdure/snapshots")
     document = response.document if response.status == 200 else _wait_for_new(context, before)
+    if final:
+        _check_read_only(context)  # a node may have been restarted meanwhile
 
     def show() -> None:
         facts = [("set", document.get("name")), ("created", document.get("created_at"))]
@@ -165,7 +176,55 @@ def restore(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: b
     )
 
 
-def _store(loaded: Loaded, destination: str | None) -> ObjectStore:
+@snapshots.command()
+@click.argument("set_name", metavar="[SET]", required=False)
+@click.option(
+    "--partitions",
+    type=int,
+    required=True,
+    metavar="N",
+    help="The new number of partitions: a multiple of the set's number.",
+)
+@click.option("--to", metavar="URL", required=True, help="An unused destination for the new set.")
+@click.option(
+    "--work-dir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    default=".",
+    help="Directory for temporary files, with room for all tables. By default the current one.",
+)
+@destination_options
+def split(
+    store: ObjectStore,
+    loaded: Loaded,
+    set_name: str | None,
+    partitions: int,
+    to: str,
+    work_dir: Path,
+    as_json: bool,
+) -> None:
+    """Copy SET, or the newest set, into a set with more partitions.
+
+    Restore the new set like any other, to a single node or a cluster. The source isn't changed. The
+    settings under `snapshots`, including the encryption key, apply to both destinations.
+    """
+    from perdure.core.entropy import SystemEntropy
+    from perdure.node.runtime.snapshot_split import SplitTarget, split_set
+    from perdure.node.snapshots.restore import find_set
+
+    document = find_set(store, set_name)
+    target = SplitTarget(
+        store=_store(loaded, to, "--to"), partition_count=partitions, work_folder=work_dir
+    )
+    result = split_set(store, document, target, SystemEntropy(), _throttled_progress())
+    _emit_result(
+        result,
+        as_json,
+        f"{to} has the state of {set_json(result).created_at} in {partitions} partitions. Restore "
+        "it with `perdure snapshots restore` or cluster.restore-from.",
+    )
+
+
+def _store(loaded: Loaded, destination: str | None, option: str = "--destination") -> ObjectStore:
     from perdure.node.config.values import parse_destination
     from perdure.node.runtime.snapshot_setup import open_store
 
@@ -174,7 +233,7 @@ def _store(loaded: Loaded, destination: str | None) -> ObjectStore:
         try:
             config = replace(config, destination=parse_destination(destination))
         except ValueError as error:
-            raise click.UsageError(f"--destination {destination}: {error}") from error
+            raise click.UsageError(f"{option} {destination}: {error}") from error
     store = open_store(config)
     if store is None:
         raise InvalidConfiguration(
@@ -192,6 +251,35 @@ def _progress(document: SnapshotSet, done: str) -> Callable[[SetMember], None]:
         )
 
     return report
+
+
+def _throttled_progress() -> Callable[[str], None]:
+    from perdure.core.clock import SystemClock
+
+    clock = SystemClock()
+    due_ms = 0
+
+    def report(step: str) -> None:
+        nonlocal due_ms
+        if (now_ms := clock.now_ms()) >= due_ms:
+            due_ms = now_ms + _PROGRESS_INTERVAL_MS
+            print_message(step)
+
+    return report
+
+
+def _check_read_only(context: CliContext) -> None:
+    status = context.client.get("/perdure/snapshots")
+    if status.get("destination") is None:
+        return  # the node explains this when it is asked for a set
+    writable = status.get("writable_nodes")
+    if not isinstance(writable, list):
+        raise click.ClickException("this node has no read-only mode: upgrade all nodes first")
+    if writable:
+        raise click.ClickException(
+            f"a final snapshot needs all nodes in read-only mode. Restart {', '.join(writable)} "
+            "with PERDURE_READ_ONLY=true, then try again"
+        )
 
 
 def _emit_result(document: SnapshotSet, as_json: bool, words: str) -> None:

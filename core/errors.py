@@ -506,6 +506,13 @@ class NotImplementedHere(PerdureError):
     http_status = 501
 
 
+class ReadOnly(PerdureError):
+    code = "REQ0021"
+    title = "the node is in read-only mode"
+    http_status = 503
+    retriable = True
+
+
 class Draining(PerdureError):
     code = "REQ0009"
     title = "the node is stopping and accepts no new requests"

@@ -358,6 +358,8 @@ TABLES_COMPARISON_MS_MAX = 900_000
 SNAPSHOT_CHUNK_BYTES_MIN = 8 * MIB
 SNAPSHOT_CHUNK_BYTES_MAX = 64 * MIB
 SNAPSHOT_CHUNKS_TARGET = 1_024
+# Rows that `perdure snapshots split` holds in memory before it writes them.
+SPLIT_BUFFER_BYTES = 16 * MIB
 # Average size of a row chunk in an incremental snapshot: what a changed row costs to upload. Chunks
 # grow with the tables, so that a manifest lists about ``SNAPSHOT_ROW_CHUNKS_TARGET`` at most.
 SNAPSHOT_ROW_CHUNK_BYTES_MIN = 16 * KIB

@@ -512,7 +512,8 @@ class Node:
     async def _stop_workers(self, *, is_clean: bool) -> int:
         """Stops the node's own workers. Returns how long the remaining requests may then take."""
         if self.worker_group is None:
-            return self.config.shutdown_timeout_ms
+            # In read-only mode, no invocation that a client waits for can finish.
+            return SENDS_END_MS if self.config.read_only else self.config.shutdown_timeout_ms
         # Without workers no call can finish, unless other nodes of a cluster still have some.
         has_others = self.config.is_clustered and not self._host_process.sibling_sockets
         if is_clean:

@@ -39,6 +39,7 @@ PURE = (
     "node/ingress/delays.py",
     "node/ingress/event_stream.py",
     "node/snapshots/row_chunks.py",
+    "node/streams/follower_split.py",
     "node/streams/item_reader.py",
     "node/streams/requests.py",
     "node/streams/offsets.py",

@@ -31,7 +31,8 @@ class Snapshots(msgspec.Struct, kw_only=True):
     """The destination of snapshots, the sets that can be restored, and the last failure.
 
     `is_sound`: whether the object store passed its test; null until then. `fault`: why no
-    snapshots are taken now, or why the log is not trimmed after them.
+    snapshots are taken now, or why the log is not trimmed after them. `writable_nodes`: the nodes
+    that are not in read-only mode.
     """
 
     destination: str | None
@@ -42,6 +43,7 @@ class Snapshots(msgspec.Struct, kw_only=True):
     stored_bytes: Given[Count] = UNSET
     fault: Given[str] = UNSET
     last_failure: Given[str] = UNSET
+    writable_nodes: Given[list[str]] = UNSET
 
 
 class Taking(msgspec.Struct):

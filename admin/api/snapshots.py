@@ -32,7 +32,15 @@ async def get_snapshots(context: Context, request: Request) -> Snapshots:
         sets=[set_json(document) for document in scheduler.sets],
         fault=given(found.fault),
         last_failure=given(found.last_failure),
+        writable_nodes=_writable_nodes(context),
     )
+
+
+def _writable_nodes(context: Context) -> list[str]:
+    plane = context.cluster.control_plane
+    if plane is not None:
+        return plane.writable_nodes()
+    return [] if context.config.read_only else [context.config.node_name]
 
 
 @ROUTES.add(

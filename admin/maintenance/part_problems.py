@@ -212,7 +212,18 @@ def _compaction(node: StartedNode, running: RuntimeStatistics) -> Failing:
     return {f"{each} on {node.config.node_name}": reason for each, reason in failing.items()}
 
 
+def _read_only(node: StartedNode, running: RuntimeStatistics) -> Failing:
+    reason = "its partitions reject calls and run nothing"
+    return {node.config.node_name: reason} if node.config.read_only else {}
+
+
 PARTS = {
+    "read-only": Part(
+        _read_only,
+        "{} is in read-only mode",
+        "take the final snapshot with `perdure snapshots create --final`, or restart the node "
+        "without the setting `read-only`",
+    ),
     "sources": Part(
         _sources,
         "{} can't be read",

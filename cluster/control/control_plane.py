@@ -72,6 +72,7 @@ class ControlPorts(msgspec.Struct, frozen=True, kw_only=True):
     is_disk_unfit: Callable[[], bool] = lambda: False
     busy_percent: Callable[[], int] = lambda: 0
     apply_version: int = 1
+    is_read_only: bool = False
     set_time_base: Callable[[int | None], None] = lambda base_ms: None
 
 
@@ -167,6 +168,14 @@ class ControlPlane:
             self.membership.nodes[node].name
             for node in self.membership.members()
             if self.detector.report_of(node).apply_version < version
+        ]
+
+    def writable_nodes(self) -> list[str]:
+        """Returns the names of the members that haven't reported that they are read-only."""
+        return [
+            self.membership.nodes[node].name
+            for node in self.membership.members()
+            if not self.detector.report_of(node).is_read_only
         ]
 
     def hand_over(self, partition: int, to: NodeId) -> None:
@@ -331,6 +340,7 @@ class ControlPlane:
                 is_disk_unfit=ports.is_disk_unfit(),
                 apply_version=ports.apply_version,
                 busy_percent=ports.busy_percent(),
+                is_read_only=ports.is_read_only,
             )
         )
 

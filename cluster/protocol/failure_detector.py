@@ -96,6 +96,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     apply_version: int = 1
     clock_ms: int = 0
     busy_percent: int = 0
+    is_read_only: bool = False
 
 
 class Beat(msgspec.Struct, frozen=True, array_like=True):

@@ -177,8 +177,8 @@ class WorkerConfig(msgspec.Struct, frozen=True, kw_only=True):
     partition_count: int = setting(
         PARTITIONS_SINGLE_NODE,
         count(1, PARTITIONS_MAX),
-        "Number of partitions. Only the first start reads it: the data is stored by partition, so "
-        "the number can't change later.",
+        "Number of partitions. It is read only when a node or cluster is created without a "
+        "snapshot. To increase it later, use `perdure snapshots split`.",
     )
     durability_mode: DurabilityMode | None = setting(
         None,
@@ -448,6 +448,13 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         duration(0, _DAY_MS),
         "How long a shutdown waits for running requests to finish. Half a minute more is needed to "
         "hand over partitions and write tables: let service managers wait for both.",
+    )
+    read_only: bool = setting(
+        False,
+        BOOLEAN,
+        "Reject calls and other changes to the partitions, and don't run invocations, timers, "
+        "schedules or subscriptions. Queries and snapshots still work. Set it on all nodes before "
+        "you take a final snapshot.",
     )
     log_level: LogLevel = setting(
         LogLevel.INFO, choice(LogLevel), "Events of this level and above are written to stderr."

@@ -14,7 +14,7 @@ import msgspec
 from perdure.cluster.log.segment_log import SegmentLog, SegmentLogStatistics
 from perdure.cluster.protocol.log_types import Proposal
 from perdure.core.clock import Clock
-from perdure.core.errors import OutcomeUnknown, PartitionUnavailable, PerdureError
+from perdure.core.errors import OutcomeUnknown, PartitionUnavailable, PerdureError, ReadOnly
 from perdure.core.ids import InvocationId, partition_key_of
 from perdure.core.limits import EXPIRY_PAUSE_MS
 from perdure.core.structured_logging import logger
@@ -133,6 +133,7 @@ class Leader:
         self._loop = asyncio.get_running_loop()
         self._is_leading = False
         self._is_accepting = True
+        self.is_read_only = False  # applies to terms that begin afterwards
         self._on_decided: Callable[[], None] | None = None
         self.tracer: Tracer | None = None
         self.observe: Observe | None = None
@@ -233,12 +234,15 @@ class Leader:
             PartitionUnavailable: this node doesn't lead the partition, or the partition is halted.
             DiskFull, Overloaded: the log accepts nothing now.
             RecordTooLarge: the log never accepts this command.
+            ReadOnly: the node is in read-only mode.
         """
         processor = self._processor
         # Testing the fields here saves a method call on every request.
         if processor.halted is not None or processor.flush_error is not None:
             processor.check_available()
         if not self._is_leading or not self._is_accepting:
+            if self._is_leading and self.is_read_only:
+                raise ReadOnly("the server is in read-only mode for maintenance: retry later")
             raise PartitionUnavailable(
                 f"partition {processor.partition} has no leader here yet: try again shortly"
             )
@@ -489,10 +493,17 @@ class Leader:
         self._is_leading = True
         store = self._processor.store
         self._versions.start(store.apply_version)
-        resumed = self.invoker.take_over()
-        for part in self._parts:
-            part.start()
-        self.streams.start()
+        if self.is_read_only:
+            resumed = 0
+            self._is_accepting = False
+            self.invoker.stop()
+            for part in self._parts:
+                part.stop()
+        else:
+            resumed = self.invoker.take_over()
+            for part in self._parts:
+                part.start()
+            self.streams.start()
         log.debug(
             "partition.leader.started",
             partition=self._processor.partition,

@@ -160,6 +160,7 @@ class ClusterRuntime:
             is_disk_unfit=lambda: self.is_disk_unfit,
             busy_percent=lambda: self.gateway.placement.busy_percent,
             apply_version=self._options.apply_version,
+            is_read_only=self._options.is_read_only,
         )
         self.plane = ControlPlane(cluster.joined, control)
         self.disk_space.start(self.writer)

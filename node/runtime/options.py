@@ -16,5 +16,6 @@ def runtime_options(config: Config) -> RuntimeOptions:
         ),
         message_bytes_max=config.invoker.message_bytes_max,
         journal_entries_max=config.invoker.journal_entries_max,
+        is_read_only=config.read_only,
         comparison_ms=config.worker.log_verify_interval_ms,
     )

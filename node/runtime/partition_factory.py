@@ -88,6 +88,7 @@ class PartitionFactory:
             ports.observe,
             ports.rule_source,
         )
+        leader.is_read_only = self._options.is_read_only
         leader.duties.make = lambda: (
             self.schedulers.make(store, leader),
             self.sources.make(store, leader),

@@ -183,7 +183,7 @@ def install_tables(
             if isinstance(part, bytes):
                 file.write(part)
             else:
-                _insert_rows(partial, part)
+                insert_rows(partial, part)
     meta = read_meta(partial)
     check(meta)
     sync_path(partial / TABLES_FILE)
@@ -193,7 +193,8 @@ def install_tables(
     return meta
 
 
-def _insert_rows(folder: Path, rows: list[Row]) -> None:
+def insert_rows(folder: Path, rows: list[Row]) -> None:
+    """Commits rows to the tables in a folder."""
     # Closing the store each time keeps the pages of large tables out of the process's memory.
     store = LmdbStore(folder)
     try:

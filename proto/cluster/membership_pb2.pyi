@@ -74,20 +74,22 @@ class Writer(_message.Message):
     def __init__(self, node: _Optional[int] = ..., generation: _Optional[int] = ..., incarnation: _Optional[int] = ...) -> None: ...
 
 class Report(_message.Message):
-    __slots__ = ("loop_lag_ms", "is_disk_unfit", "replicas", "apply_version", "clock_ms", "busy_percent")
+    __slots__ = ("loop_lag_ms", "is_disk_unfit", "replicas", "apply_version", "clock_ms", "busy_percent", "is_read_only")
     LOOP_LAG_MS_FIELD_NUMBER: _ClassVar[int]
     IS_DISK_UNFIT_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
     APPLY_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     BUSY_PERCENT_FIELD_NUMBER: _ClassVar[int]
+    IS_READ_ONLY_FIELD_NUMBER: _ClassVar[int]
     loop_lag_ms: int
     is_disk_unfit: bool
     replicas: _containers.RepeatedCompositeFieldContainer[ReplicaReport]
     apply_version: int
     clock_ms: int
     busy_percent: int
-    def __init__(self, loop_lag_ms: _Optional[int] = ..., is_disk_unfit: _Optional[bool] = ..., replicas: _Optional[_Iterable[_Union[ReplicaReport, _Mapping]]] = ..., apply_version: _Optional[int] = ..., clock_ms: _Optional[int] = ..., busy_percent: _Optional[int] = ...) -> None: ...
+    is_read_only: bool
+    def __init__(self, loop_lag_ms: _Optional[int] = ..., is_disk_unfit: _Optional[bool] = ..., replicas: _Optional[_Iterable[_Union[ReplicaReport, _Mapping]]] = ..., apply_version: _Optional[int] = ..., clock_ms: _Optional[int] = ..., busy_percent: _Optional[int] = ..., is_read_only: _Optional[bool] = ...) -> None: ...
 
 class ReplicaReport(_message.Message):
     __slots__ = ("partition", "role", "epoch", "applied_lsn", "durable_lsn", "digest_lsn", "digest")

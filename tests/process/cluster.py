@@ -95,6 +95,7 @@ class ClusterServers:
     """The three servers of the cluster."""
 
     def __init__(self, folder: Path, settings: Mapping[str, str] | None = None) -> None:
+        self.partition_count = PARTITIONS
         base = free_ports(NODES * _PORTS_EACH)
         numbers = range(1, NODES + 1)
         bases = {number: base + (number - 1) * _PORTS_EACH for number in numbers}
@@ -128,7 +129,7 @@ class ClusterServers:
 
         led = await watch(
             read,
-            lambda led: sorted(chain(*led.values())) == list(range(PARTITIONS)),
+            lambda led: sorted(chain(*led.values())) == list(range(self.partition_count)),
             timeout_seconds,
             lambda led: f"led are {led}" + "".join(node.log_tail(15) for node in nodes),
         )
@@ -150,7 +151,7 @@ class ClusterServers:
 
         await watch(
             widths,
-            lambda found: found == [len(self.nodes)] * PARTITIONS * len(self.nodes),
+            lambda found: found == [len(self.nodes)] * self.partition_count * len(self.nodes),
             timeout_seconds,
             lambda found: f"logs are on so many nodes: {found}",
         )

@@ -33,7 +33,7 @@ _NEWEST = max(ARCHIVES, key=lambda path: [int(n) for n in path.name.split(".") i
             id=f"{archive.name}-{kind}",
         )
         for archive in ARCHIVES
-        for kind in ("node", "cluster", "sets")
+        for kind in ("node", "cluster", "sets", *(["split"] if archive == _NEWEST else []))
     ],
 )
 def test_stored_invocations_go_on(tmp_path: Path, archive: Path, kind: str) -> None:
@@ -44,7 +44,11 @@ def test_stored_invocations_go_on(tmp_path: Path, archive: Path, kind: str) -> N
     flags = ("--set", f"snapshots.destination=file://{bucket}", "--set", "retry.interval-max=1s")
     server = ServerProcess(tmp_path, flags=flags)
     server.base_dir.mkdir()
-    if kind == "sets":  # the node is restored from its snapshots, and gets a destination of its own
+    if kind == "split":
+        old, bucket = bucket, tmp_path / "split"
+        where = ("--destination", f"file://{old}", "--to", f"file://{bucket}")
+        perdure("snapshots", "split", *where, "--partitions", "24", "--work-dir", str(tmp_path))
+    if kind in ("sets", "split"):  # the node is restored, and gets a destination of its own
         folder = ("--base-dir", str(server.base_dir), "--node-name", "n1")
         perdure("snapshots", "restore", "--destination", f"file://{bucket}", *folder)
         # Such sets don't say which ports were open, so both are closed.

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
+from msgspec.structs import force_setattr, replace
 from tests.admin.api.running_node import RunningNode, request, wait_for
 from tests.cli.terminal import Terminal
 from tests.node.sources.memory_source import MemoryBroker, Topic
@@ -47,7 +47,7 @@ _FOLDERS = {
     "schedules": ("schedules",),
     "streams": ("stream workers",),
     "access": ("issuers", "access file", "audit head", "audit log"),
-    "runtime": ("compaction",),
+    "runtime": ("compaction", "read-only"),
     "tracing": ("traces",),
 }
 
@@ -225,6 +225,12 @@ def break_audit_head(node: RunningNode, port: int) -> str:
     return "can't be recorded in the metadata"
 
 
+def break_read_only(node: RunningNode, port: int) -> str:
+    """Stands in for a restart with the setting. tests/process/test_split.py has a real one."""
+    force_setattr(node.node.config, "read_only", True)
+    return "is in read-only mode"
+
+
 def break_issuers(node: RunningNode, port: int) -> str:
     issuer = {"url": f"http://127.0.0.1:{port}", "audience": "perdure"}
     put(node, "/perdure/access/sources/company", issuer)
@@ -293,6 +299,7 @@ BREAK: dict[str, Callable[[RunningNode, int], str]] = {
     "abandoned steps": break_abandoned_steps,
     "blocked slots": break_blocked_slots,
     "compaction": break_compaction,
+    "read-only": break_read_only,
     "long journals": break_long_journals,
     "slow queues": break_slow_queues,
     "audit head": break_audit_head,

@@ -1,0 +1,132 @@
+"""Delivers all messages between the partitions of a snapshot, so that they can be split.
+
+A message doesn't record the partition key of its sender. If it stayed in an outbox, a later message
+from the same invocation could overtake it on another channel: the release of a pool slot would
+then arrive before its request. So outboxes are emptied first, by ordinary records. No handler runs
+meanwhile, so the messages that these records cause come to an end too.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+
+from perdure.core.errors import SnapshotDamaged
+from perdure.core.ids import PartitionId
+from perdure.engine.actions import SetTimer
+from perdure.engine.apply_version import APPLY_VERSION, check_known
+from perdure.engine.commands import (
+    Command,
+    FireTimers,
+    RaiseApplyVersion,
+    SkipMessages,
+    TrimOutbox,
+    decode_command,
+)
+from perdure.engine.data_loss_recovery import may_skip
+from perdure.engine.state_machine import Origin, StateMachine
+from perdure.engine.tables.keys import split_outbox_key, split_timer_key
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.timers import TimerKind, inbound_counter
+
+_MESSAGES_PER_SCAN = 16  # messages may be large
+_TIMERS_PER_SCAN = 1024
+
+
+def deliver_messages(
+    stores: Sequence[PartitionStore], now_ms: int, on_applied: Callable[[PartitionStore], None]
+) -> int:
+    """Applies every message in an outbox to its receiver. Returns how many were undelivered.
+
+    Also completes renewals of pool tickets, because their timers contain partition numbers. The
+    result depends only on the tables and on ``now_ms``.
+
+    Args:
+        stores: All partitions, in order and from the same moment.
+        now_ms: The time of the new records.
+        on_applied: Called after each record, so that the caller can flush the store.
+
+    Raises:
+        DataDirectoryTooNew: A later release wrote the tables.
+        SnapshotDamaged: Messages are missing.
+    """
+    partitions = _Partitions(stores, now_ms, on_applied)
+    partitions.align_versions()
+    for number, store in enumerate(stores):
+        for key in _renewal_timers(store):
+            partitions.apply(number, FireTimers([key]))
+    while any(store.outbox.scan(b"", 1) for store in stores):
+        for source in range(len(stores)):
+            partitions.empty_outbox(source)
+    return partitions.delivered_count
+
+
+class _Partitions:
+    def __init__(
+        self,
+        stores: Sequence[PartitionStore],
+        now_ms: int,
+        on_applied: Callable[[PartitionStore], None],
+    ) -> None:
+        self._stores = stores
+        self._now_ms = now_ms
+        self._on_applied = on_applied
+        self._machines = [
+            StateMachine(store, PartitionId(number), len(stores))
+            for number, store in enumerate(stores)
+        ]
+        self.delivered_count = 0
+
+    def align_versions(self) -> None:
+        """Raises all partitions to the latest version among them, which a message may need."""
+        latest = max(self._stores, key=lambda store: store.apply_version)
+        version, release = latest.apply_version, latest.apply_release
+        check_known(latest.opened_meta.partition, version, release, APPLY_VERSION)
+        for number, store in enumerate(self._stores):
+            if store.apply_version < version:
+                self.apply(number, RaiseApplyVersion(version, release))
+
+    def empty_outbox(self, source: int) -> None:
+        outbox, lower = self._stores[source].outbox, b""
+        while found := outbox.scan(lower, _MESSAGES_PER_SCAN):
+            for key, message in found:
+                target, sequence = split_outbox_key(key)
+                self._deliver(Origin(source, sequence), target, message.payload)
+                self.apply(source, TrimOutbox(target, sequence))
+            lower = outbox.after(found[-1][0])
+
+    def apply(self, number: int, command: Command, origin: Origin | None = None) -> None:
+        """Applies a record, and then the rest of any ticket renewal that it has started."""
+        store, machine = self._stores[number], self._machines[number]
+        while True:
+            lsn = store.applied_lsn + 1
+            _, actions = machine.apply(lsn, store.applied_epoch, self._now_ms, command, origin)
+            self._on_applied(store)
+            timers = (action.key for action in actions if isinstance(action, SetTimer))
+            renewals = [key for key in timers if _is_renewal(key)]
+            if not renewals:
+                return
+            command, origin = FireTimers(renewals), None
+
+    def _deliver(self, origin: Origin, target: int, payload: bytes) -> None:
+        store, source = self._stores[target], origin.partition
+        received = store.sequences.get(inbound_counter(source)) or 0
+        if origin.sequence <= received:
+            return  # the sender hadn't trimmed it yet
+        if origin.sequence > received + 1:
+            if not may_skip(store, source, origin.sequence - 1):
+                raise SnapshotDamaged(
+                    f"the snapshots are not from the same moment: partition {target} has received "
+                    f"{received} messages from {source}, whose outbox starts at {origin.sequence}"
+                )
+            self.apply(target, SkipMessages(source, origin.sequence - 1))
+        self.apply(target, decode_command(payload), origin)
+        self.delivered_count += 1
+
+
+def _renewal_timers(store: PartitionStore) -> Iterator[bytes]:
+    lower = b""
+    while found := store.timers.scan(lower, _TIMERS_PER_SCAN):
+        yield from (key for key, _ in found if _is_renewal(key))
+        lower = store.timers.after(found[-1][0])
+
+
+def _is_renewal(timer: bytes) -> bool:
+    return split_timer_key(timer)[1] == TimerKind.RENEW_TICKETS

@@ -1,0 +1,294 @@
+"""Divides the rows of a partition among the smaller partitions that replace it.
+
+Partitions are equal ranges of partition keys. If their number is multiplied by ``factor``, the
+*children* of partition ``p`` are ``p * factor`` to ``(p + 1) * factor - 1``, and no child has rows
+from two parents. So children can continue with their parent's LSNs and counters.
+
+``DIVISIONS`` defines how each table is divided. A new table needs an entry there, and a new key in
+``sequences`` needs one in ``_divide_sequences``.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+
+import msgspec
+
+from perdure.core.errors import SnapshotDamaged
+from perdure.core.hashing import key_partition_key
+from perdure.core.ids import INVOCATION_ID_BYTES, partition_key_of, partition_of
+from perdure.core.invariant import invariant
+from perdure.engine.tables.gathering import OpenGroup
+from perdure.engine.tables.invocations import split_filed_service
+from perdure.engine.tables.keys import (
+    PARTITION_KEY_BYTES,
+    after_prefix,
+    group_length,
+    split_invocation_key,
+    split_object_group,
+    split_timer_key,
+)
+from perdure.engine.tables.meta import META_KEY, Meta
+from perdure.engine.tables.objects import ObjectNames
+from perdure.engine.tables.pools import root_of
+from perdure.engine.tables.schedules import SCHEDULE_COUNTER
+from perdure.engine.tables.sources import part_partition_key
+from perdure.engine.tables.streams import (
+    FREE_STREAM_COUNT,
+    STREAM_COUNTER,
+    Stream,
+    stream_group,
+    stream_partition_key,
+)
+from perdure.engine.tables.table_rows import TableId
+from perdure.engine.tables.timers import (
+    POOL_TICKET_COUNTER,
+    POOLS_TO_SCAN,
+    RESULT_REQUESTS,
+    TimerKind,
+    inbound_counter,
+    outbox_counter,
+    result_request_key,
+)
+from perdure.storage.kv_store import KeyValueStore
+
+ChildRow = tuple[int, bytes, bytes]
+"""A child partition, and the key and value of one of its rows as they are stored."""
+
+_ENCODE = msgspec.msgpack.Encoder().encode
+_DECODE_STREAM = msgspec.msgpack.Decoder(Stream).decode
+_NUMBER_BYTES = 4  # of a partition, at the end of a counter's key
+_COPIED_COUNTERS = (POOL_TICKET_COUNTER, POOLS_TO_SCAN, STREAM_COUNTER)
+_CHANNEL_COUNTERS = (inbound_counter(0)[:-_NUMBER_BYTES], outbox_counter(0)[:-_NUMBER_BYTES])
+
+
+class Split(msgspec.Struct, frozen=True, kw_only=True):
+    """One partition to split. Its outbox must be empty (``split_messages.py``).
+
+    ``partition_count`` is the new number of partitions. The children get ``fingerprint`` and
+    ``epoch``. The latter must be the highest epoch of all parents, because stream subscriptions
+    store epochs by partition number, and must not find the same pair again.
+    """
+
+    tables: KeyValueStore
+    partition: int
+    factor: int
+    partition_count: int
+    fingerprint: bytes
+    epoch: int
+
+    @property
+    def children(self) -> range:
+        return range(self.partition * self.factor, (self.partition + 1) * self.factor)
+
+    def child_of(self, partition_key: int, key: bytes) -> int:
+        """Returns the child that a partition key belongs to. ``key`` is for the error message."""
+        child = partition_of(partition_key, self.partition_count)
+        if child // self.factor != self.partition:
+            raise SnapshotDamaged(
+                f"partition {self.partition} has a row of partition {child // self.factor} in the "
+                f"table {TableId(key[0]).name.lower()}: {key[1:]!r}"
+            )
+        return child
+
+    def rows(self, table: int, prefix: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        lower = bytes([table]) + prefix
+        return self.tables.scan(lower, after_prefix(lower))
+
+
+Division = Callable[[Split, TableId], Iterator[ChildRow]]
+
+
+def divide_rows(split: Split) -> Iterator[ChildRow]:
+    """Yields all rows of the children. Memory use doesn't depend on the number of rows.
+
+    Raises:
+        SnapshotDamaged: The partition has a row that doesn't belong in it.
+    """
+    for number in range(256):
+        if number in DIVISIONS:
+            table = TableId(number)
+            yield from DIVISIONS[table](split, table)
+        elif next(split.rows(number), None) is not None:
+            raise SnapshotDamaged(f"partition {split.partition} has the unknown table {number}")
+
+
+def _by(find_partition_key: Callable[[bytes], int]) -> Division:
+    """Divides a table whose keys, without the table's number, determine the partition key."""
+
+    def divide(split: Split, table: TableId) -> Iterator[ChildRow]:
+        for key, value in split.rows(table):
+            yield split.child_of(find_partition_key(key[1:]), key), key, value
+
+    return divide
+
+
+def _leading_invocation(key: bytes) -> int:
+    return partition_key_of(split_invocation_key(key))
+
+
+def _leading_partition_key(key: bytes) -> int:
+    return int.from_bytes(key[:PARTITION_KEY_BYTES])
+
+
+def _trailing_invocation(key: bytes) -> int:
+    return _leading_partition_key(key[-INVOCATION_ID_BYTES:])
+
+
+def _pool(key: bytes) -> int:
+    return key_partition_key(root_of(key).decode())
+
+
+def _schedule(key: bytes) -> int:
+    return key_partition_key(key.partition(b"\0")[0].decode())
+
+
+def _source_part(key: bytes) -> int:
+    subscription, part, _ = key.split(b"\0", 2)
+    return part_partition_key(subscription.decode(), part.decode())
+
+
+def _by_object(split: Split, table: TableId) -> Iterator[ChildRow]:
+    group, child = b"", 0
+    for key, value in split.rows(table):
+        if not (group and key.startswith(group, 1)):
+            group = key[1 : 1 + group_length(key[1:])]
+            child = split.child_of(_object_partition_key(split, group), key)
+        yield child, key, value
+
+
+def _object_partition_key(split: Split, group: bytes) -> int:
+    names = split_object_group(group)
+    if names is None:
+        stored = split.tables.get(bytes([TableId.NAMES]) + group)
+        if stored is None:
+            raise SnapshotDamaged(f"partition {split.partition} lacks the name of {group!r}")
+        row = msgspec.msgpack.decode(stored, type=ObjectNames)
+        names = row.service, row.key
+    scope = split_filed_service(names[0])[1]
+    return key_partition_key(names[1] if scope is None else scope)
+
+
+def _by_run(split: Split, table: TableId) -> Iterator[ChildRow]:
+    for key, value in split.rows(table):
+        run = msgspec.msgpack.decode(value, type=OpenGroup).run
+        yield split.child_of(partition_key_of(run), key), key, value
+
+
+def _streams(split: Split) -> Iterator[tuple[Stream, ChildRow]]:
+    for key, value in split.rows(TableId.STREAMS):
+        stream = _DECODE_STREAM(value)
+        yield stream, (split.child_of(stream_partition_key(stream.spec.name), key), key, value)
+
+
+def _divide_streams(split: Split, table: TableId) -> Iterator[ChildRow]:
+    return (row for _, row in _streams(split))
+
+
+def _by_stream_number(split: Split, table: TableId) -> Iterator[ChildRow]:
+    for stream, (child, _, _) in _streams(split):
+        for key, value in split.rows(table, stream_group(stream.spec.number)):
+            yield child, key, value
+
+
+def _divide_timers(split: Split, table: TableId) -> Iterator[ChildRow]:
+    for key, value in split.rows(table):
+        _, kind, target, _ = split_timer_key(key[1:])
+        invariant(kind != TimerKind.RENEW_TICKETS, "tickets are renewed before a split")
+        if kind == TimerKind.POOLS_DUE:  # it has no effect in a child without due pools
+            yield from ((child, key, value) for child in split.children)
+        else:
+            yield split.child_of(partition_key_of(target), key), key, value
+
+
+def _count_invoked(split: Split, table: TableId) -> Iterator[ChildRow]:
+    for key, _ in split.rows(table):
+        order = split.rows(TableId.INVOKED_ORDER, key[1:])
+        counts = Counter(split.child_of(_trailing_invocation(each), each) for each, _ in order)
+        yield from ((child, key, _ENCODE(count)) for child, count in counts.items())
+
+
+def _divide_sequences(split: Split, table: TableId) -> Iterator[ChildRow]:
+    for key, value in split.rows(table):
+        name = key[1:]
+        if name in _COPIED_COUNTERS:
+            yield from ((child, key, value) for child in split.children)
+        elif name == FREE_STREAM_COUNT:
+            free = Counter(row[0] for each, row in _streams(split) if not each.spec.accepted_lsn)
+            yield from ((child, key, _ENCODE(count)) for child, count in free.items())
+        elif name == SCHEDULE_COUNTER:
+            schedules = Counter(row[0] for row in _by(_schedule)(split, TableId.SCHEDULES))
+            yield from ((child, key, _ENCODE(count)) for child, count in schedules.items())
+        elif name[:-_NUMBER_BYTES] == RESULT_REQUESTS:
+            first = int.from_bytes(name[-_NUMBER_BYTES:]) * split.factor
+            for child in split.children:
+                for other in range(first, first + split.factor):
+                    yield child, key[:1] + result_request_key(other), value
+        elif name[:-_NUMBER_BYTES] not in _CHANNEL_COUNTERS:  # all channels start again at 0
+            raise SnapshotDamaged(f"partition {split.partition} has the unknown counter {name!r}")
+
+
+def _divide_meta(split: Split, table: TableId) -> Iterator[ChildRow]:
+    stored = split.tables.get(META_KEY)
+    assert stored is not None, "the tables of a snapshot have this row"
+    meta = msgspec.msgpack.decode(stored, type=Meta)
+    for child in split.children:
+        own = msgspec.structs.replace(
+            meta, fingerprint=split.fingerprint, partition=child, applied_epoch=split.epoch
+        )
+        yield child, META_KEY, _ENCODE(own)
+
+
+def _copy(split: Split, table: TableId) -> Iterator[ChildRow]:
+    for key, value in split.rows(table):
+        yield from ((child, key, value) for child in split.children)
+
+
+def _check_empty(split: Split, table: TableId) -> Iterator[ChildRow]:
+    invariant(next(split.rows(table), None) is None, "the table is empty", table=table.name)
+    return iter(())
+
+
+DIVISIONS: dict[int, Division] = {
+    TableId.META: _divide_meta,
+    TableId.INVOCATIONS: _by(_leading_invocation),
+    TableId.INVOKED: _check_empty,
+    TableId.RESULTS: _by(_leading_invocation),
+    TableId.ATTACHERS: _by(_leading_invocation),
+    TableId.JOURNAL: _by(_leading_invocation),
+    TableId.NOTIFICATIONS: _by(_leading_invocation),
+    TableId.EVENTS: _by(_leading_invocation),
+    TableId.LOCKS: _by_object,
+    TableId.INBOX: _by_object,
+    TableId.STATE: _by_object,
+    TableId.PROMISES: _by_object,
+    TableId.NAMES: _by_object,
+    TableId.TIMERS: _divide_timers,
+    TableId.OUTBOX: _check_empty,
+    TableId.SEQUENCES: _divide_sequences,
+    TableId.EXPIRIES: _divide_timers,
+    TableId.LISTENERS: _by_object,
+    TableId.STATUSES: _by(_trailing_invocation),
+    TableId.TARGETS: _by(_trailing_invocation),
+    TableId.BOOK: _copy,
+    TableId.POOLS: _by(_pool),
+    TableId.POOL_TURNS: _by(lambda key: _pool(key[:-9])),  # line (u8) and position (u64) follow
+    TableId.POOL_TIMES: _by(lambda key: _pool(key[8:])),
+    TableId.POOL_TICKETS: _by(_leading_invocation),
+    TableId.POOL_MEMBERS: _by(_pool),
+    TableId.SCHEDULES: _by(_schedule),
+    TableId.SCHEDULE_RUNS: _by(_schedule),
+    TableId.SCHEDULE_TIMES: _by(lambda key: _schedule(key[8:])),
+    TableId.STREAMS: _divide_streams,
+    TableId.STREAM_ITEMS: _by_stream_number,
+    TableId.STREAM_WRITERS: _by_stream_number,
+    TableId.SOURCES: _by(_source_part),
+    TableId.PARKED: _by(_source_part),
+    TableId.INVOKED_ORDER: _by(_trailing_invocation),
+    TableId.INVOKED_COUNTS: _count_invoked,
+    TableId.GATHERING: _by_run,
+    TableId.GATHERED: _by(_leading_invocation),
+    TableId.JOINED: _by(_leading_invocation),
+    TableId.CHUNKS: _by(_leading_partition_key),
+    TableId.CHUNK_COUNTS: _by(_leading_partition_key),
+    TableId.CHUNK_ROOTS: _by(_leading_invocation),
+}

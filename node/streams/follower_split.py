@@ -1,0 +1,48 @@
+"""Registers stream followers with the new partitions when a partition is split. Pure.
+
+Each partition stores its followers in the state of one object. That object belongs to only one of
+the partition's children, so the others need objects of their own.
+"""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from perdure.core.hashing import key_partition_key
+from perdure.core.ids import partition_of
+from perdure.engine.split_rows import ChildRow, Split
+from perdure.engine.tables.keys import object_group
+from perdure.engine.tables.objects import StateEntry
+from perdure.engine.tables.streams import stream_partition_key
+from perdure.engine.tables.table_rows import TableId
+from perdure.node.streams.stream_followers import SERVICE, followers_key
+from perdure.node.streams.stream_patterns import Followed
+
+
+def divide_followers(split: Split, rows: Iterator[ChildRow]) -> Iterator[ChildRow]:
+    """Yields ``rows``, with each follower in exactly the children that have to notify it."""
+    count = split.partition_count
+    parent = _state_prefix(split.partition, count // split.factor)
+    prefixes = {child: _state_prefix(child, count) for child in split.children}
+    for row in rows:
+        _, key, value = row
+        if not key.startswith(parent):
+            yield row
+            continue
+        entry = msgspec.msgpack.decode(value, type=StateEntry)
+        followed = msgspec.json.decode(entry.value, type=Followed)
+        home = partition_of(key_partition_key(entry.key.decode()), count)
+        for child, prefix in prefixes.items():
+            paths = tuple(
+                path
+                for path in followed.streams
+                if partition_of(stream_partition_key(followed.root + path), count) == child
+            )
+            if paths or followed.pattern or child == home:
+                own = msgspec.json.encode(msgspec.structs.replace(followed, streams=paths))
+                stored = msgspec.msgpack.encode(StateEntry(entry.key, own))
+                yield child, prefix + key.removeprefix(parent), stored
+
+
+def _state_prefix(partition: int, partition_count: int) -> bytes:
+    return bytes([TableId.STATE]) + object_group(SERVICE, followers_key(partition, partition_count))

@@ -1,0 +1,374 @@
+"""Partitions that are split in mid-flight end up like those that always had the larger number.
+
+The same random program runs on two clusters. One is split while it has undelivered messages. From
+then on, both must have the same rows in the same partitions.
+"""
+
+import random
+from collections.abc import Callable
+
+import pytest
+from tests.engine import entries as e
+from tests.engine.engine_harness import FINGERPRINT, PIN, EngineHarness, Partition, check_indexes
+from tests.engine.shared_pool_checks import check_shared_pools
+
+from perdure.core.errors import SnapshotDamaged
+from perdure.core.hashing import key_partition_key
+from perdure.core.ids import InvocationId, make_invocation_id, partition_key_of, partition_of
+from perdure.engine import ticket_renewal
+from perdure.engine.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.attempt_effects import AttemptFailed, Effect, End, Suspend
+from perdure.engine.commands import (
+    AdoptRules,
+    Command,
+    DataLoss,
+    Effects,
+    Ingest,
+    Invoke,
+    Kill,
+    PlannedRun,
+    PutSchedule,
+    RaiseApplyVersion,
+    StartRuns,
+    decode_command,
+)
+from perdure.engine.data_loss_recovery import partitions_to_query
+from perdure.engine.notifications import input_entry
+from perdure.engine.split_messages import deliver_messages
+from perdure.engine.split_rows import DIVISIONS, Split, divide_rows
+from perdure.engine.state_machine import Origin
+from perdure.engine.stream_commands import CreateStream, DeleteStream
+from perdure.engine.tables.futures import Combinator, Future
+from perdure.engine.tables.gathering import Gather
+from perdure.engine.tables.invocations import Flow, Invoked, Source, SourceKind
+from perdure.engine.tables.journal import AttemptFailure
+from perdure.engine.tables.keys import outbox_key, split_outbox_key, split_timer_key
+from perdure.engine.tables.ruleset import Rule, Subscription, rule_key, subscription_key
+from perdure.engine.tables.schedules import (
+    SCHEDULE_COUNTER,
+    Definition,
+    Overlap,
+    RunCause,
+    Times,
+    schedule_key,
+)
+from perdure.engine.tables.sources import ParkedRecord, part_partition_key
+from perdure.engine.tables.streams import (
+    FREE_STREAM_COUNT,
+    JSON,
+    ForkOrigin,
+    stream_group,
+    stream_partition_key,
+)
+from perdure.engine.tables.table_rows import TableId
+from perdure.engine.tables.timers import TimerKind
+from perdure.storage.memory import MemoryStore, MemoryTables
+
+_HOUR_MS = 3_600_000
+_INGRESS = Source(SourceKind.INGRESS)
+_SUBSCRIPTION = Subscription(
+    source="kafka://main/t", sink="service://S/h", options={}, created=1, version=1, created_at_ms=0
+)
+_RULES = (
+    (rule_key("*"), Rule(1)),
+    (rule_key("@pool/*"), Rule(1, rank=1)),
+    *((rule_key(f"rated{number}"), Rule(rate=(1, _HOUR_MS))) for number in range(100)),
+    (subscription_key("sub_1"), _SUBSCRIPTION),
+)
+
+
+class Program:
+    """Starts work of every kind, with the partition keys that a node would choose.
+
+    Different pieces of work don't interact, so the order of their messages doesn't matter.
+    """
+
+    def __init__(self, partition_count: int, seed: int) -> None:
+        self.harness = EngineHarness(partition_count)
+        self.ids: list[InvocationId] = []
+        self.streams: list[str] = []
+        self._dice = random.Random(seed)
+        self._serial = 0
+        for partition in self.harness.partitions:
+            latest = RaiseApplyVersion(APPLY_VERSION, VERSIONS[APPLY_VERSION])
+            self.harness.propose(latest, partition)
+            self.harness.propose(AdoptRules(1, _RULES, ()), partition)
+
+    def run(self, *, delivers: bool) -> None:
+        """Starts each kind of work once or twice, in random order."""
+        kinds: list[Callable[[], None]] = [
+            *(self._object, self._workflow, self._calls, self._scope, self._rate, self._pool),
+            *(self._schedule, self._stream, self._source, self._batch),
+        ]
+        kinds += self._dice.sample(kinds, 5)
+        self._dice.shuffle(kinds)
+        for kind in kinds:
+            self._serial += 1
+            kind()
+            if delivers:
+                self.harness.deliver_messages()
+
+    def finish(self) -> None:
+        """Ends all invocations and streams, and lets retention expire."""
+        harness = self.harness
+        for _ in range(4):
+            for id in self.ids:
+                if isinstance(harness.row(id), Invoked):
+                    harness.end(id, e.output())
+            harness.advance(2 * _HOUR_MS)
+        for id in self.ids:
+            harness.operate(Kill, id)
+        for name in self.streams:
+            self._propose(stream_partition_key(name), DeleteStream(name))
+        harness.advance(2 * e.DAY_MS)
+
+    def _name(self) -> str:
+        """Returns a new name. Some are so long that their table keys end in a hash."""
+        return f"k{self._dice.getrandbits(32)}" * self._dice.choice((1, 1, 40))
+
+    def _id(self, key: str | None = None) -> InvocationId:
+        partition_key = self._dice.getrandbits(64) if key is None else key_partition_key(key)
+        self.ids.append(make_invocation_id(partition_key, self._dice.getrandbits(128)))
+        return self.ids[-1]
+
+    def _propose(self, partition_key: int, command: Command) -> None:
+        partition = partition_of(partition_key, self.harness.partition_count)
+        self.harness.propose(command, self.harness.partitions[partition])
+
+    def _effects(self, id: InvocationId, *effects: Effect) -> None:
+        command = Effects(id, self.harness.session(id), PIN, list(effects))
+        self._propose(partition_key_of(id), command)
+
+    def _call(self, id: InvocationId, gather: Gather | None = None) -> Invoke:
+        entry = input_entry([], b"1")
+        return Invoke(id, e.SERVICE, _INGRESS, None, 0, None, 1000, 1000, entry, None, gather)
+
+    def _object(self) -> None:
+        key = self._name()
+        holder = self.harness.invoke(e.exclusive(key), id=self._id(key))
+        self.harness.invoke(e.exclusive(key), id=self._id(key))
+        large = e.set_state(b"large", self._dice.randbytes(20_000))
+        self._effects(holder, large, AttemptFailed(AttemptFailure(500, "no")))
+
+    def _workflow(self) -> None:
+        key = self._name()
+        run = self.harness.invoke(e.workflow(key), id=self._id(key))
+        sleep = e.sleep(2, self.harness.now_ms + _HOUR_MS)
+        waiting = Suspend(Future(Combinator.UNKNOWN, (1, 2), (), (), ()), 0)
+        self._effects(run, e.get_promise(1, "p"), sleep, waiting)
+
+    def _calls(self) -> None:
+        caller, key = self.harness.invoke(id=self._id()), self._name()
+        running, done = self.harness.invoke(id=self._id()), self.harness.invoke(id=self._id())
+        self._effects(done, e.output(), End())
+        sends = [e.send(number, self._id(key), e.exclusive(key)) for number in (3, 4, 5)]
+        attaches = e.attach(6, running), e.attach(7, done)
+        self._effects(caller, e.call(2, self._id(), e.OTHER), *sends, *attaches)
+
+    def _scope(self) -> None:
+        scope, target = f"scope{self._serial}", e.exclusive(self._name())
+        first = self.harness.invoke(target, id=self._id(scope), flow=Flow(scope))
+        self._effects(first, e.set_state(b"a", b"b"))
+        self.harness.invoke(target, id=self._id(scope), flow=Flow(scope))
+        self.harness.invoke(id=self._id(scope), flow=Flow(scope, "team/user"))
+
+    def _rate(self) -> None:
+        scope = f"rated{self._serial}"
+        for _ in range(2):
+            self.harness.invoke(id=self._id(scope), flow=Flow(scope))
+
+    def _pool(self) -> None:
+        flow, key = Flow("", pools=(f"@pool/{self._serial}",)), self._name()
+        members = [self.harness.invoke(id=self._id(key), flow=flow) for _ in range(3)]
+        self._propose(key_partition_key(key), Kill(members[2]))  # must not overtake its request
+
+    def _schedule(self) -> None:
+        name = f"schedule{self._serial}"
+        home, harness = key_partition_key(name), self.harness
+        self._propose(home, PutSchedule(name, Definition("S/h", b"", (), Times(every=("1h",)))))
+        store = harness.partitions[partition_of(home, harness.partition_count)].store
+        row = store.schedules.get(schedule_key(name))
+        assert row is not None
+        runs = (PlannedRun(harness.now_ms, self._call(self._id())),)
+        self._propose(home, StartRuns(name, row.created_lsn, runs, RunCause.TRIGGER, Overlap.SKIP))
+
+    def _stream(self) -> None:
+        source, fork = self._name(), self._name()
+        self.streams += [source, fork]
+        self._propose(stream_partition_key(source), CreateStream(source, JSON, 0, 0, b"1,2", 2))
+        forking = CreateStream(fork, JSON, 0, 0, b"3", 1, origin=ForkOrigin(source, None, 0))
+        self._propose(stream_partition_key(fork), forking)
+
+    def _source(self) -> None:
+        part, parked = str(self._serial), ParkedRecord("9", "it has no key", 1, None, b"x")
+        command = Ingest("sub_1", part, 1, b"", b"2", (self._call(self._id()),), (parked,))
+        self._propose(part_partition_key("sub_1", part), command)
+
+    def _batch(self) -> None:
+        key = self._name()
+        gather = Gather(self._dice.randbytes(16), 0, _HOUR_MS, 10, repeatable_ms=_HOUR_MS)
+        for _ in range(2):
+            self._propose(key_partition_key(key), self._call(self._id(key), gather))
+
+
+def split(harness: EngineHarness, factor: int) -> int:
+    """Replaces the partitions with their children. Returns the number of undelivered messages."""
+    stores = [partition.store for partition in harness.partitions]
+    delivered = deliver_messages(stores, harness.now_ms, lambda _: None)
+    count = harness.partition_count * factor
+    children: list[dict[bytes, bytes]] = [{} for _ in range(count)]
+    for parent in harness.partitions:
+        parent.flush()
+        plan = Split(
+            tables=parent.kv_store,
+            partition=parent.number,
+            factor=factor,
+            partition_count=count,
+            fingerprint=FINGERPRINT,
+            epoch=1,
+        )
+        for child, key, value in divide_rows(plan):
+            assert key not in children[child]
+            children[child][key] = value
+    harness.partition_count = count
+    harness.partitions = [
+        Partition(number, count, MemoryStore(MemoryTables(rows)))
+        for number, rows in enumerate(children)
+    ]
+    return delivered
+
+
+def comparable_rows(partition: Partition) -> dict[object, object]:
+    """Returns the rows without LSNs and other numbers that depend on the number of partitions."""
+    rows, store = partition.tables(), partition.store
+    streams = {stream_group(row.spec.number): key for key, row in store.streams.scan(b"", 1000)}
+    found: dict[object, object] = {}
+    for key, value in rows.items():
+        match table := TableId(key[0]):
+            case TableId.SEQUENCES:
+                if key[1:] in (FREE_STREAM_COUNT, SCHEDULE_COUNTER) and value != b"\0":
+                    found[key] = value
+            case TableId.TIMERS if split_timer_key(key[1:])[1] == TimerKind.POOLS_DUE:
+                pass  # all children get one
+            case TableId.INVOKED_ORDER:
+                found[table, key[-24:]] = None
+            case TableId.STREAM_ITEMS:
+                found[table, streams[key[1:9]], key[9:]] = value
+            case TableId.STREAM_WRITERS:
+                found[table, streams[key[1:9]], key[18:]] = value
+            case TableId.INVOKED_COUNTS | TableId.CHUNK_COUNTS | TableId.STATE | TableId.LOCKS:
+                found[key] = value
+            case TableId.POOLS | TableId.POOL_TURNS | TableId.INBOX | TableId.BOOK:
+                found[key] = value
+            case _:
+                found[key] = None
+    return found
+
+
+def assert_same(harness: EngineHarness, expected: EngineHarness) -> None:
+    for partition, other in zip(harness.partitions, expected.partitions, strict=True):
+        assert comparable_rows(partition) == comparable_rows(other)
+        check_indexes(partition.store)
+    check_shared_pools(harness)
+
+
+def play(seed: int, count: int, factor: int) -> set[int]:
+    """Compares a split cluster with one that never was. Returns the tables that had rows."""
+    program, expected = Program(count, seed), Program(count * factor, seed)
+    for each in (program, expected):
+        each.run(delivers=True)
+        each.run(delivers=False)
+    tables = {key[0] for partition in program.harness.partitions for key in partition.tables()}
+    assert split(program.harness, factor) > 0 or count == 1
+    expected.harness.deliver_messages()
+    assert_same(program.harness, expected.harness)
+    for step in (lambda each: each.run(delivers=True), Program.finish):
+        step(program)
+        step(expected)
+        assert_same(program.harness, expected.harness)
+    assert not any(each.store.invocations.scan(b"", 1) for each in program.harness.partitions)
+    return tables
+
+
+def test_every_table_has_a_division() -> None:
+    assert DIVISIONS.keys() == {*TableId}, "add the new table to DIVISIONS, and to Program"
+
+
+def test_split_of_every_table() -> None:
+    assert play(seed=1, count=2, factor=3) == {*TableId} - {TableId.INVOKED}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "factor"), [(1, 5), (3, 2), (8, 3)])
+def test_split_of_random_programs(count: int, factor: int) -> None:
+    for seed in range(5):
+        play(seed, count, factor)
+
+
+def _send_calls(harness: EngineHarness, count: int) -> list[InvocationId]:
+    """Leaves calls from partition 0 to partition 1 in the outbox."""
+    caller = harness.invoke(id=harness.new_id(0))
+    children = [harness.new_id(1) for _ in range(count)]
+    sends: list[Effect] = [e.send(1 + n, child, e.OTHER) for n, child in enumerate(children)]
+    harness.propose(Effects(caller, harness.session(caller), PIN, sends), harness.partitions[0])
+    return children
+
+
+def test_received_message_is_not_delivered_again() -> None:
+    harness = EngineHarness(2)
+    received, undelivered = _send_calls(harness, 2)
+    ((key, message),) = harness.partitions[0].store.outbox.scan(b"", 1)
+    origin = Origin(0, split_outbox_key(key)[1])
+    harness.propose(decode_command(message.payload), harness.partitions[1], origin)
+    harness.propose(Kill(received), harness.partitions[1])
+    assert split(harness, 2) == 1
+    assert (harness.status(received), harness.status(undelivered)) == ("completed", "invoked")
+
+
+def test_missing_message_is_an_error() -> None:
+    harness = EngineHarness(2)
+    _send_calls(harness, 2)
+    harness.partitions[0].store.outbox.delete(outbox_key(1, 1))
+    with pytest.raises(SnapshotDamaged, match="not from the same moment"):
+        split(harness, 2)
+
+
+def test_partitions_in_mid_upgrade_get_the_later_version() -> None:
+    harness = EngineHarness(2)
+    harness.invoke(id=harness.new_id(1))
+    harness.propose(RaiseApplyVersion(6, VERSIONS[6]), harness.partitions[0])
+    split(harness, 2)
+    for partition in harness.partitions:
+        assert partition.store.apply_version == 6
+        check_indexes(partition.store)
+
+
+def test_recovery_from_data_loss_continues(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ticket_renewal, "POOLS_PER_RECORD_MAX", 1)
+    program = Program(2, seed=1)
+    harness = program.harness
+    flow = Flow("", pools=("@pool/a",))
+    for partition in (0, 0, 0, 1, 1, 1):
+        harness.invoke(id=harness.new_id(partition), flow=flow)
+    harness.deliver_messages()
+    harness.propose(DataLoss(1), harness.partitions[0])
+    assert harness.partitions[0].store.timers.scan(b"", 1), "tickets are being renewed"
+    split(harness, 2)
+    check_shared_pools(harness)
+    pending = [set(partitions_to_query(each.store, 4)) for each in harness.partitions]
+    assert pending == [{2, 3}, {2, 3}, {0, 1}, {0, 1}]
+
+
+@pytest.mark.parametrize(
+    ("key", "problem"),
+    [
+        (bytes([TableId.SEQUENCES]) + b"new", "unknown counter"),
+        (bytes([200]) + b"key", "unknown table"),
+        (bytes([TableId.CHUNKS]) + b"\xff" * 40, "a row of partition 1"),
+    ],
+)
+def test_unexpected_row_is_an_error(key: bytes, problem: str) -> None:
+    harness = EngineHarness(2)
+    harness.partitions[0].kv_store.commit([], [], [(key, b"\x01")])
+    with pytest.raises(SnapshotDamaged, match=problem):
+        split(harness, 2)
