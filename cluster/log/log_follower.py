@@ -50,6 +50,7 @@ log = logger("log")
 
 _TIMEOUT_S = RECOVERY_REQUEST_MS / 1000
 _SOURCE_S = READER_SOURCE_MS / 1000
+_EARLY_POLLS = READER_POLL_MS // READER_RETRY_MS  # while the sessions of a starting node open
 
 Deliver = Callable[[list[Record]], Awaitable[None]]
 """Handles records, in order. The follower reads on when it returns."""
@@ -128,6 +129,8 @@ class Follower:
         self._news = _News()
         self._watching: tuple[SegmentKey, Callable[[], object]] | None = None
         self._polled = 0
+        # The local replica hears nothing of records that it missed long ago, unless more follow.
+        self._early_polls = _EARLY_POLLS if ports.transport is not None else 0
         self._chunk_timeout: asyncio.Timeout | None = None  # while a stream's next chunk is awaited
 
     def disable_batching(self) -> None:
@@ -293,7 +296,11 @@ class Follower:
         self._watch(key, segment.nodeset)
         if self._read_tail(key):
             return
-        if not await self._news.wait(READER_POLL_MS) and await self._poll_until_news(wait):
+        if self._early_polls:
+            self._early_polls -= 1
+            if not await self._news.wait(READER_RETRY_MS):
+                await self._poll_until_news(wait)
+        elif not await self._news.wait(READER_POLL_MS) and await self._poll_until_news(wait):
             self._core.on_tail_unchanged(segment)
             return
         self._read_tail(key)
@@ -359,5 +366,6 @@ class Follower:
             return
         (state,) = found.states
         if state is not None and state.ref == ref and found.member == member:
+            self._early_polls = 0
             is_sealed = state.tail_at_seal is not None
             self._core.on_tail(ref.key, TailState(state.kgt, is_sealed, state.closed_tail))

@@ -15,6 +15,7 @@ from perdure.core.limits import (
     READER_GATHER_MS,
     RECOVERY_REQUEST_MS,
     RELEASE_DELAY_MS,
+    REPLICA_BACKLOG_MS_MAX,
     REPLICATION_ROUND_MS,
     REPLICATION_TICK_MS,
 )
@@ -229,6 +230,20 @@ def test_holes_are_read_from_other_replicas(monkeypatch: pytest.MonkeyPatch) -> 
         chunk = back.server.read((0, 0), 5, 20)
         assert chunk is not None and chunk.records == () and chunk.first_offset > 5
         assert [payload for _, payload in await back.read(until=23)] == _payloads(22)
+
+    simulate(body)
+
+
+def test_restarted_node_soon_finds_old_records_of_a_quiet_log() -> None:
+    async def body(world: SimulatedNodes) -> None:
+        one = world.nodes[0].running
+        await one.lead()
+        await world.nodes[2].kill()
+        await one.write(*_payloads(3))
+        await asyncio.sleep(REPLICA_BACKLOG_MS_MAX / 1000 + 1)
+        found, began = (await world.nodes[2].start()).follow(), world.loop.time()
+        await world.until(lambda: len(found) == 3)
+        assert world.loop.time() - began < 1
 
     simulate(body)
 
