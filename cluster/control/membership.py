@@ -251,7 +251,9 @@ class Membership(RegisterCache):
     def directory(self) -> Directory:
         """Returns the addresses and identities of all members, for the transport."""
         return {
-            node: PeerAddress(address=value.addresses.fabric, identity=value.peer(node))
+            node: PeerAddress(
+                address=value.addresses.fabric, identity=value.peer(node), zone=value.zone
+            )
             for node, value in self.nodes.items()
             if not value.is_removed and value.addresses.fabric
         }

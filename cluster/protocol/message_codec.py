@@ -9,6 +9,7 @@ tests.
         partition: int
 """
 
+import zlib
 from collections.abc import Iterator
 from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, get_args
@@ -69,7 +70,15 @@ class Part(Message, frozen=True, tag=3):
 
 
 class Ping(Message, frozen=True, tag=4):
-    """Shows that the sender is alive."""
+    """Shows that the sender is alive. ``accepts_deflated``: from now on, in this session."""
+
+    accepts_deflated: bool = False
+
+
+class Deflated(Message, frozen=True, tag=7):
+    """A frame in the zlib format."""
+
+    content: bytes
 
 
 class Credit(Message, frozen=True, tag=5):
@@ -150,8 +159,8 @@ class FrameDecoder:
         self._parts: list[bytes] = []
         self._parts_bytes = 0
 
-    def messages(self, data: bytes) -> Iterator[Received]:
-        """Yields the messages of a frame.
+    def messages(self, data: bytes, may_inflate: bool = False) -> Iterator[Received]:
+        """Yields the messages of a frame, and with ``may_inflate`` those of a compressed one.
 
         Raises:
             BadFrame: the connection must be closed.
@@ -167,6 +176,8 @@ class FrameDecoder:
             if isinstance(message, Part):
                 if (whole := self._join(message)) is not None:
                     yield from FrameDecoder().messages(whole)
+            elif may_inflate and isinstance(message, Deflated):
+                yield from self.messages(_inflate(message.content))
             elif self._parts:
                 raise BadFrame("a message is incomplete")
             else:
@@ -182,6 +193,17 @@ class FrameDecoder:
             return None
         whole, self._parts, self._parts_bytes = b"".join(self._parts), [], 0
         return whole
+
+
+def _inflate(content: bytes) -> bytes:
+    inflater = zlib.decompressobj()
+    try:
+        frame = inflater.decompress(content, limits.FABRIC_FRAME_BYTES_MAX)
+    except zlib.error as failure:
+        raise BadFrame("a compressed frame is damaged") from failure
+    if not inflater.eof:
+        raise BadFrame("a compressed frame is incomplete or too long")
+    return frame
 
 
 def _read(envelope: Any) -> Message | BadMessage:

@@ -14,6 +14,7 @@ from perdure.cluster.protocol.handshake import ClusterIdentity, Purpose, Refused
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import GUEST, Message, Peer, Request
 from perdure.cluster.protocol.peer_admission import Admission
+from perdure.cluster.transport.compression import Compressor
 from perdure.cluster.transport.handshake import Handshaker
 from perdure.cluster.transport.interface import (
     Counters,
@@ -71,7 +72,10 @@ class _Member:
 
 
 class Fabric:
-    """Implements ``interface.Transport`` over a ``Network``, whose ``Listener`` it is."""
+    """Implements ``interface.Transport`` over a ``Network``, whose ``Listener`` it is.
+
+    ``compresses``: sessions with members in other zones use compression.
+    """
 
     def __init__(
         self,
@@ -82,6 +86,7 @@ class Fabric:
         entropy: Entropy,
         supervisor: Supervisor,
         allowed_names: Sequence[str] = (),
+        compresses: bool = True,
     ) -> None:
         self._me = me
         self._network = network
@@ -93,6 +98,8 @@ class Fabric:
             network, cluster, self._admission, entropy, allowed_names, self._counters
         )
         self._handlers = Handlers()
+        self._compressor = Compressor() if compresses else None
+        self._zones: dict[NodeId, str] = {}
         self._pipes = ExpectedPipes(entropy)
         self._members: dict[NodeId, _Member] = {}
         self._inbound: dict[NodeId, Session] = {}
@@ -122,6 +129,7 @@ class Fabric:
     def set_directory(self, members: Directory) -> None:
         others = {node: peer for node, peer in members.items() if node != self._me.node}
         self._admission.set_members({node: peer.identity for node, peer in members.items()})
+        self._zones = {node: peer.zone for node, peer in members.items() if peer.zone}
         for node in [*self._members]:
             known = others.get(node)
             if known is None or known.address != self._members[node].address:
@@ -434,7 +442,9 @@ class Fabric:
     # --- Both directions --------------------------------------------------------------------------
 
     def _make_session(self, stream: FrameStream, peer: Peer) -> Session:
-        return Session(stream, peer, self._handlers, self._counters)
+        own, other = self._zones.get(self._me.node), self._zones.get(peer.node)
+        compressor = self._compressor if own and other and own != other else None
+        return Session(stream, peer, self._handlers, self._counters, compressor)
 
     def _session(self, node: NodeId) -> Session | None:
         member = self._members.get(node)
@@ -473,6 +483,8 @@ class Fabric:
         self._ticker = asyncio.get_running_loop().call_later(
             limits.FABRIC_TICK_MS / 1000, self._tick
         )
+        if self._compressor is not None:
+            self._compressor.refill()
         for session in self._sessions():
             session.tick()
 

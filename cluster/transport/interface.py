@@ -55,6 +55,7 @@ class PeerAddress(msgspec.Struct, frozen=True, kw_only=True):
 
     address: str  # host:port
     identity: Peer | None = None
+    zone: str = ""
 
 
 Directory = Mapping[NodeId, PeerAddress]

@@ -25,6 +25,7 @@ from perdure.cluster.protocol.message_codec import (
     encode,
     replies_of,
 )
+from perdure.cluster.transport.compression import Compressor
 from perdure.cluster.transport.interface import Counters, DropReason, Respond, StreamHandler
 from perdure.cluster.transport.network import FrameStream
 from perdure.core import limits
@@ -83,6 +84,7 @@ class Outbox:
         self.queued_bytes = 0
         self.frames_written = 0
         self.is_closed = False
+        self.compressor: Compressor | None = None
         stream.on_writable = self.flush
 
     def put(
@@ -120,6 +122,8 @@ class Outbox:
         """Writes queued messages, as far as the other side reads them."""
         while self._queue and self._stream.is_writable:
             if frame := self._take():
+                if self.compressor is not None:
+                    frame = self.compressor.compress(frame)
                 self.frames_written += 1
                 self._counters.frames_sent += 1
                 self._counters.bytes_sent += len(frame)
@@ -201,10 +205,18 @@ class Handlers:
 
 
 class Session:
-    """Exchanges messages with an authenticated peer for as long as ``run`` runs."""
+    """Exchanges messages with an authenticated peer for as long as ``run`` runs.
+
+    Large frames are compressed if both ends have a ``compressor``. Earlier releases have none.
+    """
 
     def __init__(
-        self, stream: FrameStream, peer: Peer, handlers: Handlers, counters: Counters
+        self,
+        stream: FrameStream,
+        peer: Peer,
+        handlers: Handlers,
+        counters: Counters,
+        compressor: Compressor | None = None,
     ) -> None:
         self.peer = peer
         self._stream = stream
@@ -219,6 +231,9 @@ class Session:
         self._frames_seen = 0  # at the last tick
         self.is_open = True
         self.end_reason = ""
+        self._compressor = compressor
+        if compressor is not None:
+            self.outbox.put(encode(Ping(accepts_deflated=True)))
 
     @property
     def requests_waiting(self) -> int:
@@ -336,11 +351,13 @@ class Session:
     def _take(self, frame: bytes) -> None:
         self._ticks_silent = 0
         self._counters.bytes_received += len(frame)
-        for received in self._decoder.messages(frame):
+        for received in self._decoder.messages(frame, self._compressor is not None):
             if not self.is_open:
                 return
             message, request = received.message, received.request
             if isinstance(message, Ping):
+                if message.accepts_deflated:
+                    self.outbox.compressor = self._compressor
                 continue
             self._counters.messages_received += 1
             if isinstance(message, BadMessage):

@@ -491,6 +491,7 @@ class ClusterBootstrap:
             entropy=self._entropy,
             supervisor=self._supervisor,
             allowed_names=self._config.cluster.tls_allowed_names,
+            compresses=self._config.cluster.compression,
         )
 
 

@@ -62,6 +62,13 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         "Encrypt the connections between nodes. `false` saves CPU time in a network that you "
         "trust. Set the same on every node: a change needs a stop of all nodes.",
     )
+    compression: bool = setting(
+        True,
+        BOOLEAN,
+        "Compress large messages to and from nodes in other zones. This uses at most about a tenth "
+        "of a core. Turn it off if someone who can submit calls can also observe the network: the "
+        "sizes of compressed messages reveal something about their content, even with encryption.",
+    )
     tls_certificate_file: Path | None = setting(
         None, optional(PATH, "none"), "PEM file with this node's certificate chain."
     )
