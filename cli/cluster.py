@@ -45,6 +45,8 @@ def status(context: CliContext) -> None:
                 ("controller", document.get("controller")),
                 ("log copies", document.get("replication")),
                 ("table copies", document.get("partition_replicas")),
+                ("zone quorum", str(document.get("zone_quorum", "")).replace("_", " ") or None),
+                ("leader zones", ", ".join(map(str, _names(document, "leader_zones"))) or None),
                 ("disk", summarize(disk) if disk is not None else None),
             ]
         )
@@ -211,6 +213,7 @@ def emit_nodes(rows: Iterable[Document]) -> None:
             "LEADS": "leads",
             "HOLDS": "holds",
             "ZONE": lambda row: row.get("zone") or "-",
+            "HOST": lambda row: row.get("host") or "-",
             "NOTES": lambda row: ", ".join(_notes(row)),
         },
     )

@@ -9,7 +9,7 @@ from perdure.cli.cluster import emit_nodes
 from perdure.cli.options import CliContext, CommandGroup, admin_options, confirmed, identifier
 from perdure.cli.output import emit_facts, plain, print_message
 
-_FACTS = ("state", "storage", "worker", "metadata", "leads", "holds", "zone", "software")
+_FACTS = ("state", "storage", "worker", "metadata", "leads", "holds", "zone", "host", "software")
 _AT = "/perdure/nodes"
 
 

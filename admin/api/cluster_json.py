@@ -16,9 +16,11 @@ from perdure.admin.maintenance.cluster_status import (
     PartitionStatus,
     ReplicaStatus,
 )
+from perdure.admin.maintenance.failure_domains import find_zones
 from perdure.admin.maintenance.problem_types import Severity
 from perdure.admin.maintenance.problems import problems, removal_blockers
 from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.cluster.protocol.leader_zones import leader_zones
 
 Severities = Annotated[
     str, msgspec.Meta(extra_json_schema={"enum": [each.name.lower() for each in Severity]})
@@ -114,7 +116,11 @@ class Problem(msgspec.Struct):
 
 
 class Cluster(msgspec.Struct, kw_only=True):
-    """The cluster's status as the node named in `seen_by` sees it; the worst problem first."""
+    """The cluster's status as the node named in `seen_by` sees it; the worst problem first.
+
+    `zone_quorum`: `on` if records are committed in two zones, and otherwise the reason.
+    `leader_zones`: the preferred zones for leaders that are in effect.
+    """
 
     name: str
     fingerprint: str
@@ -126,6 +132,8 @@ class Cluster(msgspec.Struct, kw_only=True):
     nodes: list[Node]
     partitions: list[Partition]
     controller: Given[str] = UNSET
+    zone_quorum: Given[str] = UNSET
+    leader_zones: Given[list[str]] = UNSET
 
 
 def cluster_json(status: ClusterStatus) -> Cluster:
@@ -140,6 +148,8 @@ def cluster_json(status: ClusterStatus) -> Cluster:
         replication=cluster.replication,
         partition_replicas=cluster.partition_replicas,
         controller=status.name_of(controller) if controller is not None else UNSET,
+        zone_quorum=status.zone_quorum.value if find_zones(status) else UNSET,
+        leader_zones=[*leader_zones({node.node: node.value for node in status.nodes})] or UNSET,
         problems=[
             Problem(
                 problem.severity.name.lower(),

@@ -33,6 +33,7 @@ from perdure.cluster.protocol.membership import (
 from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
 from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.table_digests import TablesComparison, compare_replicas
+from perdure.cluster.protocol.zone_quorum import ZoneQuorumState, zone_quorum_state
 from perdure.cluster.transport.interface import Refusal, TransportStatistics
 from perdure.core.invariant import invariant
 from perdure.node.runtime.identity import Identity
@@ -156,6 +157,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     clocks_apart_ms: int = 0
     tables_replaced: int = 0
     held_back: tuple[HeldBack, ...] = ()
+    zone_quorum: ZoneQuorumState = ZoneQuorumState.SINGLE_ZONE
     findings: MaintenanceResults = msgspec.field(default_factory=MaintenanceResults)
 
     @property
@@ -256,6 +258,7 @@ def clustered_status(
         refusals=plane.transport.statistics().refusals,
         claims_lost=plane.leaderships.claims_lost,
         clocks_apart_ms=clocks.apart_ms,
+        zone_quorum=zone_quorum_state(seen.cluster, seen.nodes, detector),
     )
 
 

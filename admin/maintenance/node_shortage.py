@@ -5,11 +5,16 @@ from perdure.admin.maintenance.problem_types import list_names
 from perdure.cluster.protocol.membership import WorkerState
 
 
-def count_workers(status: ClusterStatus) -> int:
-    """Returns the number of nodes that can hold tables now."""
-    return sum(
-        status.is_up(node) and node.value.worker is WorkerState.ACTIVE for node in status.nodes
-    )
+def can_replace_tables(status: ClusterStatus) -> bool:
+    """True if the running nodes can hold all copies of tables, in enough zones and hosts."""
+    wanted = status.cluster.partition_replicas
+    working = [node for node in status.nodes if node.value.worker is WorkerState.ACTIVE]
+    up = [node.value for node in working if status.is_up(node)]
+    kept = up + [node.value for node in working if not node.value.is_disk_lost]
+    zones, all_zones = ({value.zone for value in each} for each in (up, kept))
+    hosts, all_hosts = ({value.host_name for value in each} for each in (up, kept))
+    has_zones = len(zones) >= min(2, wanted, len(all_zones))
+    return len(up) >= wanted and has_zones and len(hosts) >= min(wanted, len(all_hosts))
 
 
 def regain_nodes(status: ClusterStatus) -> str:

@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 
 from perdure.admin.maintenance.cluster_status import ClusterStatus, PartitionStatus
-from perdure.admin.maintenance.node_shortage import count_workers, regain_nodes
+from perdure.admin.maintenance.failure_domains import cut_off_domain, last_zone
+from perdure.admin.maintenance.node_shortage import can_replace_tables, regain_nodes
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names, list_partitions
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.segment_chain import open_segment
@@ -82,7 +83,11 @@ def _of_waiting(status: ClusterStatus, partition: int, waiting: Wait) -> Problem
         f"partition {partition} can't be recovered without {list_names(names)}: "
         f"{_WAITS[waiting.reason]}"
     )
-    if awaited:
+    if awaited and (cut_off_domain(status) or last_zone(status)):
+        advice = (
+            "see the advice about the unreachable nodes. Nothing acknowledged is lost meanwhile"
+        )
+    elif awaited:
         advice = (
             f"start {list_names(awaited)} with the old disks; some of them may be enough, and "
             "nothing acknowledged is lost meanwhile. If a disk is lost for good, stop its node, "
@@ -143,7 +148,8 @@ def _of_copies(status: ClusterStatus) -> Iterator[Problem]:
             Severity.WARNING,
             f"{list_partitions(narrow)}: new records go to {status.cluster.replication} nodes "
             "only: if one of them fails, nothing can be written",
-            "wait a moment until the log uses more nodes, before you stop or replace a node",
+            "wait until the log uses more nodes before you stop or replace a node. A node that is "
+            f"down is replaced after {format_duration(REPLICA_REPAIR_MS)}",
         )
     wanted = status.cluster.partition_replicas
     few = [part.partition for part in status.partitions if _usable_replicas(part) < wanted]
@@ -153,7 +159,7 @@ def _of_copies(status: ClusterStatus) -> Iterator[Problem]:
             f"{list_partitions(few)}: fewer than {wanted} nodes have usable tables",
             "wait while tables are copied. A node that has been dead for "
             f"{format_duration(REPLICA_REPAIR_MS)} is replaced by another one"
-            if count_workers(status) >= wanted
+            if can_replace_tables(status)
             else regain_nodes(status),
         )
     down = {node.node for node in status.nodes if not status.is_up(node)}  # reported already

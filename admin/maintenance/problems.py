@@ -17,9 +17,17 @@ from perdure.admin.maintenance.node_shortage import regain_nodes
 from perdure.admin.maintenance.part_problems import part_problems
 from perdure.admin.maintenance.partition_problems import partition_problems
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
+from perdure.admin.maintenance.zone_problems import (
+    nodes_without_own_advice,
+    outage_problems,
+    zone_problems,
+)
 from perdure.cluster.protocol import membership
 from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.cluster.protocol.leader_zones import leader_zones
+from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import MemberState, NodeRole, StorageState, WorkerState
+from perdure.cluster.protocol.voter_placement import choose_voters
 from perdure.node.config.durations import format_duration
 
 _SLOW_LOOP_MS = 1000
@@ -36,12 +44,14 @@ def problems(status: ClusterStatus) -> list[Problem]:
     own = [*certificate_problems(status), *_of_snapshots(status)]
     own += handler_problems(status.findings.handlers, status.name_of(status.seen_by))
     own += part_problems(status.findings.failing)
-    found = [*_of_this_node(status), *connection_problems(status)]
+    found = [*_of_this_node(status), *outage_problems(status), *connection_problems(status)]
     found += [replace(each, is_of_node=True) for each in own]
+    covered = nodes_without_own_advice(status)
     for node in status.nodes:  # a dead node comes before the problems that it causes
-        found += _of_node(status, node)
+        if node.node not in covered:
+            found += _of_node(status, node)
     if not status.is_single_node:
-        found += _of_quorums(status)
+        found += [*_of_quorums(status), *zone_problems(status), *_of_idle_nodes(status)]
     found += [*partition_problems(status), *_of_metadata(status), *_of_comparisons(status)]
     found += held_back_problems(status.held_back, _of_this_release(status))
     return sorted(found, key=lambda problem: problem.severity)
@@ -189,6 +199,24 @@ def _of_quorums(status: ClusterStatus) -> Iterator[Problem]:
         )
 
 
+def _of_idle_nodes(status: ClusterStatus) -> Iterator[Problem]:
+    """Reports more nodes than partitions, unless the extra nodes are needed for the copies."""
+    nodes = {node.node: node.value for node in status.nodes}
+    zones = [value.zone for value in nodes.values() if value.may_work]
+    home = next((zone for zone in leader_zones(nodes) if zone in zones), None)
+    count = len(zones) if home is None else zones.count(home)
+    partitions = status.cluster.partition_count
+    if count > max(partitions, status.cluster.partition_replicas):
+        where = f" in zone {home}" if home is not None else ""
+        yield Problem(
+            Severity.NOTE,
+            f"there are {count} nodes{where} but only {partitions} partitions, so at least "
+            f"{count - partitions} of the nodes can't lead any: more nodes add little capacity",
+            "increase the number of partitions: take a final snapshot, split it, and restore it. "
+            "See `perdure snapshots split --help`",
+        )
+
+
 def _regain_metadata(status: ClusterStatus) -> str:
     """Returns the next step while too few nodes that hold the metadata are up."""
     voters = _voters(status)
@@ -270,16 +298,15 @@ def _voters(status: ClusterStatus) -> list[NodeStatus]:
     return [node for node in status.nodes if node.value.metadata is MemberState.VOTER]
 
 
-def _fit_to_vote(status: ClusterStatus) -> list[NodeStatus]:
-    """Returns the nodes that may hold the metadata, those that hold it now first."""
-    fit = [
-        node
+def _fit_to_vote(status: ClusterStatus) -> list[NodeId]:
+    """Returns the nodes that may hold the metadata."""
+    return [
+        node.node
         for node in status.nodes
         if status.is_up(node)
         and not node.value.is_disk_lost
         and node.value.worker is WorkerState.ACTIVE
     ]
-    return sorted(fit, key=lambda node: node.value.metadata is not MemberState.VOTER)
 
 
 def _move_metadata(status: ClusterStatus, wanted: int | None = None) -> str:
@@ -287,10 +314,12 @@ def _move_metadata(status: ClusterStatus, wanted: int | None = None) -> str:
 
     Without ``wanted`` they are as many as now, or else fewer for the time being.
     """
-    fit = [node.value.name for node in _fit_to_vote(status)]
+    fit = _fit_to_vote(status)
     wanted = len(_voters(status)) if wanted is None else wanted
     count = max((size for size in (1, 3, 5) if size <= min(len(fit), wanted)), default=0)
-    return f"perdure cluster voters {' '.join(sorted(fit[:count]) or ['NODE'])}"
+    chosen = choose_voters({node.node: node.value for node in status.nodes}, fit, count)
+    names = " ".join(sorted(map(status.name_of, chosen))) or "NODE"
+    return f"perdure cluster voters {'--auto ' * (count > 1)}{names}"
 
 
 def _of_node(status: ClusterStatus, node: NodeStatus) -> Iterator[Problem]:

@@ -5,7 +5,12 @@ A single node has only the number of its problems.
 
 from collections.abc import Iterator, Sequence
 
-from perdure.admin.maintenance.cluster_status import ClusterStatistics, PartitionStatus
+from perdure.admin.maintenance.cluster_status import (
+    ClusterStatistics,
+    ClusterStatus,
+    PartitionStatus,
+)
+from perdure.admin.maintenance.failure_domains import find_domains, risks_of, up_nodes
 from perdure.admin.maintenance.problem_types import Problem, Severity
 from perdure.admin.metrics.metric_types import Kind, Metric, Row, Sample, counter, gauge
 from perdure.cluster.protocol.failure_detector import NodeState
@@ -20,6 +25,20 @@ PROBLEMS = Metric(
     Kind.GAUGE,
     "Problems that `perdure cluster status` lists, by severity. Alert on `critical`.",
     ("severity",),
+)
+DOMAIN_DOWN = Metric(
+    "perdure_cluster_domain_is_down",
+    Kind.GAUGE,
+    "1 if this node can't reach any node of a failure domain. `level` is `zone`, or `host` for a "
+    "machine with several nodes.",
+    ("level", "domain"),
+)
+DOMAIN_RISK = Metric(
+    "perdure_cluster_domain_risk",
+    Kind.GAUGE,
+    "1 if losing this zone or host could lose data (`impact` is `data_loss`), or would stop "
+    "partitions or failover (`outage`).",
+    ("level", "domain", "impact"),
 )
 REPLICA_LAG = Metric(
     "perdure_cluster_replica_lag_records",
@@ -233,6 +252,8 @@ TRIM: tuple[Row[TrimStatistics], ...] = (
 METRICS: tuple[Metric, ...] = (
     PROBLEMS,
     *(row.metric for row in CLUSTER),
+    DOMAIN_DOWN,
+    DOMAIN_RISK,
     DROPPED,
     *(row.metric for row in PARTITION),
     *(row.metric for row in TRIM),
@@ -252,6 +273,7 @@ def collect_cluster(cluster: ClusterStatistics) -> Iterator[Sample]:
     status = cluster.status
     for row in CLUSTER:
         yield Sample(row.metric, (), row.read(cluster))
+    yield from collect_domains(status)
     for reason in DropReason:
         yield Sample(DROPPED, (reason,), cluster.transport.dropped.get(reason, 0))
     for item in PARTITION:
@@ -263,6 +285,18 @@ def collect_cluster(cluster: ClusterStatistics) -> Iterator[Sample]:
                 if replica.lag_records is not None and replica.node != status.seen_by:
                     labels = (str(part.partition), status.name_of(replica.node))
                     yield Sample(REPLICA_LAG, labels, replica.lag_records)
+
+
+def collect_domains(status: ClusterStatus) -> Iterator[Sample]:
+    """Yields the values about zones and hosts. A cluster without them has none."""
+    domains, up = find_domains(status), up_nodes(status)
+    for domain in domains:
+        yield Sample(DOMAIN_DOWN, (domain.level, domain.name), not domain.nodes & up)
+    for domain in domains:
+        risks = risks_of(status, domain, up)
+        is_data_loss = any(impact.is_data_loss for impact in risks)
+        yield Sample(DOMAIN_RISK, (domain.level, domain.name, "data_loss"), is_data_loss)
+        yield Sample(DOMAIN_RISK, (domain.level, domain.name, "outage"), bool(risks))
 
 
 def collect_trims(trims: tuple[TrimStatistics, ...]) -> Iterator[Sample]:

@@ -6,6 +6,8 @@ they would reject the node.
 
 import asyncio
 
+from msgspec.structs import replace
+
 from perdure.admin.maintenance.connection_problems import certificate_advice
 from perdure.cli.checks.findings import Finding, Level, ok
 from perdure.cluster.control.membership import Identify
@@ -34,7 +36,10 @@ _ADVICE: dict[type[PerdureError], str] = {
 
 
 async def check_members(config: Config, clock: Clock, entropy: Entropy) -> list[Finding]:
-    """Checks all nodes of ``cluster.members`` except this one."""
+    """Checks all nodes of ``cluster.members`` except this one.
+
+    A node that is down is a warning, as in the cluster's status, unless all of them are.
+    """
     others = [(name, at) for name, at in config.cluster.members if name != config.node_name]
     if not others:
         return []
@@ -44,10 +49,13 @@ async def check_members(config: Config, clock: Clock, entropy: Entropy) -> list[
         config, OsDisk(folder), folder, clock, entropy, supervisor
     ).make_guest_fabric()
     try:
-        return list(await asyncio.gather(*(_check_member(fabric, name, at) for name, at in others)))
+        found = await asyncio.gather(*(_check_member(fabric, name, at) for name, at in others))
     finally:
         await fabric.aclose()
         await supervisor.aclose()
+    if all(each.level <= Level.WARNING for each in found):
+        return [replace(each, level=Level.CRITICAL) for each in found]
+    return found
 
 
 async def _check_member(fabric: Fabric, name: str, address: str) -> Finding:
@@ -58,7 +66,8 @@ async def _check_member(fabric: Fabric, name: str, address: str) -> Finding:
         general = (text for kind, text in _ADVICE.items() if isinstance(error, kind))
         advice = certificate_advice(error.message, name) or next(general, "see its log")
         what = f"[{error.code}] {error.message}"
-        return Finding(Level.CRITICAL, "members", what, where, advice)
+        level = Level.WARNING if isinstance(error, Unreachable) else Level.CRITICAL
+        return Finding(level, "members", what, where, advice)
     if found.node == GUEST:
         what = "it has started, and waits for other nodes"
         return Finding(Level.NOTE, "members", what, where, "start all of cluster.members")

@@ -5,7 +5,7 @@ are deterministic: every node computes the same result. The result is balanced i
 more than another, unless no move (for leaders: no chain of moves) could improve it.
 """
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Collection, Mapping, Sequence
 
 import msgspec

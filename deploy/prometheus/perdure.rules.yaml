@@ -155,6 +155,28 @@ groups:
         annotations:
           summary: "{{ $labels.cluster_name }} works, but survives fewer failures than it should, or a source, hook, schedule or other part fails"
           description: "`perdure cluster status` shows the problem and the next step."
+      - alert: PerdureZoneOrHostDown
+        # Nodes that are cut off see everything else as down, so at least half of the nodes must agree.
+        expr: avg by (cluster_name, level, domain) (perdure_cluster_domain_is_down) >= 0.5
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.level }} {{ $labels.domain }} of {{ $labels.cluster_name }} is down or cut off"
+          description: "Start its nodes, or repair the network. If it is one of only two zones, writes wait: see `perdure cluster status`."
+      - alert: PerdureDataInOneZoneOrHost
+        expr: max by (cluster_name, level, domain) (perdure_cluster_domain_risk{impact="data_loss"}) > 0
+        for: 10m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.cluster_name }} could lose data if {{ $labels.level }} {{ $labels.domain }} were lost"
+          description: "`perdure cluster status` names the partitions and the next step."
+      - alert: PerdureSinglePointOfFailure
+        expr: max by (cluster_name, level, domain) (perdure_cluster_domain_risk{impact="outage"}) > 0
+        for: 15m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.cluster_name }} would stop if {{ $labels.level }} {{ $labels.domain }} were lost"
+          description: "`perdure cluster status` shows the next step. With exactly two zones this always fires: add a third zone, or silence it."
       - alert: PerdurePartitionWithoutLeader
         expr: min by (cluster_name) (perdure_cluster_partitions_without_leader) > 0
         for: 30s

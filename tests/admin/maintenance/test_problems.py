@@ -354,7 +354,9 @@ def test_lost_disk_has_advice_for_replacement() -> None:
     assert advice(dead, "2 of 3 nodes that").endswith("hold it: perdure cluster voters node-1")
     spare = node(NodeId(4))
     helped = cluster(*others, lost(THREE, NodeState.DEAD), spare)
-    assert "perdure cluster voters node-1 node-2 node-4; then" in advice(helped, "node-3 is dead")
+    assert "perdure cluster voters --auto node-1 node-2 node-4; then" in advice(
+        helped, "node-3 is dead"
+    )
     standby = lost(THREE, metadata=MemberState.STANDBY)
     found = advice(cluster(*others, standby), "node-3 has lost its log")
     assert found == "stop it, wipe its data directory, and start it again"
@@ -437,7 +439,7 @@ def test_single_metadata_member_is_a_problem() -> None:
         for one in standby
     ]
     found = advice(cluster(node(ONE), *alone), "only node-1 holds the metadata")
-    assert found.endswith("perdure cluster voters node-1 node-2 node-3")
+    assert found.endswith("perdure cluster voters --auto node-1 node-2 node-3")
 
 
 def test_drained_and_stopped_node_can_be_removed() -> None:

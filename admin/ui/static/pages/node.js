@@ -33,6 +33,7 @@ export default function Node({ parts }) {
   /** @type {[string, any][]} */
   const facts = [
     ["Zone", node.zone],
+    ["Host", node.host],
     ["Version", node.software ?? version?.server_version],
     ["Log records", cluster.is_single_node ? "only here" : STORAGE.get(node.storage)],
     ["Metadata", node.metadata === "voter" && "held here"],

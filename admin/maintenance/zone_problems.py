@@ -1,0 +1,255 @@
+"""Finds zones and hosts that are down or are single points of failure, and wrong settings. Pure."""
+
+from collections.abc import Iterable, Iterator
+
+from perdure.admin.maintenance.cluster_status import ClusterStatus
+from perdure.admin.maintenance.failure_domains import (
+    Domain,
+    Impact,
+    Risks,
+    cut_off_domain,
+    find_domains,
+    find_zones,
+    last_zone,
+    nodes_in_use,
+    risks_of,
+    up_nodes,
+)
+from perdure.admin.maintenance.problem_types import Problem, Severity, list_names, list_partitions
+from perdure.cluster.protocol.leader_zones import leader_zones
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import ZoneQuorum
+from perdure.cluster.protocol.voter_placement import can_vote, spread_voters, voters_of
+from perdure.cluster.protocol.zone_quorum import ZoneQuorumState
+
+_ENABLE = "perdure cluster zone-quorum enable"
+_IMPACTS = {
+    Impact.RECORDS_LOST: "could lose acknowledged records of {}",
+    Impact.TABLES_LOST: "would lose the only tables of {}",
+    Impact.PARTITIONS_STOP: "would stop {}",
+    Impact.METADATA_STOPS: "would leave the metadata without a majority, which prevents failover",
+}
+# The reason and the next step, for each state in which several zones don't use the zone quorum.
+_WITHOUT_ZONE_QUORUM = {
+    ZoneQuorumState.DISABLED: ("an operator disabled it", f"turn it on: {_ENABLE}"),
+    ZoneQuorumState.AWAITS_UPGRADE: (
+        "some nodes haven't reported release 0.6.0 or later",
+        "upgrade or start all nodes",
+    ),
+    ZoneQuorumState.AWAITS_NODES: (
+        "too few nodes are up",
+        f"start the nodes that are down, and it turns on by itself. To turn it on now: {_ENABLE}",
+    ),
+    ZoneQuorumState.AWAITS_OPT_IN: (
+        "the loss of a single node or host would then stop writes",
+        "add a third zone, or a second machine to each zone, and it turns on by itself. To accept "
+        f"that risk and turn it on now: {_ENABLE}",
+    ),
+}
+
+
+def outage_problems(status: ClusterStatus) -> Iterator[Problem]:
+    """Reports the zones and hosts that are down, or that this node is cut off with its own."""
+    if (own := cut_off_domain(status)) is not None:
+        yield _of_cut_off(status, own)
+        return
+    left = last_zone(status)
+    for domain in _down_domains(status):
+        what = (
+            f"{domain} is down or unreachable, with all its nodes: {_names(status, domain.nodes)}"
+        )
+        advice = "start its nodes, or check the network to it"
+        if left is not None and domain.level == "zone":
+            what += ". Writes wait, because each record must be stored in both zones"
+            yield Problem(Severity.CRITICAL, what, f"{advice}. {_continue_in(left)}")
+        elif left is None or domain.nodes <= left.nodes:
+            if domain.level == "host":
+                advice += (
+                    f". If its disk is permanently lost: perdure nodes mark-lost {domain.name}"
+                )
+            yield Problem(Severity.WARNING, what, advice)
+
+
+def nodes_without_own_advice(status: ClusterStatus) -> frozenset[NodeId]:
+    """Returns the nodes that are down and for which the advice of ``outage_problems`` applies."""
+    down = frozenset(node.node for node in nodes_in_use(status)) - up_nodes(status)
+    if cut_off_domain(status) is not None:
+        return down
+    if (left := last_zone(status)) is not None:
+        down -= left.nodes
+    else:
+        down = frozenset()
+    return down.union(*(each.nodes for each in _down_domains(status) if each.level == "host"))
+
+
+def zone_problems(status: ClusterStatus) -> Iterator[Problem]:
+    """Reports what the loss of one zone or host would cause, and settings that don't fit."""
+    everyone = frozenset(node.node for node in nodes_in_use(status))
+    by_design = {domain: risks_of(status, domain, everyone) for domain in find_domains(status)}
+    yield from _of_zone_quorum(status, by_design)
+    yield from _of_unknown_zones(status)
+    yield from _of_leader_zones(status)
+    unavoidable = [
+        each for each, risks in by_design.items() if _is_unavoidable(status, each, risks)
+    ]
+    for domain, risks in by_design.items():
+        if risks and domain not in unavoidable:
+            impacts = (_IMPACTS[each].format(list_partitions(risks[each])) for each in risks)
+            what = f"losing {domain} {'; it '.join(impacts)}"
+            yield Problem(Severity.WARNING, what, _reduce_risks(status, domain, risks))
+    up = up_nodes(status)
+    if unavoidable and last_zone(status) is None:
+        yield Problem(
+            Severity.NOTE,
+            f"the cluster has only two zones: losing {_either(unavoidable)} would stop it until an "
+            "operator steps in, but no acknowledged data would be lost",
+            "add nodes in a third zone. Otherwise, be ready to run `perdure cluster "
+            "continue-in-zone ZONE` in the zone that is left",
+        )
+    if up != everyone and cut_off_domain(status) is None:
+        exposed = [d for d, risks in by_design.items() if not risks and risks_of(status, d, up)]
+        if exposed:
+            yield Problem(
+                Severity.WARNING,
+                f"while nodes are down, losing {_either(exposed)} as well would stop partitions or "
+                "prevent failover",
+                f"start {_names(status, everyone - up)}",
+            )
+
+
+def _down_domains(status: ClusterStatus) -> list[Domain]:
+    up = up_nodes(status)
+    return [domain for domain in find_domains(status) if not domain.nodes & up]
+
+
+def _of_cut_off(status: ClusterStatus, own: Domain) -> Problem:
+    zones = [str(zone) for zone in find_zones(status) if not zone.nodes & own.nodes]
+    others = list_names(zones) if own.level == "zone" else "all other hosts"
+    left = last_zone(status)
+    return Problem(
+        Severity.CRITICAL,
+        f"{status.name_of(status.seen_by)}, which reports this, can't reach any node outside "
+        f"{own}: either {own} is cut off, or there is an outage in {others}",
+        f"run `perdure cluster status` on a node outside {own}. If that works, repair the network "
+        "and change nothing here. Otherwise start the nodes that are down"
+        + (f". {_continue_in(left)}" if left is not None else ""),
+    )
+
+
+def _continue_in(zone: Domain) -> str:
+    return (
+        "If the other zone is permanently lost, or you can't wait for it, give up its nodes: "
+        f"perdure cluster continue-in-zone {zone.name}"
+    )
+
+
+def _of_zone_quorum(status: ClusterStatus, risks: dict[Domain, Risks]) -> Iterator[Problem]:
+    zones = find_zones(status)
+    if not zones and status.cluster.continued_in:
+        yield Problem(
+            Severity.WARNING,
+            f"the cluster continues in zone {status.cluster.continued_in} alone: losing that zone "
+            "would lose all data",
+            "add nodes with empty data directories in another zone",
+        )
+    if not zones or status.zone_quorum not in _WITHOUT_ZONE_QUORUM:
+        return
+    reason, advice = _WITHOUT_ZONE_QUORUM[status.zone_quorum]
+    is_exposed = any(Impact.RECORDS_LOST in risks[zone] for zone in zones)
+    is_urgent = is_exposed or status.zone_quorum is ZoneQuorumState.AWAITS_OPT_IN
+    yield Problem(
+        Severity.WARNING if is_urgent else Severity.NOTE,
+        f"the cluster spans zones {list_names(zone.name for zone in zones)}, but doesn't wait for "
+        f"two of them to store a record: the zone quorum is off, because {reason}",
+        advice,
+    )
+
+
+def _of_unknown_zones(status: ClusterStatus) -> Iterator[Problem]:
+    nodes = nodes_in_use(status)
+    unknown = [node.value.name for node in nodes if not node.value.zone]
+    if 0 < len(unknown) < len(nodes):
+        yield Problem(
+            Severity.WARNING,
+            f"other nodes have a zone, but these don't: {list_names(unknown)}. Their copies don't "
+            "protect against the loss of a zone",
+            "set cluster.zone on these nodes, and restart them one at a time",
+        )
+
+
+def _of_leader_zones(status: ClusterStatus) -> Iterator[Problem]:
+    wanted = leader_zones({node.node: node.value for node in status.nodes})
+    nodes = [node.value for node in nodes_in_use(status)]
+    if differing := [value.name for value in nodes if value.leader_zones != wanted]:
+        yield Problem(
+            Severity.WARNING,
+            f"the nodes disagree on cluster.leader-zones: '{', '.join(wanted)}' is in effect, but "
+            f"is not the setting of {list_names(differing)}",
+            "set the same list on all nodes, and restart the ones that change one at a time",
+        )
+    known = sorted({value.zone for value in nodes if value.zone})
+    if unknown := [zone for zone in wanted if zone not in known]:
+        yield Problem(
+            Severity.WARNING,
+            f"cluster.leader-zones names zones without nodes, which are skipped: "
+            f"{list_names(unknown)}. The nodes' zones are: {list_names(known) or 'none'}",
+            "correct cluster.leader-zones or cluster.zone, or add nodes in these zones",
+        )
+
+
+def _is_unavoidable(status: ClusterStatus, domain: Domain, risks: Risks) -> bool:
+    """True for one of exactly two zones, if its loss would do no more than stop the cluster."""
+    is_one_of_two = domain.level == "zone" and len(find_zones(status)) == 2
+    is_safe = status.cluster.zone_quorum is ZoneQuorum.ON and bool(risks)
+    has_other_voter = not _voters(status) or not _voters(status) <= domain.nodes
+    return is_one_of_two and is_safe and has_other_voter and not any(r.is_data_loss for r in risks)
+
+
+def _reduce_risks(status: ClusterStatus, domain: Domain, risks: Risks) -> str:
+    """Returns the next steps for a zone or host that is a single point of failure."""
+    nodes = [node.value for node in nodes_in_use(status)]
+    hosts = {value.host_name for value in nodes}
+    count = len(find_zones(status) if domain.level == "zone" else hosts)
+    steps: list[str] = []
+    if Impact.RECORDS_LOST in risks and status.zone_quorum in _WITHOUT_ZONE_QUORUM:
+        steps += ["see the advice about the zone quorum"] * (domain.level == "zone")
+    if risks.keys() - {Impact.METADATA_STOPS} and (count > 2 or Impact.TABLES_LOST in risks):
+        steps.append(
+            f"keep all nodes up while the cluster moves copies to other {domain.level}s, which "
+            "starts within a minute"
+        )
+    if Impact.METADATA_STOPS in risks and (better := _better_voters(status)):
+        steps.append(
+            "the cluster moves the metadata within minutes, unless an operator chose the voters. "
+            f"To move it now: perdure cluster voters --auto {better}"
+        )
+    elif Impact.METADATA_STOPS in risks and count > 2:
+        steps.append(f"choose voters in three {domain.level}s with `perdure cluster voters`")
+    if count <= 2:
+        steps.append(f"add nodes {'in' if domain.level == 'zone' else 'on'} a third {domain.level}")
+    return "; ".join(steps)
+
+
+def _better_voters(status: ClusterStatus) -> str:
+    """Returns the names of running nodes that would spread the metadata better, or nothing."""
+    nodes, up = {node.node: node.value for node in status.nodes}, up_nodes(status)
+    spare = [node for node in up if can_vote(nodes[node])]
+    voters = _voters(status)
+    while (better := spread_voters(nodes, voters, spare)) is not None:
+        voters = better
+    if voters == _voters(status) or not voters <= up:
+        return ""
+    return " ".join(sorted(nodes[node].name for node in voters))
+
+
+def _voters(status: ClusterStatus) -> frozenset[NodeId]:
+    return voters_of({node.node: node.value for node in status.nodes})
+
+
+def _names(status: ClusterStatus, nodes: Iterable[NodeId]) -> str:
+    return list_names(map(status.name_of, sorted(nodes)))
+
+
+def _either(domains: list[Domain]) -> str:
+    *others, last = map(str, domains)
+    return f"{list_names(others)} or {last}" if others else last
