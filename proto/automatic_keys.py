@@ -39,11 +39,11 @@ def make_key(random_bits: Callable[[int], int], buckets: int = 0) -> str:
 
     The choice costs at most 7 of the key's 128 random bits.
     """
-    for _ in range(_DRAWS_MAX):
-        key = f"{PREFIX}{random_bits(128):032x}"
-        if not buckets or buckets >> bucket_of(key) & 1:
-            break
-    return key
+    draws = 0
+    while True:
+        key, draws = f"{PREFIX}{random_bits(128):032x}", draws + 1
+        if not buckets or draws == _DRAWS_MAX or buckets >> bucket_of(key) & 1:
+            return key
 
 
 def bucket_of(key: str) -> int:

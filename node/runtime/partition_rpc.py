@@ -97,6 +97,7 @@ class PartitionRpc:
         its leadership if the invocation had ended in the meantime.
         """
         has_responded = False
+        timer: asyncio.TimerHandle
 
         def on_result(result: Result | PerdureError) -> None:
             timer.cancel()
