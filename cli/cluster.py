@@ -9,6 +9,7 @@ from urllib.parse import quote
 import click
 
 from perdure.cli.admin_client import Document, rows_of
+from perdure.cli.cluster_zones import continue_in_zone, zone_quorum
 from perdure.cli.config_options import settings_options
 from perdure.cli.disk import read_disk, summarize
 from perdure.cli.options import CliContext, CommandGroup, admin_options, identifier
@@ -197,6 +198,10 @@ def voters(context: CliContext, names: tuple[str, ...], auto: bool) -> None:
         emit_facts(facts)
 
     context.emit(document, show)
+
+
+cluster.add_command(zone_quorum)
+cluster.add_command(continue_in_zone)
 
 
 def emit_nodes(rows: Iterable[Document]) -> None:

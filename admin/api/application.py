@@ -64,6 +64,7 @@ from perdure.admin.api import (
     webhooks,
     worker_reload,
     workers,
+    zones,
 )
 from perdure.admin.api import audit as audit_endpoints
 from perdure.admin.api import metadata as metadata_endpoints
@@ -151,6 +152,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *logs.ROUTES,
     *metadata_endpoints.ROUTES,
     *voters.ROUTES,
+    *zones.ROUTES,
     *hooks.ROUTES,
     *webhooks.ROUTES,
     *api_keys.ROUTES,

@@ -81,6 +81,15 @@ async def set_voters(context: Context, request: Request) -> Response:
     return await _wait(context, store, set(wanted.members), is_auto=is_auto)
 
 
+async def move_voters(context: Context, chosen: list[NodeStatus]) -> bool:
+    """Moves the metadata to these nodes, and keeps the policy. False: the move is under way."""
+    store, wanted = plane_of(context).membership.store, _plan(context, chosen)
+    is_auto = await is_automatic(store, await read_quorum_register(store))
+    await set_policy(store, VoterPolicy(is_auto))
+    await edit_register(store, QUORUM_KEY, Quorums, lambda known: begin_move(known, wanted))
+    return (await _wait(context, store, set(wanted.members), is_auto=is_auto)).status == 200
+
+
 def _plan(context: Context, chosen: list[NodeStatus]) -> Quorum:
     for node in chosen:
         if node.state is not NodeState.ALIVE:

@@ -5,6 +5,7 @@ leader that needs another nodeset, because a sequencer never resumes a segment. 
 at any point. Its epoch is then never used.
 """
 
+import asyncio
 from collections.abc import Callable
 
 import msgspec
@@ -13,9 +14,10 @@ from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.partition_register import decode_meta, partition_key
 from perdure.cluster.log.replication_sender import ReplicationSender
 from perdure.cluster.log.segment_recovery import Recoverer
+from perdure.cluster.log.witness_search import WitnessSearch
 from perdure.cluster.metadata.register_edits import edit_register
 from perdure.cluster.metadata.register_store import MetadataStore, Versioned
-from perdure.cluster.protocol import segment_chain
+from perdure.cluster.protocol import segment_chain, stale_chain
 from perdure.cluster.protocol.log_messages import CloseSegment
 from perdure.cluster.protocol.log_types import Member, SegmentParams, Writer
 from perdure.cluster.protocol.segment_chain import Claim, PartitionMeta, SegmentMeta, UnsafeClose
@@ -27,6 +29,7 @@ from perdure.core.errors import (
     StoreAheadOfLog,
 )
 from perdure.core.invariant import invariant
+from perdure.core.limits import RECOVERY_RETRY_MS
 from perdure.core.structured_logging import logger
 
 log = logger("log")
@@ -53,6 +56,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     - ``on_waiting`` is called with what recovery waits for, and with None when it goes on.
     - ``lacks_disks`` returns True if so many disks of the old segment are lost for good that its
       last records can't have all copies. Disks may be marked lost while the takeover waits.
+    - ``is_lost`` returns True if a disk never counts again.
     - ``trim_below``: remove closed segments that end at or below this LSN from the chain.
     - ``applied_epoch``: the epoch of the last record that this node's tables have applied.
     """
@@ -67,6 +71,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     on_claimed: Callable[[int], None] = msgspec.field(default=lambda epoch: None)
     on_waiting: Callable[[Wait | None], None] = msgspec.field(default=lambda wait: None)
     lacks_disks: Callable[[], bool] = msgspec.field(default=lambda: False)
+    is_lost: Callable[[Member], bool] = msgspec.field(default=lambda member: False)
     trim_below: int = 0
     applied_epoch: int | None = None
 
@@ -101,6 +106,8 @@ async def take_over(
             f"seen epoch {epoch_seen}: restore the folder metadata/ from its newest copy"
         )
     plan.on_claimed(own_claim.epoch)
+    if claimed.witnesses:
+        claimed = await attempt.complete_chain(own_claim)
     if plan.applied_epoch is not None:
         check_history(partition, claimed, durable_lsn, plan.applied_epoch)
     last = segment_chain.open_segment(claimed)
@@ -158,6 +165,7 @@ class _ChainRegister:
         if self.meta.epoch == plan.seen_epoch:
             self._found = plan.known
         self._unsafe: UnsafeClose | None = None  # permitted for the old segment
+        self._sightings: list[stale_chain.Sighting] = []
 
     async def claim(self, writer: Writer, opens_at: int, above_epoch: int) -> Claim:
         """Claims the partition, and returns the claim.
@@ -179,7 +187,8 @@ class _ChainRegister:
                 raise MetadataConflict(f"{self._key} has epoch {meta.epoch} instead of {seen}")
             has_written = True
             claimed = segment_chain.claim(meta, writer, reason)
-            if meta.chain or meta.trim_lsn < opens_at or claimed.epoch <= above_epoch:
+            has_records = meta.chain or meta.witnesses
+            if has_records or meta.trim_lsn < opens_at or claimed.epoch <= above_epoch:
                 return claimed
             assert claimed.claim is not None
             return segment_chain.extend(
@@ -190,10 +199,45 @@ class _ChainRegister:
         assert self.meta.claim is not None
         return self.meta.claim
 
+    async def complete_chain(self, own_claim: Claim) -> PartitionMeta:
+        """Adds the segments that a restored register lacks. Waits for all of its witnesses."""
+        plan = self._plan
+        transport = plan.sender.transport if plan.sender is not None else None
+        search = WitnessSearch(self._server, transport, own_claim.epoch)
+        try:
+            while True:
+                witnesses = [member for member in self.meta.witnesses if not plan.is_lost(member)]
+                self._sightings, silent = await search.list_segments(self._partition, witnesses)
+                if not silent:
+                    break
+                plan.on_waiting(Wait("seal_quorum", silent))
+                await asyncio.sleep(RECOVERY_RETRY_MS / 1000)
+                await self._check_claim(own_claim)
+        finally:
+            plan.on_waiting(None)
+        missing = stale_chain.missing_segments(self.meta, self._sightings)
+        found = {each.ref: await search.find_base_lsn(each) for each in missing}
+        base_lsns = {ref: lsn for ref, lsn in found.items() if lsn is not None}
+
+        def complete(known: PartitionMeta | None) -> PartitionMeta | None:
+            assert known is not None
+            if known.claim != own_claim:
+                raise self._overtaken(known)
+            completed = stale_chain.complete(known, self._sightings, base_lsns)
+            return completed if completed != known else None
+
+        await self._edit(complete)
+        if missing:
+            indices = [each.ref.segment for each in missing]
+            log.warning("log.chain.completed", partition=self._partition, segments=indices)
+        return self.meta
+
     async def recover(self, own_claim: Claim, last: SegmentMeta | None) -> Recovered:
         """Seals the open segment, finds its tail and repairs it."""
         if last is None:
             return Recovered(0)
+        if (tail := stale_chain.known_tail(last, self._sightings)) is not None:
+            return Recovered(tail)
         params, plan = last.params(self._partition), self._plan
         recoverer = Recoverer(params, own_claim.epoch, self._server, plan.sender, plan.on_waiting)
         return await recoverer.run(lambda: self._check_claim(own_claim), self._permissions())
@@ -221,6 +265,8 @@ class _ChainRegister:
             )
             if extended is None:
                 raise self._overtaken(known)
+            if known.witnesses:
+                extended = stale_chain.finish(extended, self._sightings)
             if self._unsafe is None:
                 return extended
             return segment_chain.record_unsafe_close(extended, self._unsafe, found.holes_below)

@@ -328,7 +328,7 @@ class ControllerCore:
         """Opens new segments at once where the open ones lack replicas that are available now.
 
         Until then, a partition may not tolerate the loss of another node. Segments with outdated
-        zones are just as urgent.
+        zones end even if no new one can be opened, because they may commit within one zone.
         """
         available = len(_writable_log_servers(view))
         copies = view.cluster.replication
@@ -340,10 +340,10 @@ class ControllerCore:
             opened = view.partitions[partition].chain[-1]
             usable = sum(_is_writable(view, member) for member in opened.nodeset)
             is_short = usable < max(min(2 * copies - 1, available), len(opened.nodeset))
-            is_due = is_short or has_outdated_zones(view.cluster, view.nodes, opened)
-            if not is_due or partition in moving or not moves_left[leader]:
-                continue
-            if self._renewal.can_open(partition, view.partitions[partition]):
+            is_due = has_outdated_zones(view.cluster, view.nodes, opened) or (
+                is_short and self._renewal.can_open(partition, view.partitions[partition])
+            )
+            if is_due and partition not in moving and moves_left[leader]:
                 moves_left[leader] -= 1
                 decisions.append(MoveLeader(partition, leader, leader, opened.epoch))
 

@@ -132,6 +132,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
 
     A single node writes the value without the later fields. Nodes with the same ``host`` run on
     one machine and fail together. If ``host`` is empty, the node is its own host.
+    ``may_be_outdated``: the register was restored from a copy that may lack the node's last starts.
     """
 
     name: str
@@ -148,6 +149,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
     lost_uuids: tuple[str, ...] = ()
     is_removed: bool = False
     host: str = ""
+    may_be_outdated: bool = False
     leader_zones: tuple[str, ...] = ()
 
     def peer(self, node: NodeId) -> Peer:

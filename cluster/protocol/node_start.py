@@ -89,6 +89,8 @@ def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) ->
             f"the data directory belongs to node {marker.node}, which {was}, and this process is "
             f"{profile.name!r}: choose another --base-dir, or wipe it to join as a new node"
         )
+    if known.may_be_outdated and marker.generation > known.generation:
+        known = msgspec.structs.replace(known, generation=marker.generation)
     decision = check_generation(marker.generation, known.generation)
     if decision is StartDecision.METADATA_REGRESSED:
         raise MetadataRegressed(
@@ -156,4 +158,5 @@ def _next_run(known: NodeMeta, profile: NodeProfile, storage_uuid: str) -> NodeM
         roles=profile.roles,
         metadata=profile.metadata,
         software=profile.software,
+        may_be_outdated=False,
     )

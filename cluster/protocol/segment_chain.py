@@ -109,6 +109,9 @@ class PartitionMeta(msgspec.Struct, frozen=True, array_like=True):
     ``allowed`` permits an unsafe close of the open segment. ``unsafe`` lists all unsafe closes so
     far. The list is never shortened, because an old disk with the removed records may return at any
     time.
+
+    ``witnesses`` is set if the register was restored from a copy that may lack the latest segments.
+    The next takeover completes the chain from these disks (``stale_chain``).
     """
 
     epoch: int
@@ -119,6 +122,7 @@ class PartitionMeta(msgspec.Struct, frozen=True, array_like=True):
     policy: LeaderPolicy = LeaderPolicy()
     allowed: UnsafeClose | None = None
     unsafe: tuple[UnsafeClose, ...] = ()
+    witnesses: tuple[Member, ...] = ()
 
 
 def empty() -> PartitionMeta:

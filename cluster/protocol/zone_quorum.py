@@ -8,6 +8,7 @@ that it was opened with.
 from collections.abc import Collection
 from enum import StrEnum
 
+import msgspec
 from msgspec.structs import replace
 
 from perdure.cluster.protocol.failure_detector import FailureDetector
@@ -15,10 +16,14 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import (
     ZONE_QUORUM_FORMAT_VERSION,
     ClusterMeta,
+    MemberState,
     NodeMeta,
     Nodes,
+    Partitions,
+    StorageState,
     WorkerState,
     ZoneQuorum,
+    lose_storage,
 )
 from perdure.cluster.protocol.nodesets import (
     LogCandidate,
@@ -29,6 +34,8 @@ from perdure.cluster.protocol.nodesets import (
     rate,
 )
 from perdure.cluster.protocol.quorum_math import QuorumRule
+from perdure.cluster.protocol.segment_chain import open_segment
+from perdure.cluster.protocol.unsafe_close import is_lost_for_good
 from perdure.core.errors import MembershipRefused
 
 # Heartbeats identify a release by its apply version. Release 0.6.0 introduced the zone quorum.
@@ -46,6 +53,13 @@ class ZoneQuorumState(StrEnum):
     AWAITS_OPT_IN = "awaits_opt_in"  # the loss of one node would stop writes
     AWAITS_NODES = "awaits_nodes"  # it turns on when more nodes are up
     READY = "ready"  # the controller is about to turn it on
+
+
+class Continuation(msgspec.Struct, frozen=True):
+    """The registers with which a cluster continues in one zone. Write ``removed`` first."""
+
+    removed: dict[NodeId, NodeMeta]
+    cluster: ClusterMeta
 
 
 def zone_quorum_state(
@@ -77,8 +91,8 @@ def storing_zones(nodes: Nodes) -> set[str]:
 def advance(cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector) -> ClusterMeta | None:
     """Returns the register after the controller's next step, or None if there is none."""
     if cluster.full_replication:
-        hosts = {each.host_key for each in _staying(nodes, detector.alive()) if each.is_alive}
-        if len(hosts) < cluster.full_replication:
+        running = sum(each.is_alive for each in _staying(nodes, detector.alive()))
+        if running < cluster.full_replication:
             return None
         return replace(cluster, replication=cluster.full_replication, full_replication=0)
     if zone_quorum_state(cluster, nodes, detector) is ZoneQuorumState.READY:
@@ -129,6 +143,71 @@ def check_drain(cluster: ClusterMeta, nodes: Nodes, node: NodeId) -> None:
             "record is stored in two zones: add a node in another zone first, or run `perdure "
             "cluster zone-quorum disable`"
         )
+
+
+def continue_in_zone(cluster: ClusterMeta, nodes: Nodes, zone: str) -> Continuation:
+    """Removes all nodes outside a zone, and lets the zone commit alone. May be repeated.
+
+    The nodes are removed rather than marked lost, so that the others refuse their connections. The
+    zone quorum turns on again by itself once there are enough nodes in a second zone.
+
+    Raises:
+        MembershipRefused: the zone may lack acknowledged records.
+    """
+    members = {node: value for node, value in nodes.items() if not value.is_removed}
+    outside = {node: value for node, value in members.items() if value.zone != zone}
+    storing = sum(value.zone == zone and value.may_store for value in members.values())
+    if not storing:
+        zones = ", ".join(sorted(storing_zones(nodes))) or "none"
+        raise MembershipRefused(f"no node in zone {zone!r} stores the log. The zones are: {zones}")
+    if cluster.continued_in == zone and not outside:
+        return Continuation({}, cluster)
+    if cluster.zone_quorum is not ZoneQuorum.ON:
+        raise MembershipRefused(
+            f"the zone quorum is not on, so zone {zone!r} may lack acknowledged records: mark lost "
+            "disks with `perdure nodes mark-lost`, then follow `perdure cluster status`"
+        )
+    others = {value.zone for value in outside.values() if value.zone and not value.is_disk_lost}
+    if len(others) > 1:
+        raise MembershipRefused(
+            f"acknowledged records may exist only in zones {', '.join(sorted(others))}: start the "
+            "nodes of one of them. If they are all lost, run `perdure cluster zone-quorum disable` "
+            "and `perdure nodes mark-lost`, then follow `perdure cluster status`"
+        )
+    continued = replace(cluster, zone_quorum=ZoneQuorum.AUTO, continued_in=zone)
+    if storing < cluster.replication:
+        continued = replace(continued, replication=storing, full_replication=cluster.replication)
+    return Continuation({node: give_up(value) for node, value in outside.items()}, continued)
+
+
+def check_zone_has_log(nodes: Nodes, partitions: Partitions, zone: str) -> None:
+    """Checks that the disks of a zone have every commit of the open segments.
+
+    Raises:
+        MembershipRefused: a segment was opened without the zone quorum, or with other zones.
+    """
+    for partition, meta in sorted(partitions.items()):
+        if (opened := open_segment(meta)) is None:
+            continue
+        disks = [member for member in opened.nodeset if not is_lost_for_good(nodes, member)]
+        if not opened.rule.is_seal_quorum([m.node for m in disks if nodes[m.node].zone == zone]):
+            raise MembershipRefused(
+                f"partition {partition} may have acknowledged records that zone {zone!r} lacks: "
+                "start a node in another zone. If they are all lost, run `perdure cluster "
+                "zone-quorum disable` and `perdure nodes mark-lost`, then follow `perdure cluster "
+                "status`"
+            )
+
+
+def give_up(value: NodeMeta) -> NodeMeta:
+    """Returns the register of a node that is removed with its disk, although it is in use."""
+    return replace(
+        lose_storage(value, value.storage_uuid),
+        storage=StorageState.DISABLED,
+        worker=WorkerState.DISABLED,
+        metadata=MemberState.STANDBY,
+        is_removed=True,
+    )
 
 
 def _turn_on(cluster: ClusterMeta) -> ClusterMeta:

@@ -166,7 +166,8 @@ class MetadataMember:
         current = self.quorums.current
         following = self.quorums.following
         members = self._latest_addresses(current.members) if current is not None else self._seeds
-        spare = {**(following.members if following is not None else {}), **self._seeds}
+        seeds = {name: at for name, at in self._seeds.items() if name not in self.quorums.fenced}
+        spare = {**(following.members if following is not None else {}), **seeds}
         others = {name: at for name, at in members.items() if name != self._me}
         connections: dict[str, MemberConnection] = dict(
             zip(others, self._remote_members(others), strict=True)

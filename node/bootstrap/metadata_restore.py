@@ -143,11 +143,18 @@ def check_metadata_location(config: Config) -> None:
 
 
 def restore_to_node(
-    config: Config, backup: Backup, clock: Clock, entropy: Entropy, *, is_replacing: bool
+    config: Config,
+    backup: Backup,
+    clock: Clock,
+    entropy: Entropy,
+    *,
+    is_replacing: bool,
+    fenced: tuple[str, ...] = (),
 ) -> Quorum:
     """Makes the stopped node the only metadata member, from its next start on.
 
     ``is_replacing`` allows it to give up metadata that it holds. A crash changes nothing.
+    ``fenced``: as in ``Quorum``.
 
     Raises:
         DataDirectoryForeign: the backup or the data directory belongs to another cluster or node.
@@ -166,9 +173,9 @@ def restore_to_node(
         marker = _check_directory(config, disk, backup)
         nodes = _check_start(backup, marker)
         _check_tables(folder / PARTITIONS_FOLDER, backup)
-        asyncio.run(_check_nodes_stopped(config, nodes))
+        asyncio.run(check_nodes_stopped(config, nodes))
         _check_members(folder, read_quorums(disk), is_replacing=is_replacing)
-        return _create_quorum(config, folder, marker, backup, clock, entropy)
+        return _create_quorum(config, folder, marker, backup, clock, entropy, fenced)
     finally:
         lock.release()
 
@@ -230,7 +237,7 @@ def _check_tables(folder: Path, backup: Backup) -> None:
             )
 
 
-async def _check_nodes_stopped(config: Config, nodes: Iterable[NodeMeta]) -> None:
+async def check_nodes_stopped(config: Config, nodes: Iterable[NodeMeta]) -> None:
     """Checks that no other node runs: it would continue with the old metadata."""
     known = {node.name: node.addresses.fabric for node in nodes if not node.is_removed}
     addresses = {**known, **dict(config.cluster.members)}
@@ -258,10 +265,11 @@ def _check_members(folder: Path, known: Quorums, *, is_replacing: bool) -> None:
     """Checks that the metadata on this node's disk is unused, and that it may be replaced."""
     numbers = [known.number, *([known.following.number] if known.following is not None else [])]
     for number in numbers:
-        _check_member(folder / folder_of(number), is_replacing=is_replacing)
+        check_member(folder / folder_of(number), is_replacing=is_replacing)
 
 
-def _check_member(folder: Path, *, is_replacing: bool) -> None:
+def check_member(folder: Path, *, is_replacing: bool) -> None:
+    """Checks the same for the storage of one quorum."""
     if not folder.is_dir() or read_identity(OsDisk(folder)) is None:
         return
     lock = FolderLock(folder)
@@ -282,6 +290,7 @@ def _create_quorum(
     backup: Backup,
     clock: Clock,
     entropy: Entropy,
+    fenced: tuple[str, ...],
 ) -> Quorum:
     """Creates the new member's storage from the backup, and then switches to it in one step."""
     disk = open_disk(folder)
@@ -292,6 +301,7 @@ def _create_quorum(
         members={name: dict(config.cluster.members)[name]},
         storages=draw_storages([number], entropy),
         disks={number: marker.storage_uuid},
+        fenced=fenced,
     )
     found = backup.registers.get(QUORUM_KEY)
     copied = decode_quorums(found.value) if found is not None else Quorums()

@@ -112,7 +112,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     zone: str | None = setting(
         None,
         optional(NAME, "none"),
-        "Failure zone of the node, such as its data centre. Copies are spread over zones.",
+        "Failure zone of the node, such as its data centre. Copies are spread over zones, and a "
+        "record is acknowledged only when it is in two of them ([Zones](cluster.md#zones)).",
     )
     host: str | None = setting(
         None,

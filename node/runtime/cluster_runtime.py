@@ -206,6 +206,7 @@ class ClusterRuntime:
             on_leading=self._on_leading,
             observer=lambda: self.plane.leaderships,
             lacks_disks=disks.lacks_copies,
+            is_lost=lambda member: is_lost_for_good(self.plane.membership.nodes, member),
             has_only_tables=disks.has_only_tables,
             first_lsn=self._first_lsn,
             snapshot_source=cluster.snapshot_source,

@@ -84,6 +84,7 @@ class ReplicaPorts(msgspec.Struct, frozen=True, kw_only=True):
     on_leading: Callable[[int, int], None]
     observer: Callable[[], ReplicaObserver]
     lacks_disks: Callable[[int], bool]
+    is_lost: Callable[[Member], bool]
     has_only_tables: Callable[[int, int, tuple[Member, ...]], bool]
     first_lsn: Callable[[int], int]
     snapshot_source: SnapshotSource | None
@@ -169,6 +170,7 @@ class PartitionReplica:
             on_claimed=on_claimed,
             on_waiting=self._on_waiting,
             lacks_disks=lambda: ports.lacks_disks(self._partition),
+            is_lost=ports.is_lost,
             applied_epoch=self._processor.store.applied_epoch,
         )
         takeover = await take_over(

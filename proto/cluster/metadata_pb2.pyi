@@ -315,7 +315,7 @@ class Quorums(_message.Message):
     def __init__(self, current: _Optional[_Union[Quorum, _Mapping]] = ..., following: _Optional[_Union[Quorum, _Mapping]] = ...) -> None: ...
 
 class Quorum(_message.Message):
-    __slots__ = ("number", "cluster", "members", "storages", "disks", "restored_at_ms")
+    __slots__ = ("number", "cluster", "members", "storages", "disks", "restored_at_ms", "fenced")
     class MembersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -343,10 +343,12 @@ class Quorum(_message.Message):
     STORAGES_FIELD_NUMBER: _ClassVar[int]
     DISKS_FIELD_NUMBER: _ClassVar[int]
     RESTORED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    FENCED_FIELD_NUMBER: _ClassVar[int]
     number: int
     cluster: str
     members: _containers.ScalarMap[str, str]
     storages: _containers.ScalarMap[int, str]
     disks: _containers.ScalarMap[int, str]
     restored_at_ms: int
-    def __init__(self, number: _Optional[int] = ..., cluster: _Optional[str] = ..., members: _Optional[_Mapping[str, str]] = ..., storages: _Optional[_Mapping[int, str]] = ..., disks: _Optional[_Mapping[int, str]] = ..., restored_at_ms: _Optional[int] = ...) -> None: ...
+    fenced: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, number: _Optional[int] = ..., cluster: _Optional[str] = ..., members: _Optional[_Mapping[str, str]] = ..., storages: _Optional[_Mapping[int, str]] = ..., disks: _Optional[_Mapping[int, str]] = ..., restored_at_ms: _Optional[int] = ..., fenced: _Optional[_Iterable[str]] = ...) -> None: ...

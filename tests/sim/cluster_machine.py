@@ -53,6 +53,7 @@ class Machine:
         self.world = world
         self.name = f"node-{number}"
         self.host = f"node-{number}:5123"
+        self.zone = world.shape.zones[number - 1 : number]
         self.cable = Cable(world.loop)  # connects the machine to the services
         self.disk: SimDisk
         self.tables: list[SimTables]
@@ -171,7 +172,7 @@ class ClusterLife:
         profile = NodeProfile(
             name=machine.name,
             addresses=Addresses(fabric=machine.host),
-            zone="",
+            zone=machine.zone,
             roles=tuple(NodeRole),
             software="sim",
             incarnation=entropy.bits(60),

@@ -70,8 +70,12 @@ class Monitor:
             self._report(f"I-1: segment {key} has two writers")
 
     def on_committed(self, core: SequencerCore) -> None:
-        """A sequencer reports records as committed (I-8)."""
+        """A sequencer reports records as committed (I-8, I-27)."""
         params = core.params
+        placed = zip(params.nodeset, params.zones, strict=False)
+        zones = {zone for m, zone in placed if core._peers[m.node].acked >= core.committed}
+        if params.zones and len(zones - {""}) < 2:
+            self._report(f"I-27: partition {params.partition} commits in zones {zones} only")
         key = params.partition, params.index
         self._committed[key] = max(self._committed[key], core.committed)
         tail_lsn = params.base_lsn + core.committed

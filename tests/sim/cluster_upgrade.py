@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from tests.sim.cluster_faults import PLAIN
 from tests.sim.cluster_machine import ClusterLife
 from tests.sim.loop import OWNER, SimLoop
-from tests.sim.simulated_cluster import THREE, SimulatedCluster
+from tests.sim.simulated_cluster import THREE, Shape, SimulatedCluster
 
 from perdure.engine import lifecycle
 from perdure.engine.actions import WorkflowDropped
@@ -32,8 +32,8 @@ _FLOWS = ("spring", "autumn")
 class UpgradedCluster(SimulatedCluster):
     """A cluster of one seed whose machines begin with an old release."""
 
-    def __init__(self, loop: SimLoop, seed: int) -> None:
-        super().__init__(loop, seed, THREE, (*PLAIN, "rolling", "rolling"))
+    def __init__(self, loop: SimLoop, seed: int, shape: Shape = THREE) -> None:
+        super().__init__(loop, seed, shape, (*PLAIN, "rolling", "rolling"))
         self.luck = random.Random(f"upgrade {seed}")
         for machine in self.machines:
             machine.apply_version = self.luck.choice(tuple(VERSIONS))

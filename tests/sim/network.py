@@ -38,6 +38,7 @@ class SimNetwork:
     def __init__(self, dice: random.Random, faults: NetworkFaults | None = None) -> None:
         self.dice = dice
         self.faults = faults or NetworkFaults()
+        self.distance: Callable[[str, str], float] = lambda source, target: 0.0  # added to frames
         self.context = copy_context()
         self.listeners: dict[str, tuple[Callable[[FrameStream], None], Context]] = {}
         self.unpowered: set[str] = set()  # hosts without power, which don't even refuse connections
@@ -308,7 +309,8 @@ class SimStream:
             _wake(self._readers)
 
     def _enqueue(self, frame: bytes | None) -> None:
-        self._due = max(self._due, self._loop.time() + self._network.latency())
+        seconds = self._network.latency() + self._network.distance(self.remote, self.host)
+        self._due = max(self._due, self._loop.time() + seconds)
         self._in_flight.append((self._due, frame))
         self._loop.call_at(self._due, self.deliver, context=self._network.context)
 

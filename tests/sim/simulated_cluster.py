@@ -35,7 +35,7 @@ from tests.sim.simulated_node import KEYS, PARTITIONS, SimulatedNode, Violation,
 from perdure.cluster.control.membership import provision
 from perdure.cluster.log.partition_register import partition_key
 from perdure.cluster.protocol.leadership import ReplicaState
-from perdure.cluster.protocol.membership import CLUSTER_FORMAT_VERSION, ClusterMeta
+from perdure.cluster.protocol.membership import CLUSTER_FORMAT_VERSION, ClusterMeta, ZoneQuorum
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import partition_of
@@ -56,14 +56,20 @@ _RETURN_SECONDS = 60.0  # long enough for the controller to choose this node aga
 
 @dataclass(frozen=True, kw_only=True)
 class Shape:
-    """The size of a cluster: nodes, copies of a record, replicas of a partition's tables."""
+    """The size of a cluster: nodes, copies of a record, replicas of a partition's tables.
+
+    ``zones`` has one letter per node. ``is_opted_in``: the zone quorum is on from the start.
+    """
 
     nodes: int = 3
     replication: int = 2
     replicas: int = 3
+    zones: str = ""
+    is_opted_in: bool = False
 
     def __str__(self) -> str:
-        return f"{self.nodes} nodes, {self.replication} copies, {self.replicas} replicas"
+        where = f" in zones {self.zones}" if self.zones else ""
+        return f"{self.nodes} nodes{where}, {self.replication} copies, {self.replicas} replicas"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,6 +87,9 @@ class NoProgress(Violation):
 THREE = Shape()
 FIVE = Shape(nodes=5, replication=3, replicas=5)
 SPREAD = Shape(nodes=5, replication=2, replicas=3)
+THREE_ZONES = Shape(nodes=5, zones="aabbc")
+TWO_ZONES = Shape(nodes=4, zones="aabb")
+LOPSIDED = Shape(nodes=3, zones="aab", is_opted_in=True)
 
 
 class SimulatedCluster:
@@ -159,6 +168,7 @@ class SimulatedCluster:
             partition_count=PARTITIONS,
             replication=self.shape.replication,
             partition_replicas=self.shape.replicas,
+            zone_quorum=ZoneQuorum.ON if self.shape.is_opted_in else ZoneQuorum.AUTO,
         )
         await provision(self.registers, cluster)
 
@@ -234,7 +244,7 @@ class SimulatedCluster:
         ]
         helper = asyncio.ensure_future(clients_outside.complete_awakeables())
         try:
-            await FaultInjection(self).run(self.plan)
+            await self.disturb()
             await self._heal()
             await self.until(lambda: all(client.done() for client in clients), "all is answered")
             await asyncio.gather(*clients)
@@ -250,6 +260,10 @@ class SimulatedCluster:
             await machine.end("stop")
         for request in self.work.requests:
             self.work.check(request)
+
+    async def disturb(self) -> None:
+        """Injects the faults, while clients send requests."""
+        await FaultInjection(self).run(self.plan)
 
     async def _heal(self) -> None:
         self.network.heal()

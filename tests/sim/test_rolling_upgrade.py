@@ -8,9 +8,11 @@ from tests.sim.cluster_machine import Machine, NodeClient
 from tests.sim.cluster_upgrade import UpgradedCluster, old_releases_keep_workflows
 from tests.sim.loop import SimLoop, run
 from tests.sim.seeds import batches, chosen, repeatable
-from tests.sim.simulated_cluster import SimulatedCluster, _led_count
+from tests.sim.simulated_cluster import TWO_ZONES, Shape, SimulatedCluster, _led_count
 from tests.sim.simulated_node import DAY_MS, PARTITIONS
+from tests.sim.simulated_zones import ZonedCluster
 
+from perdure.cluster.protocol.membership import ZoneQuorum
 from perdure.core.errors import DataDirectoryTooNew
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id, partition_of
@@ -28,6 +30,44 @@ def test_upgraded_cluster_survives_random_faults(seeds: range) -> None:
     for seed in seeds:
         with repeatable(seed):
             run(seed, lambda loop, seed=seed: UpgradedCluster(loop, seed).run())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", chosen(share=32))
+def test_upgraded_cluster_with_zones_survives_random_faults(seed: int) -> None:
+    with repeatable(seed):
+        run(seed, lambda loop: UpgradedCluster(loop, seed, TWO_ZONES).run())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("zones", "switches"), [("aabb", True), ("abc", True), ("aab", False)])
+def test_zone_quorum_waits_for_the_last_upgrade(zones: str, switches: bool) -> None:
+    """Release 0.5.0 would recover a segment by counting nodes, and drop its zones."""
+
+    def has_switched(cluster: ZonedCluster) -> bool:
+        stored = cluster.cluster_meta()
+        has_zones = any(each.zones for meta in cluster.metas() for each in meta.chain)
+        return has_zones or stored.zone_quorum is ZoneQuorum.ON or stored.format != 1
+
+    async def main(loop: SimLoop) -> None:
+        cluster = ZonedCluster(loop, 1, Shape(nodes=len(zones), zones=zones))
+        for machine in cluster.machines:
+            machine.apply_version = 5
+        await cluster.start()
+        for machine in cluster.machines:
+            await cluster.until(cluster._has_leaders, "every partition has a leader")
+            await machine.end("stop")
+            await asyncio.sleep(5)
+            assert not has_switched(cluster)
+            machine.apply_version = APPLY_VERSION
+            await machine.start()
+        await asyncio.sleep(10)
+        assert has_switched(cluster) == switches
+        assert all(bool(meta.chain[-1].zones) == switches for meta in cluster.metas())
+        assert cluster.cluster_meta().format == (2 if switches else 1)
+        await cluster.end_all(cluster.machines, "kill")
+
+    run(1, main)
 
 
 def test_old_replica_has_same_tables_until_all_are_upgraded() -> None:

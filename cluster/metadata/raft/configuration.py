@@ -28,6 +28,7 @@ class Quorum(msgspec.Struct, frozen=True):
     ``members``: node addresses by node name. ``storages``: by member number, the random id of its
     storage. ``disks``: by member number, the only node disk on which that storage may be created.
     ``restored_at_ms``: when the registers were last restored from a copy, or 0.
+    ``fenced``: names of nodes that a restore has removed, and that may still run an older quorum.
     """
 
     number: int
@@ -36,6 +37,7 @@ class Quorum(msgspec.Struct, frozen=True):
     storages: dict[int, str]
     disks: dict[int, str]
     restored_at_ms: int = 0
+    fenced: tuple[str, ...] = ()
 
     def member_number(self, name: str) -> int | None:
         """Returns the member number of a node, or None if it is no member."""
@@ -62,6 +64,10 @@ class Quorums(msgspec.Struct, frozen=True):
     def restored_at_ms(self) -> int:
         """Time of the current quorum's last restore, or 0."""
         return self.current.restored_at_ms if self.current is not None else 0
+
+    @property
+    def fenced(self) -> tuple[str, ...]:
+        return self.current.fenced if self.current is not None else ()
 
 
 def decode_quorums(value: bytes) -> Quorums:
@@ -91,7 +97,7 @@ def begin_move(known: Quorums | None, wanted: Quorum) -> Quorums | None:
             f"the metadata is moving to {names}: wait until this move is complete"
         )
     following = msgspec.structs.replace(
-        wanted, number=known.number + 1, restored_at_ms=known.restored_at_ms
+        wanted, number=known.number + 1, restored_at_ms=known.restored_at_ms, fenced=known.fenced
     )
     return Quorums(known.current, following)
 
@@ -111,14 +117,16 @@ def make_restored_quorum(wanted: Quorum, seen: Iterable[Quorums], now_ms: int) -
 
     Its number is higher than all in ``seen``, with room for moves that ``seen`` doesn't include.
     """
-    numbers, restored = [FIRST], [0]
+    numbers, restored, fenced = [FIRST], [0], set(wanted.fenced)
     for known in seen:
         numbers += [known.number, known.following.number if known.following is not None else FIRST]
         restored.append(known.restored_at_ms)
+        fenced.update(known.fenced)
     return msgspec.structs.replace(
         wanted,
         number=(max(numbers) // _RESTORED_NUMBER_STEP + 1) * _RESTORED_NUMBER_STEP,
         restored_at_ms=max(now_ms, max(restored) + 1),
+        fenced=tuple(sorted(fenced)),
     )
 
 
@@ -128,10 +136,16 @@ def find_restored_quorum(mine: Quorums, others: Mapping[str, Quorums]) -> Quorum
     ``others``: the registers that running nodes use, by node name.
 
     Raises:
-        MetadataForked: some nodes still use registers from before the restore.
+        MetadataForked: nodes that aren't fenced still use registers from before the restore.
     """
     latest = max([mine.restored_at_ms, *(known.restored_at_ms for known in others.values())])
-    outdated = [name for name, known in others.items() if known.restored_at_ms < latest]
+    recent = [known for known in (mine, *others.values()) if known.restored_at_ms == latest]
+    fenced = {name for known in recent for name in known.fenced}
+    outdated = [
+        name
+        for name, known in others.items()
+        if known.restored_at_ms < latest and name not in fenced
+    ]
     if outdated:
         raise MetadataForked(
             f"{', '.join(outdated)} run with metadata from before the last restore: stop all "
@@ -139,7 +153,7 @@ def find_restored_quorum(mine: Quorums, others: Mapping[str, Quorums]) -> Quorum
         )
     if mine.restored_at_ms == latest:
         return None
-    return max((known.current for known in others.values() if known.current), key=_number)
+    return max((known.current for known in recent if known.current), key=_number)
 
 
 def _number(quorum: Quorum) -> int:

@@ -21,7 +21,7 @@ from perdure.cluster.metadata.raft.member_storage import read_base
 from perdure.cluster.metadata.raft.message_filter import LibraryTransport, MessageFilter
 from perdure.cluster.metadata.raft.messages import PeerMessage
 from perdure.cluster.metadata.raft.peer_connection import MemberIdentity, PeerConnection, SendFrame
-from perdure.cluster.metadata.raft.raft_log import DurableJournal, storage_damaged
+from perdure.cluster.metadata.raft.raft_log import COMMAND_PREFIX, DurableJournal, storage_damaged
 from perdure.cluster.metadata.raft.snapshot import DumpSerializer
 from perdure.cluster.metadata.raft.state_machine import (
     Applied,
@@ -53,7 +53,6 @@ AUDITED = {
     "node.py": "e4a3f027cd8291f5",
     "config.py": "fbbc7ff9f18e4d15",
 }
-_REGULAR = b"\0"
 _SUCCESS = 0
 _NEVER = 10**9
 # Each append message carries all entries up to the log's end. A repeated shorter one would delete
@@ -175,7 +174,7 @@ class RaftMember:
             )
             self._finished.append((finished, result if is_ours else None))
 
-        self._core._applyCommand(_REGULAR + encode_command(command), done)
+        self._core._applyCommand(COMMAND_PREFIX + encode_command(command), done)
 
     def close(self) -> None:
         """Closes the files without writing."""
@@ -323,7 +322,7 @@ class RaftMember:
     def _apply(self, entry: bytes) -> Applied | None:
         index = self.applied_index() + 1
         invariant(index <= self.commit_index(), "an entry is applied before it is committed")
-        return self.state.apply(entry[1:]) if entry[:1] == _REGULAR else None
+        return self.state.apply(entry[1:]) if entry[:1] == COMMAND_PREFIX else None
 
     def _translate_written(self, written: bool | None) -> object:
         states = self._library.SERIALIZER_STATE

@@ -27,6 +27,7 @@ from perdure.core.limits import METADATA_JOURNAL_BYTES, SECTOR_BYTES
 from perdure.storage.disk import Disk
 
 NAME = "journal"
+COMMAND_PREFIX = b"\0"  # the library's type of an entry for the state machine
 _TEMPORARY = "journal.new"
 
 Entry = tuple[bytes, int, int]
@@ -154,9 +155,13 @@ class DurableJournal:
         """Does nothing: no work is deferred."""
 
     def _destroy(self) -> None:
-        self._file.close()
+        self.close()
 
     # --- Durability -------------------------------------------------------------------------------
+
+    def close(self) -> None:
+        """Closes the file without writing."""
+        self._file.close()
 
     def barrier(self) -> None:
         """Writes all changes to disk and syncs them.

@@ -82,13 +82,18 @@ class ControllerHarness:
         }
         self.reports: dict[int, dict[int, ReplicaReport]] = {int(n): {} for n in ids}
         self.full_disks: set[int] = set()
+        self.apply_version = 1
         self.counts = dict.fromkeys(range(2, size + 1), 0)
         for node in self.counts:
             self.receive_gossip(node)
 
     def receive_gossip(self, node: int, intention: Intention = Intention.WELL) -> None:
         replicas = tuple(self.reports[node].values())
-        report = Report(is_disk_unfit=node in self.full_disks, replicas=replicas)
+        report = Report(
+            is_disk_unfit=node in self.full_disks,
+            replicas=replicas,
+            apply_version=self.apply_version,
+        )
         if node == ME:
             self.detector.set_report(report)
             return

@@ -1,0 +1,76 @@
+"""Asks the witnesses of a restored register for segments that its chain lacks."""
+
+import asyncio
+
+from perdure.cluster.log.log_server import LogServer
+from perdure.cluster.log.log_server_rpc import ask_replica
+from perdure.cluster.log.segment_recovery import first_of
+from perdure.cluster.protocol.log_messages import (
+    GetSegmentStates,
+    ReadSegment,
+    Records,
+    SealSegment,
+)
+from perdure.cluster.protocol.log_types import Member, SegmentRef, SegmentState
+from perdure.cluster.protocol.stale_chain import Sighting, collect_sightings
+from perdure.cluster.transport.interface import Transport
+from perdure.core.errors import Unreachable
+from perdure.core.limits import RECOVERY_REQUEST_MS
+from perdure.storage.wal_format import decode_record
+
+
+class WitnessSearch:
+    """The requests of one takeover, whose claim has ``epoch``."""
+
+    def __init__(self, server: LogServer, transport: Transport | None, epoch: int) -> None:
+        self._server = server
+        self._transport = transport
+        self._epoch = epoch
+
+    async def list_segments(
+        self, partition: int, witnesses: list[Member]
+    ) -> tuple[list[Sighting], tuple[Member, ...]]:
+        """Returns the partition's segments on the witnesses, and the witnesses that are silent."""
+        request = GetSegmentStates(())
+        asked = (ask_replica(self._server, self._transport, each, request) for each in witnesses)
+        states: dict[Member, tuple[SegmentState | None, ...]] = {}
+        for member, response in zip(witnesses, await asyncio.gather(*asked), strict=True):
+            if response is not None and response.member == member and response.is_authoritative:
+                states[member] = response.states
+        silent = tuple(member for member in witnesses if member not in states)
+        return collect_sightings(partition, states), silent
+
+    async def find_base_lsn(self, sighting: Sighting) -> int | None:
+        """Returns the first LSN of a segment, or None if no witness still has one of its records.
+
+        Raises:
+            PerdureError: a witness doesn't respond, or can't read its log.
+        """
+        for member, state in sighting.states.items():
+            # Only a sealed replica shows records that it doesn't know to be committed.
+            seal = SealSegment(sighting.ref, self._epoch)
+            sealed = await ask_replica(self._server, self._transport, member, seal)
+            if sealed is None or sealed.reply is None:
+                raise Unreachable(f"node {member.node} doesn't seal segment {sighting.ref.key}")
+            lower, upper = 0, max(state.local_tail, state.kgt)
+            while lower < upper:
+                chunk = await self._read(member, sighting.ref, lower, upper)
+                if chunk is None:
+                    break
+                if chunk.records:
+                    return decode_record(chunk.records[0], 0)[0].lsn - chunk.first_offset
+                lower = max(chunk.first_offset, lower + 1)
+        return None
+
+    async def _read(
+        self, member: Member, ref: SegmentRef, lower: int, upper: int
+    ) -> Records | None:
+        if member == self._server.member:
+            return self._server.read(ref.key, lower, upper, for_repair=True)
+        assert self._transport is not None  # the member has responded
+        request = ReadSegment(*ref.key, lower, upper, for_repair=True)
+        try:
+            async with asyncio.timeout(RECOVERY_REQUEST_MS / 1000):
+                return await first_of(self._transport.stream(member.node, request))
+        except TimeoutError as late:
+            raise Unreachable(f"node {member.node} doesn't respond") from late

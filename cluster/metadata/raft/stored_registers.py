@@ -1,0 +1,43 @@
+"""Reads the registers from the files of a stopped metadata member."""
+
+import msgspec
+
+from perdure.cluster.metadata.raft.member_storage import read_base
+from perdure.cluster.metadata.raft.raft_log import COMMAND_PREFIX, DurableJournal, storage_damaged
+from perdure.cluster.metadata.raft.snapshot import NAME, decode_dump
+from perdure.cluster.metadata.raft.state_machine import RegisterMap
+from perdure.cluster.metadata.register_store import Versioned
+from perdure.core.entropy import Entropy
+from perdure.storage.disk import Disk
+
+
+def read_stored_registers(disk: Disk, entropy: Entropy) -> dict[str, Versioned]:
+    """Returns the registers after the last entry of the member's log.
+
+    A member doesn't store which entries are committed. So the result may lack the latest writes,
+    and may include writes that the quorum never committed.
+
+    Raises:
+        DataDirectoryDamaged: the log or the snapshot is damaged.
+    """
+    journal = DurableJournal(disk, entropy)
+    entries = journal[:]
+    journal.close()
+    state, applied = RegisterMap(), 0
+    try:
+        if disk.exists(NAME):
+            dump = decode_dump(disk.read_file(NAME))
+            state.load(dump.state)
+            applied = dump.last[1]
+            if dump.last not in entries:
+                entries = []  # the snapshot came from the leader and replaces this log
+        elif (base := read_base(disk)) is not None:
+            state.begin(base)
+    except msgspec.MsgspecError as error:
+        raise storage_damaged("the stored registers are invalid") from error
+    if entries and entries[0][1] > applied + 1:
+        raise storage_damaged(f"the snapshot is missing, and the log starts at {entries[0][1]}")
+    for command, index, _ in entries:
+        if index > applied and command.startswith(COMMAND_PREFIX):
+            state.apply(command.removeprefix(COMMAND_PREFIX))
+    return state.registers

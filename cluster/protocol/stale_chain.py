@@ -1,0 +1,129 @@
+"""Completes a chain that was restored from an outdated copy of the metadata.
+
+If a zone is lost together with the majority of the metadata, the remaining member may have missed
+the last takeovers. Their segments can hold acknowledged records. Each such record is also on a disk
+in the remaining zone (I-27), so these disks, the *witnesses*, know every segment that matters.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from perdure.cluster.protocol.log_types import Member, SegmentRef, SegmentState, Writer
+from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
+from perdure.core.errors import MetadataRegressed
+
+# More epochs than the lost metadata can have handed out since the copy.
+_EPOCHS_SINCE = 1_000_000
+
+
+class Sighting(msgspec.Struct, frozen=True):
+    """A segment, and its state on each witness that has it."""
+
+    ref: SegmentRef
+    states: dict[Member, SegmentState]
+
+    @property
+    def has_records(self) -> bool:
+        return any(state.local_tail or state.kgt for state in self.states.values())
+
+    @property
+    def closed_tail(self) -> int | None:
+        """The segment's end, if a witness has learned it from the lost metadata."""
+        tails = (state.closed_tail for state in self.states.values())
+        return next((tail for tail in tails if tail is not None), None)
+
+
+def mark_stale(meta: PartitionMeta, witnesses: Iterable[Member]) -> PartitionMeta:
+    """Returns the register to restore: its next takeover asks the witnesses, in a new epoch."""
+    return replace(meta, epoch=meta.epoch + _EPOCHS_SINCE, witnesses=tuple(witnesses))
+
+
+def collect_sightings(
+    partition: int, responses: Mapping[Member, Iterable[SegmentState | None]]
+) -> list[Sighting]:
+    """Returns the partition's segments on the witnesses, oldest first."""
+    found: dict[SegmentRef, Sighting] = {}
+    for member, states in responses.items():
+        for state in states:
+            if state is not None and state.ref.partition == partition:
+                found.setdefault(state.ref, Sighting(state.ref, {})).states[member] = state
+    return sorted(found.values(), key=lambda sighting: sighting.ref.segment)
+
+
+def missing_segments(meta: PartitionMeta, sightings: Sequence[Sighting]) -> list[Sighting]:
+    """Returns the segments with records that the chain should list, but doesn't."""
+    listed = set(map(_identity, meta.chain))
+    first = meta.chain[0].index if meta.chain else 0
+    return [
+        each
+        for each in sightings
+        if each.has_records and each.ref.segment >= first and _ref_identity(each.ref) not in listed
+    ]
+
+
+def complete(
+    meta: PartitionMeta, sightings: Sequence[Sighting], base_lsns: Mapping[SegmentRef, int]
+) -> PartitionMeta:
+    """Returns the register with the missing segments appended; the last one is open.
+
+    ``base_lsns`` has the first LSN of those whose records could be read. Their original nodesets
+    are unknown, so each gets the witnesses that have it, and a rule that needs all of them to seal.
+
+    Raises:
+        MetadataRegressed: it is unknown where a missing segment begins.
+    """
+    missing = missing_segments(meta, sightings)
+    if not missing:
+        return meta
+    sighted = {_ref_identity(each.ref): each for each in sightings}
+    chain = [segment for segment in meta.chain if segment.index < missing[0].ref.segment]
+    # These are empty, were trimmed, or come from a write that the metadata never committed.
+    while chain and _identity(chain[-1]) not in sighted:
+        chain.pop()
+    trim_lsn = meta.trim_lsn
+    for sighting in missing:
+        ref = sighting.ref
+        base_lsn = base_lsns.get(ref)
+        if base_lsn is None and chain and chain[-1].index == ref.segment - 1:
+            tail = sighted[_identity(chain[-1])].closed_tail
+            base_lsn = chain[-1].base_lsn + tail if tail is not None else None
+        if base_lsn is None:
+            raise MetadataRegressed(
+                f"the restored metadata lacks segment {ref.segment} of partition {ref.partition}, "
+                "and the log no longer has its records: restore the cluster from its snapshots"
+            )
+        if chain:
+            chain[-1] = replace(chain[-1], tail_lsn=base_lsn)
+        else:
+            trim_lsn = base_lsn
+        holders = tuple(sighting.states)
+        writer = Writer(holders[0].node, 0, ref.incarnation)  # no process has generation 0
+        chain.append(SegmentMeta(ref.segment, base_lsn, None, ref.epoch, writer, holders, 1))
+    return replace(meta, chain=tuple(chain), trim_lsn=trim_lsn, allowed=None)
+
+
+def known_tail(opened: SegmentMeta, sightings: Sequence[Sighting]) -> int | None:
+    """Returns where the open segment of a completed chain ends, or None if it must be recovered."""
+    for sighting in sightings:
+        if _ref_identity(sighting.ref) == _identity(opened):
+            return sighting.closed_tail
+        if sighting.ref.segment == opened.index:
+            return 0  # another segment got this index, so this one never had a writer
+    return None
+
+
+def finish(meta: PartitionMeta, sightings: Sequence[Sighting]) -> PartitionMeta:
+    """Gives the segment that was just opened an index that no witness has, and ends the search."""
+    opened = meta.chain[-1]
+    index = max([opened.index, *(each.ref.segment + 1 for each in sightings)])
+    return replace(meta, chain=(*meta.chain[:-1], replace(opened, index=index)), witnesses=())
+
+
+def _identity(segment: SegmentMeta) -> tuple[int, int, int]:
+    return segment.index, segment.epoch, segment.writer.incarnation
+
+
+def _ref_identity(ref: SegmentRef) -> tuple[int, int, int]:
+    return ref.segment, ref.epoch, ref.incarnation

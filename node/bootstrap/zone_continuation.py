@@ -1,0 +1,132 @@
+"""Continues a cluster in one zone after the other was lost with the majority of the metadata.
+
+The registers come from the storage of a metadata member in the remaining zone, and are restored
+like a backup (metadata_restore). They may be slightly outdated, so they are marked: nodes may have
+been started since, and partitions look for later segments (``cluster/protocol/stale_chain.py``).
+"""
+
+import asyncio
+
+import msgspec
+
+from perdure.cluster.control.membership import decode_nodes
+from perdure.cluster.log.partition_register import decode_meta, partition_key
+from perdure.cluster.metadata.raft.member_process import folder_of
+from perdure.cluster.metadata.raft.member_storage import read_identity
+from perdure.cluster.metadata.raft.stored_registers import read_stored_registers
+from perdure.cluster.metadata.register_store import Versioned
+from perdure.cluster.protocol.membership import (
+    CLUSTER_KEY,
+    NODES_PREFIX,
+    ClusterMeta,
+    Nodes,
+    StorageState,
+    node_key,
+)
+from perdure.cluster.protocol.stale_chain import mark_stale
+from perdure.cluster.protocol.zone_quorum import check_zone_has_log, continue_in_zone
+from perdure.core.clock import Clock
+from perdure.core.entropy import Entropy
+from perdure.core.errors import InvalidConfiguration, MembershipRefused
+from perdure.node.bootstrap import metadata_restore
+from perdure.node.bootstrap.metadata_restore import Backup
+from perdure.node.bootstrap.promotion import find_data_directory
+from perdure.node.bootstrap.quorum_file import read_quorums
+from perdure.node.config.model import Config
+from perdure.storage.data_directory import lock_folder, open_disk
+from perdure.storage.disk import OsDisk
+
+_AUTHORITATIVE = (StorageState.READ_WRITE, StorageState.READ_ONLY)
+
+
+class Continued(msgspec.Struct, frozen=True):
+    """The changed registers, the names of the removed nodes, and the copies of a record."""
+
+    registers: dict[str, Versioned]
+    removed: tuple[str, ...]
+    replication: int
+
+
+def continue_on_node(config: Config, zone: str, clock: Clock, entropy: Entropy) -> Continued:
+    """Makes the stopped node the only metadata member of a cluster that has only ``zone``.
+
+    Raises:
+        InvalidConfiguration: the metadata is in etcd, or the node isn't in ``cluster.members``.
+        MembershipRefused: the node is in another zone or holds no metadata, a node is running, or
+            the zone may lack acknowledged records.
+        PerdureError: as ``restore_to_node``.
+    """
+    if config.etcd.endpoints:
+        raise InvalidConfiguration(
+            "the metadata is in etcd: make etcd available, then run this command without --offline"
+        )
+    metadata_restore.check_metadata_location(config)
+    stored = _read_own_copy(config, entropy)
+    continued = continue_registers(stored.registers, zone)
+    if config.node_name in continued.removed:
+        raise MembershipRefused(
+            f"{config.node_name} is not in zone {zone!r}: run this command on a node that is"
+        )
+    if not continued.removed:
+        raise MembershipRefused(f"the cluster has no nodes outside zone {zone!r}: start its nodes")
+    asyncio.run(metadata_restore.check_nodes_stopped(config, _nodes(stored.registers).values()))
+    backup = Backup(stored.fingerprint, continued.registers)
+    metadata_restore.restore_to_node(
+        config, backup, clock, entropy, is_replacing=True, fenced=continued.removed
+    )
+    return continued
+
+
+def continue_registers(registers: dict[str, Versioned], zone: str) -> Continued:
+    """Returns the registers with which ``zone`` continues, from a copy that may be outdated.
+
+    Raises:
+        MembershipRefused: the zone may lack acknowledged records.
+    """
+    cluster = msgspec.msgpack.decode(registers[CLUSTER_KEY].value, type=ClusterMeta)
+    nodes = _nodes(registers)
+    plan = continue_in_zone(cluster, nodes, zone)
+    partitions = {
+        partition: decode_meta(registers.get(partition_key(partition)))
+        for partition in range(cluster.partition_count)
+    }
+    check_zone_has_log(nodes, partitions, zone)
+    values: dict[str, object] = {CLUSTER_KEY: plan.cluster}
+    witnesses = []
+    for node, value in nodes.items():
+        if node in plan.removed:
+            values[node_key(node)] = plan.removed[node]
+        elif not value.is_removed:
+            values[node_key(node)] = msgspec.structs.replace(value, may_be_outdated=True)
+            if value.storage in _AUTHORITATIVE:
+                witnesses.append(value.member(node))
+    for partition, meta in partitions.items():
+        values[partition_key(partition)] = mark_stale(meta, witnesses)
+    changed = dict(registers)
+    for key, each in values.items():
+        version = registers[key].version if key in registers else 0
+        changed[key] = Versioned(version + 1, msgspec.msgpack.encode(each))
+    removed = tuple(sorted(value.name for value in plan.removed.values()))
+    return Continued(changed, removed, plan.cluster.replication)
+
+
+def _nodes(registers: dict[str, Versioned]) -> Nodes:
+    return decode_nodes({k: found for k, found in registers.items() if k.startswith(NODES_PREFIX)})
+
+
+def _read_own_copy(config: Config, entropy: Entropy) -> Backup:
+    folder = find_data_directory(config)
+    lock = lock_folder(folder)
+    try:
+        storage = folder / folder_of(read_quorums(open_disk(folder)).number)
+        metadata_restore.check_member(storage, is_replacing=True)
+        identity = read_identity(OsDisk(storage)) if storage.is_dir() else None
+        registers = read_stored_registers(OsDisk(storage), entropy) if identity is not None else {}
+    finally:
+        lock.release()
+    if identity is None or CLUSTER_KEY not in registers:
+        raise MembershipRefused(
+            f"{config.node_name} holds no metadata: run this command on a node of the zone that "
+            "does"
+        )
+    return Backup(identity.cluster, registers)

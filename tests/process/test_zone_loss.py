@@ -1,0 +1,156 @@
+"""Four nodes in two zones lose one zone, continue in the other, and get the first one back.
+
+Zone a has two of the three metadata members. The lost zone first returns with its old disks, and
+must be refused. Then it is wiped and joins again.
+"""
+
+import asyncio
+import shutil
+import signal
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.ports import free_ports
+from tests.process.calls import request
+from tests.process.cluster import PARTITIONS, ClusterNode, ClusterServers
+from tests.process.commands import perdure, perdure_here
+from tests.process.processes import ManagedProcess, wait_listening, watch
+
+pytestmark = pytest.mark.long
+
+_SECONDS = 120.0
+_PORTS_EACH = 5
+_KEYS = 16
+_PROGRAM = """
+from perdure import Object, handler, state
+
+class Counter(Object):
+    count = state(0)
+
+    @handler
+    async def add(self) -> int:
+        self.count += 1
+        return self.count
+"""
+
+
+class TwoZones(ClusterServers):
+    """The nodes n1 and n2 in zone a, and n3 and n4 in zone b."""
+
+    def __init__(self, folder: Path) -> None:
+        base = free_ports(4 * _PORTS_EACH + 1)
+        bases = [base + index * _PORTS_EACH for index in range(4)]
+        members = ", ".join(f"n{n}=127.0.0.1:{bases[n - 1]}" for n in (1, 2, 3))
+        self.nodes = [
+            ClusterNode(folder, n, bases[n - 1], members, {"PERDURE_CLUSTER__ZONE": zone})
+            for n, zone in enumerate("aabb", 1)
+        ]
+        self.partition_count = PARTITIONS
+        self.zones = {"a": self.nodes[:2], "b": self.nodes[2:]}
+        self.service_port = base + 4 * _PORTS_EACH
+
+    async def wait_in_two_zones(self) -> None:
+        """Waits until each partition has a leader, its log on all nodes, and three replicas."""
+
+        async def read() -> list[Any]:
+            response = await request(self.nodes[0].admin_port, "GET", "/perdure/partitions")
+            rows = response.json()["partitions"]
+            return [(sorted(row["nodeset"]), len(row["replicas"])) for row in rows]
+
+        for node in self.nodes:
+            await node.wait_healthy(_SECONDS)
+        await watch(
+            read,
+            lambda found: found == [(["n1", "n2", "n3", "n4"], 3)] * PARTITIONS,
+            _SECONDS,
+            lambda found: f"the partitions are on {found}{self.nodes[0].log_tail()}",
+        )
+        await self.wait_led(self.nodes, _SECONDS)
+
+
+async def _add_to_all(node: ClusterNode, round_number: int) -> None:
+    """Increments each counter once. The result shows whether an earlier increment was lost."""
+
+    async def add(key: int) -> None:
+        headers = {"idempotency-key": f"{round_number}"}
+        response = await watch(
+            lambda: request(node.ingress_port, "POST", f"/Counter/{key}/add", headers=headers),
+            lambda response: response.status == 200,
+            _SECONDS,
+            lambda response: f"{response}{node.log_tail()}",
+        )
+        assert response.json() == round_number
+
+    await asyncio.gather(*map(add, range(_KEYS)))
+
+
+async def _play(cluster: TwoZones, service: ManagedProcess, lost_zone: str, zone: str) -> None:
+    lost, left = cluster.zones[lost_zone], cluster.zones[zone]
+    service.start()
+    cluster.start()
+    await wait_listening(service, cluster.service_port)
+    await cluster.wait_in_two_zones()
+    await lost[0].register(cluster.service_port)
+    await _add_to_all(lost[0], 1)
+    command = ("cluster", "continue-in-zone", zone, "--yes")
+    code, output = await asyncio.to_thread(perdure, left[0], *command)
+    assert code != 0 and "is not dead" in str(output), output
+
+    await _add_to_all(lost[1], 2)
+    for node in lost:
+        node.signal(signal.SIGSTOP)
+    for node in lost:
+        node.kill()
+    if lost_zone == "a":
+        for node in left:
+            node.kill()
+        code, output = await asyncio.to_thread(perdure_here, left[0], *command, "--offline")
+        assert code == 0, output
+        # The old majority runs again before the zone has restarted, and can't reach it.
+        for node in lost:
+            node.log_path.write_text("")
+            node.start()
+        await lost[0].wait_logged("membership.joined", _SECONDS)
+        left[0].start()
+        await left[0].wait_healthy(_SECONDS)
+        left[1].start()
+    else:
+        await watch(
+            lambda: asyncio.to_thread(perdure, left[0], *command),
+            lambda result: result[0] == 0,
+            _SECONDS,
+            str,
+        )
+    await cluster.wait_led(left, _SECONDS)
+    await _add_to_all(left[1], 3)
+
+    for node in lost:
+        node.close()
+    for node in lost:
+        node.log_path.write_text("")
+        node.start()
+    for node in lost:
+        await node.wait_logged("was removed from the cluster", _SECONDS)
+        node.close()
+        shutil.rmtree(node.data)
+    await _add_to_all(left[0], 4)
+    for node in lost:
+        node.start()
+    await cluster.wait_in_two_zones()
+    await _add_to_all(lost[0], 5)
+
+
+@pytest.mark.parametrize(("lost", "left"), [("b", "a"), ("a", "b")])
+def test_cluster_continues_in_one_of_two_zones(tmp_path: Path, lost: str, left: str) -> None:
+    cluster = TwoZones(tmp_path)
+    (tmp_path / "counter.py").write_text(_PROGRAM)
+    program, port = str(tmp_path / "counter.py"), str(cluster.service_port)
+    arguments = [sys.executable, "-m", "perdure", "run", program, "--port", port]
+    service = ManagedProcess("service", arguments, tmp_path / "service.log", {})
+    try:
+        asyncio.run(_play(cluster, service, lost, left))
+    finally:
+        cluster.close()
+        service.close()
