@@ -38,7 +38,7 @@ class _Up(PerdureUp):
 
     def __init__(self, folder: Path, checkout: Path) -> None:
         super().__init__(folder)
-        self.environment = _environment(checkout)
+        self.environment = import_from(checkout)
 
     def command(self) -> list[str]:
         return [*super().command(), "--processes", "1"]
@@ -52,7 +52,7 @@ class _Server(PerdurePlain):
         self._checkout = checkout
 
     def command(self) -> tuple[list[str], dict[str, str]]:
-        return super().command()[0], _environment(self._checkout)
+        return super().command()[0], import_from(self._checkout)
 
 
 def main() -> None:
@@ -60,9 +60,9 @@ def main() -> None:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # Otherwise every start compiles the modules.
     with ExitStack() as stack:
         work = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-against-")))
-        checkouts = [_export(options.commit, work / "commit"), ROOT]
+        checkouts = [export_commit(options.commit, work / "commit"), ROOT]
         for checkout in checkouts:
-            _check_imports(checkout)
+            check_imports(checkout)
             write_bytecode(checkout)
         measure: Callable[[Sequence[Path]], list[Figures]] = _measure_starts
         if options.measure == "cpu":
@@ -91,7 +91,7 @@ def _parse() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def _export(commit: str, folder: Path) -> Path:
+def export_commit(commit: str, folder: Path) -> Path:
     folder.mkdir()
     archive = subprocess.run(
         ["git", "archive", commit], cwd=ROOT, check=True, stdout=subprocess.PIPE
@@ -100,14 +100,15 @@ def _export(commit: str, folder: Path) -> Path:
     return folder
 
 
-def _environment(checkout: Path) -> dict[str, str]:
+def import_from(checkout: Path) -> dict[str, str]:
+    """Returns the environment variables that make Python import perdure from a checkout."""
     return {"PYTHONPATH": str(checkout / "src")}
 
 
-def _check_imports(checkout: Path) -> None:
+def check_imports(checkout: Path) -> None:
     """Guards against comparing the installed package with itself."""
     command = [sys.executable, "-c", "import perdure.core; print(perdure.core.__file__)"]
-    environment = {**os.environ, **_environment(checkout)}
+    environment = {**os.environ, **import_from(checkout)}
     found = subprocess.check_output(command, cwd=ROOT, env=environment, text=True).strip()
     if not Path(found).is_relative_to(checkout):
         raise BenchFailed(f"perdure was imported from {found} instead of {checkout}")

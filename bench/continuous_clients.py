@@ -14,7 +14,7 @@ from types import TracebackType
 
 from bench.processes import BenchFailed
 
-CLIENTS = 8
+_KEYS = tuple(f"pulse-{number}" for number in range(8))
 _TIMEOUT_SECONDS = 60.0
 _RETRY_SECONDS = 0.02
 # Clients that pause between calls leave CPU time to the servers.
@@ -28,17 +28,20 @@ class _CompletedCall:
 
 
 class ContinuousClients:
-    """Runs the clients as a context manager. ``ports`` are the nodes' ingress ports."""
+    """Runs the clients as a context manager. There is one client for each object key."""
 
-    def __init__(self, ports: Sequence[int], run: str) -> None:
-        self._ports = ports
+    def __init__(
+        self, ingresses: Sequence[tuple[str, int]], run: str, keys: Sequence[str] = _KEYS
+    ) -> None:
+        self._ingresses = ingresses
+        self._keys = keys
         self._run = run
         self._is_stopped = threading.Event()
-        self._completed: list[list[_CompletedCall]] = [[] for _ in range(CLIENTS)]
+        self._completed: list[list[_CompletedCall]] = [[] for _ in keys]
         self.errors: list[str] = []
         self._threads = [
             threading.Thread(target=self._run_client, args=(number,), daemon=True)
-            for number in range(CLIENTS)
+            for number in range(len(keys))
         ]
 
     def __enter__(self) -> "ContinuousClients":
@@ -83,11 +86,11 @@ class ContinuousClients:
             key, began = f"{self._run}-{number}-{count}", time.monotonic()
             count += 1
             while True:
-                port = self._ports[position % len(self._ports)]
+                host, port = self._ingresses[position % len(self._ingresses)]
                 connection = connection or http.client.HTTPConnection(
-                    "127.0.0.1", port, timeout=_TIMEOUT_SECONDS
+                    host, port, timeout=_TIMEOUT_SECONDS
                 )
-                status = _call(connection, number, key)
+                status = _call(connection, self._keys[number], key)
                 if status == 200:
                     break
                 connection.close()
@@ -101,11 +104,11 @@ class ContinuousClients:
             time.sleep(_PAUSE_SECONDS)
 
 
-def _call(connection: http.client.HTTPConnection, number: int, key: str) -> int:
+def _call(connection: http.client.HTTPConnection, object_key: str, key: str) -> int:
     """Returns the response's status, or 0 if there was no response."""
     headers = {"content-type": "application/json", "idempotency-key": key}
     try:
-        connection.request("POST", f"/Counter/pulse-{number}/add", "1", headers)
+        connection.request("POST", f"/Counter/{object_key}/add", "1", headers)
         response = connection.getresponse()
         response.read()
     except (OSError, http.client.HTTPException):

@@ -44,6 +44,7 @@ class Load(NamedTuple):
     api_key: str = ""
     pause_s: float = 0.0  # of each client after a response
     first: int = 0  # number of the first request
+    host: str = "127.0.0.1"
 
 
 class Outcome(NamedTuple):
@@ -106,7 +107,7 @@ class _Driver:
             HttpClient(make_codec, SystemEntropy(), make_tls=make_tls) for _ in range(connections)
         ]
         scheme = "https" if load.authority_file else "http"
-        self.origin = Origin(scheme, "127.0.0.1", load.port, load.http_version)
+        self.origin = Origin(scheme, load.host, load.port, load.http_version)
         self.body_parts = load.body.split(b"{n}")
         self.begun = self.ended = 0
         self.latencies: list[float] = []

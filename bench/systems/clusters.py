@@ -64,6 +64,10 @@ class SdkCluster(ABC):
         self.nodes = [Node(f"node-{number}", folder) for number in range(1, NODES + 1)]
         self._service: Process | None = None
 
+    @property
+    def ingresses(self) -> list[tuple[str, int]]:
+        return [("127.0.0.1", node.port) for node in self.nodes]
+
     @staticmethod
     def install() -> None:
         """Installs missing software; needs a network."""

@@ -129,6 +129,13 @@ class Network:
     def delay(self, links: Iterable[Link], seconds: float) -> None:
         self._send({"delay": seconds, "links": list(links)})
 
+    def set_latency(self, links: Iterable[Link], seconds: float) -> None:
+        self._send({"latency": seconds, "links": list(links)})
+
+    def count_bytes(self, links: Iterable[Link]) -> int:
+        """Returns the bytes that these links have carried, including IP and TCP headers."""
+        return int(self._send({"count": list(links)})["bytes"])
+
     def heal(self) -> None:
         self._send({"heal": True})
 

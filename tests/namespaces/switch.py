@@ -9,7 +9,8 @@ engine: the process listens on 127.0.0.1, and connects to the host from a namesp
 Commands are JSON documents on standard input, one per line. Each gets a response of one line. The
 first command creates the network:
 ``{"up": {"seed": 1, "hosts": {"node-1": "10.83.0.11"}, "ports": [[8081, "node-1", 8080]]}}``.
-Then follow ``cut``, ``loss``, ``delay`` and ``heal``. The process ends with its input.
+Then follow ``latency``, ``cut``, ``loss``, ``delay``, ``heal`` and ``count``. The process ends with
+its input.
 """
 
 import asyncio
@@ -23,11 +24,12 @@ import socket
 import struct
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from tests.namespaces.links import Links
+from tests.namespaces.links import Link, Links
 
 GATEWAY = "gateway"
 NETWORK = "10.83.0"
@@ -38,6 +40,7 @@ _TAP_WITHOUT_HEADER = 0x0002 | 0x1000
 _FRAME_BYTES_MAX = 2_048
 _FRAMES_AT_ONCE = 64
 _MAC_BYTES = 6
+_ETHERNET_HEADER_BYTES = 14
 _CONNECT_SECONDS = 5.0
 _CHUNK_BYTES = 64 * 1024
 
@@ -74,6 +77,7 @@ class Switch:
 
     def __init__(self, seed: int, hosts: dict[str, str]) -> None:
         self.links = Links(random.Random(f"{seed}/links"))
+        self.carried_bytes = Counter[Link]()  # of IP packets, including their headers
         self._home_fd = os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         self._by_mac: dict[bytes, Host] = {}
         self.hosts = {name: self._make(name, address, hosts) for name, address in hosts.items()}
@@ -135,6 +139,7 @@ class Switch:
             seconds = self.links.transit_seconds(source.name, target.name)
             if seconds is None:
                 continue
+            self.carried_bytes[source.name, target.name] += len(frame) - _ETHERNET_HEADER_BYTES
             if seconds == 0:
                 _put(target, frame)
             else:
@@ -214,8 +219,8 @@ async def start_switch(document: dict[str, Any]) -> Switch:
     return switch
 
 
-def apply_command(switch: Switch, command: dict[str, Any]) -> None:
-    """Applies a command to the links."""
+def apply_command(switch: Switch, command: dict[str, Any]) -> dict[str, Any]:
+    """Applies a command to the links, and returns the response."""
     links = switch.links
     match command:
         case {"cut": pairs}:
@@ -224,10 +229,15 @@ def apply_command(switch: Switch, command: dict[str, Any]) -> None:
             links.set_loss(_pairs(pairs), share)
         case {"delay": seconds, "links": pairs}:
             links.set_delay(_pairs(pairs), seconds)
+        case {"latency": seconds, "links": pairs}:
+            links.set_latency(_pairs(pairs), seconds)
+        case {"count": pairs}:
+            return {"bytes": sum(switch.carried_bytes[link] for link in _pairs(pairs))}
         case {"heal": _}:
             links.heal()
         case _:
             raise ValueError(f"unknown command: {command}")
+    return {}
 
 
 def _pairs(pairs: Iterable[list[str]]) -> list[tuple[str, str]]:
@@ -241,12 +251,11 @@ async def run() -> None:
     switch: Switch | None = None
     while line := await commands.readline():
         command = json.loads(line)
-        response: dict[str, Any] = {}
         if switch is None:
             switch = await start_switch(command["up"])
             response = {"namespaces": switch.namespaces()}
         else:
-            apply_command(switch, command)
+            response = apply_command(switch, command)
         print(json.dumps(response), flush=True)
 
 

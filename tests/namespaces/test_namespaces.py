@@ -16,7 +16,7 @@ from tests.namespaces.compose import (
     read_image,
     read_services,
 )
-from tests.namespaces.links import Links, both_ways, one_way
+from tests.namespaces.links import Links, between_zones, both_ways, one_way
 from tests.namespaces.machine import IMAGES
 
 from perdure.node.config.resolution import resolve
@@ -135,6 +135,15 @@ def test_delay_applies_to_delivered_frames(links: Links) -> None:
     assert links.transit_seconds("b", "a") == 0.0
     links.set_cut(one_way(["a"], ["b"]))
     assert links.transit_seconds("a", "b") is None
+
+
+def test_latency_between_zones_outlasts_faults(links: Links) -> None:
+    links.set_latency(between_zones({"a1": "a", "a2": "a", "b1": "b"}), 0.25)
+    links.set_delay(one_way(["a1"], ["b1"]), 0.5)
+    assert links.transit_seconds("a1", "b1") == 0.75
+    links.heal()
+    assert links.transit_seconds("a1", "b1") == links.transit_seconds("b1", "a2") == 0.25
+    assert links.transit_seconds("a1", "a2") == 0.0
 
 
 def test_no_container_has_link_to_itself() -> None:

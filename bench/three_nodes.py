@@ -1,4 +1,4 @@
-"""``python -m bench.cluster``: three nodes of perdure beside three of the reference server.
+"""``python -m bench.three_nodes``: three nodes of perdure and of the reference server.
 
 Both keep two copies of every record and call the same service. They never run at the same time:
 they take turns, in another order each round, and ratios are formed within a round. Latency is
@@ -42,7 +42,7 @@ def main() -> int:
         for name in options.systems:
             CLUSTERS[name].install()
         if sandbox.can_isolate():
-            return sandbox.enter(sys.argv[1:], tempfile.gettempdir(), "bench.cluster")
+            return sandbox.enter(sys.argv[1:], tempfile.gettempdir(), "bench.three_nodes")
         say("runs in the machine's network and process namespaces: only root can create others")
     rounds: dict[str, list[Figures]] = {name: [] for name in options.systems}
     samples: dict[str, list[float]] = {}
@@ -66,7 +66,7 @@ def main() -> int:
         generator.close()
     text = render(rounds, samples, failures)
     RESULTS.mkdir(exist_ok=True)
-    path = RESULTS / f"cluster-{started}"
+    path = RESULTS / f"three-nodes-{started}"
     record = {"about": about(), "rounds": rounds, "samples": samples, "failures": failures}
     path.with_suffix(".json").write_text(json.dumps(record, indent=1) + "\n")
     path.with_suffix(".txt").write_text(text)
@@ -159,7 +159,7 @@ def measure_pause(cluster: SdkCluster, number: int) -> float:
     Starts the node again before it returns.
     """
     node = cluster.busiest()
-    with ContinuousClients([each.port for each in cluster.nodes], f"kill-{number}") as clients:
+    with ContinuousClients(cluster.ingresses, f"kill-{number}") as clients:
         killed = time.monotonic()
         node.kill()
         pause = clients.wait_completed(killed)
@@ -174,7 +174,7 @@ def measure_transfer(cluster: SdkCluster, number: int) -> float | None:
 
     None if the system has no such command.
     """
-    with ContinuousClients([each.port for each in cluster.nodes], f"move-{number}") as clients:
+    with ContinuousClients(cluster.ingresses, f"move-{number}") as clients:
         began = time.monotonic()
         if not cluster.transfer_leadership(number % PARTITIONS):
             return None
@@ -218,7 +218,7 @@ def _latencies_of(outcome: Outcome) -> list[float]:
 
 
 def _parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m bench.cluster", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.three_nodes", description=__doc__)
     parser.add_argument("--systems", nargs="+", choices=list(CLUSTERS), default=list(CLUSTERS))
     parser.add_argument("--service", choices=("python", "typescript"), default="python")
     parser.add_argument("--rounds", type=int, default=3)

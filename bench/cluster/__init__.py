@@ -1,0 +1,1 @@
+"""Latency between zones, and capacity by number of nodes."""

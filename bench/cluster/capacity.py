@@ -1,0 +1,174 @@
+"""CPU time per call in clusters without zones: by number of nodes, and against another commit.
+
+The two systems that are compared run at the same time and get their load in alternating turns, so
+that changes in the machine's speed affect both.
+"""
+
+import argparse
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+from bench.against import check_imports, export_commit, import_from
+from bench.cluster.clusters import INGRESS, Perdure
+from bench.cluster.rows import Row
+from bench.cluster.sites import Loopback
+from bench.loadgen import Load, drive_together
+from bench.paired_turns import summarize
+from bench.processes import ROOT, BenchFailed
+from bench.systems.restate_sdk import write_bytecode
+
+_CAPACITY_MIN = {3: 1.5, 7: 3.2, 12: 5.0}
+_OVERHEAD_PERCENT_MAX = 3
+_CLIENTS_PER_NODE = 40  # They share one connection.
+_CALLS_PER_NODE = 200
+_SINGLE_NODE_CALLS = 800
+_STEPS = b"3"
+# Followers apply a turn's last records within this time.
+_DRAIN_SECONDS = 0.4
+_IDLE_SECONDS = 2.0
+_NS_PER_MS = 1e6
+
+
+class _Turn(NamedTuple):
+    """CPU time of each node's main process in ms, and the connections that nodes opened."""
+
+    cpu_ms: list[float]
+    calls: int
+    seconds: float
+    connections: int
+
+    def busiest_ms(self, idle: "_Turn") -> float:
+        """Returns the busiest node's CPU time per call, less what the node uses while idle."""
+        share = self.seconds / idle.seconds
+        pairs = zip(self.cpu_ms, idle.cpu_ms, strict=True)
+        return max(used - resting * share for used, resting in pairs) / self.calls
+
+
+def capacity(work: Path, options: argparse.Namespace) -> Iterator[Row]:
+    """Compares the busiest node of each cluster with a single node."""
+    with closing(Perdure(work, Loopback(1))) as single:
+        single.launch()
+        _take_turn(single, _SINGLE_NODE_CALLS)
+        for size in options.sizes:
+            nodes, _, partitions = size.partition("x")
+            env = {"PERDURE_WORKER__PARTITION_COUNT": partitions} if partitions else {}
+            with closing(Perdure(work, Loopback(int(nodes)), env)) as cluster:
+                cluster.launch()
+                yield from _compare(single, cluster, options.turns)
+
+
+def overhead(work: Path, options: argparse.Namespace) -> Iterator[Row]:
+    """Compares three nodes with three nodes of another commit. Each pair has new processes."""
+    checkouts = [export_commit(options.commit, work / "commit"), ROOT]
+    for checkout in checkouts:
+        check_imports(checkout)
+        write_bytecode(checkout)
+    changes: dict[bool, list[float]] = {False: [], True: []}
+    for pair in range(options.pairs):
+        with ExitStack() as stack:
+            old, new = (
+                stack.enter_context(closing(Perdure(work, Loopback(3), import_from(checkout))))
+                for checkout in checkouts
+            )
+            order = [new, old] if pair % 2 else [old, new]
+            for cluster in order:
+                cluster.launch()
+                _take_turn(cluster, _CALLS_PER_NODE)
+            for has_key, found in changes.items():
+                used = dict.fromkeys(order, 0.0)
+                for _ in range(options.turns):
+                    for cluster in order:
+                        used[cluster] += sum(_take_turn(cluster, _CALLS_PER_NODE, has_key).cpu_ms)
+                    order.reverse()
+                found.append(used[new] / used[old] - 1)
+    for has_key, found in changes.items():
+        change = summarize(found)
+        what = f"three nodes against {options.commit}: CPU per call {_kind(has_key)}, %"
+        note = f"{change.low:+.1%} to {change.high:+.1%}, {len(found)} pairs"
+        yield Row(what, change.middle * 100, _OVERHEAD_PERCENT_MAX, note=note)
+
+
+def _compare(single: Perdure, cluster: Perdure, turns: int) -> Iterator[Row]:
+    size = len(cluster.nodes)
+    title = f"{size} nodes, {cluster.count_partitions()} partitions"
+    leaders = {row["leader"] for row in cluster.read_partitions()}
+    moved = sum(cluster.call(node, "/Bench/steps", 0).body != node for node in leaders)
+    _take_turn(cluster, _CALLS_PER_NODE // 2, has_key=True)
+    single_idle, idle = _rest(single), _rest(cluster)
+    taken: list[_Turn] = []
+    for has_key in (False, True):
+        alone, busiest = list[float](), list[float]()
+        for _ in range(turns):
+            alone.append(_take_turn(single, _SINGLE_NODE_CALLS, has_key).busiest_ms(single_idle))
+            taken.append(_take_turn(cluster, _CALLS_PER_NODE, has_key))
+            busiest.append(taken[-1].busiest_ms(idle))
+        yield Row(
+            f"{title}: capacity {_kind(has_key)}, single nodes",
+            median(one / many for one, many in zip(alone, busiest, strict=True)),
+            at_least=None if has_key else _CAPACITY_MIN.get(size),
+            note=f"{median(busiest):.3f} ms per call; single node {median(alone):.3f} ms",
+        )
+    rate = sum(turn.connections for turn in taken) / sum(turn.seconds for turn in taken)
+    yield Row(f"{title}: new connections per second", rate, 0)
+    yield Row(f"{title}: nodes that forwarded a call without a key", moved, 0)
+    percent = max(idle.cpu_ms) / idle.seconds / 10
+    yield Row(f"{title}: idle CPU of the busiest node, % of a core", percent)
+
+
+def _take_turn(cluster: Perdure, calls_per_node: int, has_key: bool = False) -> _Turn:
+    """Sends the same number of calls to every node."""
+    run = time.monotonic_ns()
+    loads = [
+        Load(
+            INGRESS,
+            "/Bench/steps",
+            _STEPS,
+            calls_per_node,
+            _CLIENTS_PER_NODE,
+            deadline_s=120.0,
+            idempotency_key=f"{run}-{address}-{{n}}" if has_key else "",
+            host=address,
+        )
+        for address in cluster.site.addresses.values()
+    ]
+    before, opened, began = _cpu_ms(cluster), _count_connections(), time.monotonic()
+    for outcome in drive_together(loads):
+        if outcome.failures:
+            raise BenchFailed(f"{outcome.failures} requests failed: {outcome.statuses}")
+    time.sleep(_DRAIN_SECONDS)
+    return _Turn(
+        _cpu_ms_since(cluster, before),
+        calls_per_node * len(loads),
+        time.monotonic() - began,
+        _count_connections() - opened - len(loads),
+    )
+
+
+def _rest(cluster: Perdure) -> _Turn:
+    time.sleep(_IDLE_SECONDS)
+    before = _cpu_ms(cluster)
+    time.sleep(_IDLE_SECONDS)
+    return _Turn(_cpu_ms_since(cluster, before), 0, _IDLE_SECONDS, 0)
+
+
+def _cpu_ms(cluster: Perdure) -> list[float]:
+    return [cluster.processes[node].cpu_ns() / _NS_PER_MS for node in cluster.nodes]
+
+
+def _cpu_ms_since(cluster: Perdure, before: list[float]) -> list[float]:
+    return [now - then for now, then in zip(_cpu_ms(cluster), before, strict=True)]
+
+
+def _count_connections() -> int:
+    """Returns the number of TCP connections that were opened in this network namespace."""
+    lines = Path("/proc/net/snmp").read_text().splitlines()
+    names, values = (line.split() for line in lines if line.startswith("Tcp:"))
+    return int(values[names.index("ActiveOpens")])
+
+
+def _kind(has_key: bool) -> str:
+    return "with idempotency keys" if has_key else "without keys"
