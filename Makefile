@@ -108,7 +108,7 @@ test-kafka: install  ## Test subscriptions against a real Kafka broker, if Java 
 bench: install  ## Benchmark perdure against similar systems, with results in bench/results/ (QUICK=1 for a short run).
 	$(BIN)/python -m bench $(if $(QUICK),--quick) $(BENCH)
 
-bench-cluster: install  ## Compare three-node clusters of perdure and Restate: latency, throughput, failover.
+bench-cluster: install  ## Measure latency between zones and capacity by number of nodes; needs root (BENCH="pause --trials 5").
 	$(BIN)/python -m bench.cluster $(BENCH)
 
 bench-features: install  ## Benchmark streams and schedules, and their overhead for calls that don't use them.
@@ -122,10 +122,10 @@ bench-growth: install  ## Run workloads at two sizes, and compare their costs wi
 crash: install  ## Run kill -9 KILLS times under random load, and time a start with 100,000 invocations.
 	CRASH_KILLS=$(KILLS) $(BIN)/python -m pytest tests/process -s
 
-chaos: install  ## Inject network, process and disk faults into a cluster; needs root (FAULT= SECONDS= SEED= TIMES=).
+chaos: install  ## Inject network, process, disk and zone faults into a cluster; needs root (FAULT= ZONES= SECONDS= SEED= TIMES=).
 	$(BIN)/python -m pip install --quiet --group chaos
 	$(BIN)/python -m tests.chaos $(addprefix --fault ,$(FAULT)) $(if $(SECONDS),--seconds $(SECONDS)) \
-		$(if $(SEED),--seed $(SEED)) $(if $(TIMES),--rounds $(TIMES))
+		$(addprefix --zones ,$(ZONES)) $(if $(SEED),--seed $(SEED)) $(if $(TIMES),--rounds $(TIMES))
 
 chaos-workers: install  ## Run long steps while workers and nodes fail; needs root (FAULT= SECONDS= SEED=).
 	$(BIN)/python -m tests.chaos.workers $(addprefix --fault ,$(FAULT)) \

@@ -10,6 +10,7 @@ import asyncio
 import os
 import random
 import shutil
+import signal
 import sys
 import tempfile
 import time
@@ -20,6 +21,7 @@ from pathlib import Path
 from tests.chaos.faults import FAULTS, NEEDS_CLOCKS, FaultContext
 from tests.chaos.history import build_checker
 from tests.chaos.run import ChaosRun
+from tests.chaos.zone_faults import LAYOUTS, ZONE_FAULTS
 from tests.namespaces.machine import (
     NamespaceError,
     check_requirements,
@@ -32,6 +34,7 @@ _CLIENTS = 3
 _CELLS = 12
 _FINISH_SECONDS = 180.0
 _STORE = "weed"
+_FAULTS = FAULTS | {name: fault for name, (fault, _) in ZONE_FAULTS.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +42,7 @@ class Row:
     """The printed result of a round."""
 
     fault: str
+    layout: str
     seed: int
     is_connected: bool
     strikes: int
@@ -52,7 +56,7 @@ class Row:
     def __str__(self) -> str:
         handlers = "connected" if self.is_connected else "at an address"
         return (
-            f"{self.fault:17} seed {self.seed:<7} handlers {handlers:13}  "
+            f"{self.fault:17} {self.layout:6} seed {self.seed:<7} handlers {handlers:13}  "
             f"{self.strikes:3} strikes  "
             f"{self.operations:6} operations  {self.programs:5} programs  "
             f"{self.invocations:5} invocations  {self.segments:3} segments  "
@@ -77,10 +81,23 @@ def check_needs(faults: list[str]) -> None:
 
 def connects(fault: str, seed: int) -> bool:
     """Whether the handlers connect to the nodes in this round, as they do in every other one."""
-    return (seed + list(FAULTS).index(fault)) % 2 == 1
+    return (seed + list(_FAULTS).index(fault)) % 2 == 1
 
 
-async def play(folder: Path, fault: str, seed: int, seconds: float) -> Row:
+def plan_rounds(faults: list[str], layouts: list[str] | None) -> list[tuple[str, str]]:
+    """Pairs each zone fault with those of its layouts that were asked for, by default all.
+
+    Other faults run without zones, and are left out if particular layouts were asked for.
+    """
+    return [
+        (fault, layout)
+        for fault in faults
+        for layout in (ZONE_FAULTS[fault][1] if fault in ZONE_FAULTS else [""])
+        if not layouts or layout in layouts
+    ]
+
+
+async def play(folder: Path, fault: str, layout: str, seed: int, seconds: float) -> Row:
     """Runs one round and returns its result.
 
     Raises:
@@ -91,7 +108,7 @@ async def play(folder: Path, fault: str, seed: int, seconds: float) -> Row:
         seed=seed, kills=0, clients=_CLIENTS, cells=_CELLS, finish_seconds=_FINISH_SECONDS
     )
     is_connected = connects(fault, seed)
-    run = ChaosRun(folder, options, is_connected=is_connected)
+    run = ChaosRun(folder, options, is_connected=is_connected, layout=layout)
     try:
         if fault in NEEDS_CLOCKS:
             for node in run.nodes:
@@ -99,7 +116,7 @@ async def play(folder: Path, fault: str, seed: int, seconds: float) -> Row:
         await run.start()
         context = FaultContext(run, seconds, folder)
         faults_started = time.monotonic()
-        await run.load(lambda _: FAULTS[fault](context))
+        await run.load(lambda _: _FAULTS[fault](context))
         waiting_times = run.history.waiting_times(faults_started)
         await run.verify()
     finally:
@@ -110,6 +127,7 @@ async def play(folder: Path, fault: str, seed: int, seconds: float) -> Row:
         )
     return Row(
         fault,
+        layout,
         seed,
         is_connected,
         context.times,
@@ -124,28 +142,33 @@ async def play(folder: Path, fault: str, seed: int, seconds: float) -> Row:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__)
-    parser.add_argument("--fault", action="append", choices=FAULTS, help="default: each")
+    parser.add_argument("--fault", action="append", choices=_FAULTS, help="default: each")
+    parser.add_argument("--zones", action="append", choices=LAYOUTS, help="default: each")
     parser.add_argument("--seconds", type=float, default=40.0, help="how long to repeat the fault")
     parser.add_argument("--seed", type=int, default=None, help="default: random")
     parser.add_argument("--rounds", type=int, default=1, help="per fault, with consecutive seeds")
     parser.add_argument("--keep", action="store_true", help="keep logs and ledgers of all rounds")
     arguments = parser.parse_args()
-    faults: list[str] = arguments.fault or list(FAULTS)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that containers are stopped
+    faults: list[str] = arguments.fault or list(_FAULTS)
+    if not (rounds := plan_rounds(faults, arguments.zones)):
+        parser.error("none of these faults runs in these zones")
     seed = random.SystemRandom().randrange(100_000) if arguments.seed is None else arguments.seed
     try:
-        check_needs(faults)
+        check_needs([fault for fault, _ in rounds])
         enter_mount_namespace()
     except NamespaceError as error:
         print(f"chaos can't be run here: {error}", file=sys.stderr)
         return 2
     for number in range(arguments.rounds):
-        for fault in faults:
+        for fault, layout in rounds:
             folder = Path(tempfile.mkdtemp(prefix=f"perdure-chaos-{fault}-{seed + number}-"))
             try:
-                row = asyncio.run(play(folder, fault, seed + number, arguments.seconds))
+                row = asyncio.run(play(folder, fault, layout, seed + number, arguments.seconds))
             except (Exception, ExceptionGroup):
                 traceback.print_exc(file=sys.stdout)
-                command = f"make chaos FAULT={fault} SEED={seed + number}"
+                zones = f" ZONES={layout}" if layout else ""
+                command = f"make chaos FAULT={fault}{zones} SEED={seed + number}"
                 print(f"{fault} with seed {seed + number} FAILED; repeat with: {command}")
                 print(f"files are in {folder}", flush=True)
                 return 1

@@ -23,7 +23,7 @@ from tests.process.programs import RUNNER, Program, Step
 Fault = Callable[["FaultContext"], Awaitable[None]]
 
 _CALM_SECONDS = (1.0, 3.0)
-_CUT_SECONDS = (6.0, 14.0)
+CUT_SECONDS = (6.0, 14.0)
 _FREEZE_SECONDS = 30.0
 _LOSS = 0.2
 _DELAY_SECONDS = 0.05
@@ -85,7 +85,7 @@ async def partition(context: FaultContext) -> None:
         else:
             others = [other.name for other in context.others(node)]
             context.machine.network.cut(both_ways([node.name], others))
-        await context.wait(*_CUT_SECONDS)
+        await context.wait(*CUT_SECONDS)
 
 
 async def one_way_cut(context: FaultContext) -> None:
@@ -99,7 +99,7 @@ async def one_way_cut(context: FaultContext) -> None:
         if context.dice.random() < 0.5:
             ways = one_way(others, [node.name])
         context.machine.network.cut(ways)
-        await context.wait(*_CUT_SECONDS)
+        await context.wait(*CUT_SECONDS)
 
 
 async def loss(context: FaultContext) -> None:
@@ -107,7 +107,7 @@ async def loss(context: FaultContext) -> None:
     names = context.machine.network.names
     while await context.next_round():
         context.machine.network.lose(both_ways(names, [*names, GATEWAY]), _LOSS)
-        await context.wait(*_CUT_SECONDS)
+        await context.wait(*CUT_SECONDS)
 
 
 async def delay(context: FaultContext) -> None:
@@ -115,7 +115,7 @@ async def delay(context: FaultContext) -> None:
     nodes = [node.name for node in context.run.nodes]
     while await context.next_round():
         context.machine.network.delay(both_ways(nodes, nodes), _DELAY_SECONDS)
-        await context.wait(*_CUT_SECONDS)
+        await context.wait(*CUT_SECONDS)
 
 
 async def freeze(context: FaultContext) -> None:
@@ -273,7 +273,7 @@ async def _replace(context: FaultContext, node: Container) -> None:
     empty disk, and finally stores metadata again.
     """
     run = context.run
-    await _move_voters(run, node, [context.dice.choice(context.others(node))])
+    await move_voters(run, node, [context.dice.choice(context.others(node))])
     send = run.others_admin(node)
     response = await run.request_until_done(
         lambda: send("PATCH", f"/perdure/nodes/{node.name}/mark-lost")
@@ -283,10 +283,10 @@ async def _replace(context: FaultContext, node: Container) -> None:
     run.removed.discard(node.name)
     await run.wait_healed()
     await context.wait(*_CALM_SECONDS)
-    await _move_voters(run, node, run.nodes)
+    await move_voters(run, node, run.nodes)
 
 
-async def _move_voters(run: ChaosRun, node: Container, voters: list[Container]) -> None:
+async def move_voters(run: ChaosRun, node: Container, voters: list[Container]) -> None:
     """Makes these nodes store the metadata, through the admin API of another node than ``node``."""
     send = run.others_admin(node)
     path = "/perdure/metadata/voters"

@@ -6,6 +6,7 @@ numbers, streams and invocations, and their history must be linearizable. Reques
 published ports of the nodes in turn, from outside their network, whether the nodes are up or not.
 
 The nodes call the services at an address, or the process with the services connects to the nodes.
+A run with zones has one node per letter of its layout, such as ``abcabc``.
 """
 
 import asyncio
@@ -21,6 +22,7 @@ from tests.chaos.invocations import InvocationClients
 from tests.chaos.numbers import NumberClients
 from tests.chaos.streams import StreamClients
 from tests.namespaces.compose import Mount, Service, read_services
+from tests.namespaces.links import between_zones
 from tests.namespaces.machine import IMAGES, Container, Machine
 from tests.process.calls import NoResponse, Response, post_json, request
 from tests.process.driver import CrashRun, RunOptions
@@ -31,6 +33,7 @@ from tests.rooms import ROOT
 SERVICE = "programs"
 _NODES = "nodes"  # a name for the addresses of all nodes
 _SERVICE_PORT = 9080
+_FABRIC_PORT = 5123
 _LEDGER = "/ledger"
 _NUMBER_CLIENTS = 6
 _STREAM_CLIENTS = 4
@@ -39,14 +42,21 @@ _ANSWER_SECONDS = 12.0
 _FORMED_SECONDS = 300.0
 _COMPARED_SECONDS = 60.0
 _DISK_BYTES = 1 << 30
+_ZONE_LATENCY_SECONDS = 0.02  # one way
 
 
 class ChaosRun(CrashRun, ClusterView):
     """The state of a run."""
 
-    def __init__(self, folder: Path, options: RunOptions, *, is_connected: bool) -> None:
+    def __init__(
+        self, folder: Path, options: RunOptions, *, is_connected: bool, layout: str = ""
+    ) -> None:
         super().__init__(folder, options, ServerProcess(folder / "unused"))
         services = read_services(known_images=IMAGES)
+        self.zones = {f"node-{number}": zone for number, zone in enumerate(layout, 1)}
+        services |= {
+            name: _in_zone(services["node-1"], name, zone) for name, zone in self.zones.items()
+        }
         services[SERVICE] = _programs(self.service.ledger_path, is_connected)
         for name, service in services.items():
             if service.is_built:
@@ -55,6 +65,7 @@ class ChaosRun(CrashRun, ClusterView):
         self.machine = Machine(
             folder, services, seed=options.seed, disk_bytes=_DISK_BYTES, publish=False
         )
+        self.machine.network.set_latency(between_zones(self.zones), _ZONE_LATENCY_SECONDS)
         self.nodes = [item for item in self.machine.containers.values() if item.service.is_built]
         with (folder / "hosts").open("a") as hosts:
             hosts.writelines(f"{node.address} {_NODES}\n" for node in self.nodes)
@@ -200,6 +211,19 @@ class ChaosRun(CrashRun, ClusterView):
     async def _stop(self, node: Container) -> None:
         code = await asyncio.to_thread(node.stop)
         self.expect(code == 0, f"{node.name} ended with {code} after SIGTERM: {tail(node)}")
+
+
+def _in_zone(first: Service, name: str, zone: str) -> Service:
+    """Returns a node like the compose file's first. The first three nodes create the cluster."""
+    environment = {
+        **first.environment,
+        "PERDURE_NODE_NAME": name,
+        "PERDURE_INGRESS__ADVERTISED_ADDRESS": f"http://{name}:{INGRESS}",
+        "PERDURE_CLUSTER__ADVERTISED_ADDRESS": f"{name}:{_FABRIC_PORT}",
+        "PERDURE_CLUSTER__ZONE": zone,
+    }
+    mounts = tuple(replace(item, source=name) if item.is_volume else item for item in first.mounts)
+    return replace(first, name=name, environment=environment, mounts=mounts)
 
 
 def _programs(ledger: Path, is_connected: bool) -> Service:
