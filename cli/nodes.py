@@ -1,28 +1,36 @@
 """``perdure nodes``: shows the nodes of a cluster; drains, resumes and removes them."""
 
+from http import HTTPStatus
 from typing import cast
 
 import click
 
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.cluster import emit_nodes
+from perdure.cli.errors import AdminApiError
 from perdure.cli.options import CliContext, CommandGroup, admin_options, confirmed, identifier
 from perdure.cli.output import emit_facts, plain, print_message
 
 _FACTS = ("state", "storage", "worker", "metadata", "leads", "holds", "zone", "host", "software")
-_AT = "/perdure/nodes"
+_NODES = "/perdure/nodes"
+_HOSTS = "/perdure/hosts"
 
 
 @click.group(cls=CommandGroup)
 def nodes() -> None:
-    """Show the nodes of a cluster; drain, resume or remove them."""
+    """Show the nodes of a cluster; drain, resume or remove them.
+
+    NODE is the name or id (N3) of a node, or the name of a host, which stands for all of its nodes.
+    The first engine process of a machine has the same name as its host, so use the id to select
+    that process alone.
+    """
 
 
 @nodes.command("list")
 @admin_options
 def list_(context: CliContext) -> None:
     """List nodes with their states."""
-    document = context.client.get(_AT)
+    document = context.client.get(_NODES)
     context.emit(document, lambda: emit_nodes(rows_of(document, "nodes")))
 
 
@@ -30,15 +38,15 @@ def list_(context: CliContext) -> None:
 @click.argument("name", metavar="NODE", type=identifier)
 @admin_options
 def describe(context: CliContext, name: str) -> None:
-    """Show a node, and the reasons why it can't be removed yet."""
-    _emit(context, context.client.get(path_to(_AT, name)))
+    """Show a node or host, and the reasons why it can't be removed yet."""
+    _emit(context, context.client.get(path_to(_collection(context, name), name)))
 
 
 @nodes.command()
 @click.argument("name", metavar="NODE", type=identifier)
 @admin_options
 def drain(context: CliContext, name: str) -> None:
-    """Move everything off NODE: first its leaders, then tables, then log records.
+    """Move everything off a node or host: first its leaders, then tables, then log records.
 
     This continues in the background until the log records on NODE are trimmed. `perdure nodes
     describe NODE` shows what is left. When it is held by nothing, stop the node and remove it.
@@ -50,7 +58,7 @@ def drain(context: CliContext, name: str) -> None:
 @click.argument("name", metavar="NODE", type=identifier)
 @admin_options
 def undrain(context: CliContext, name: str) -> None:
-    """Cancel a drain: NODE gets leaders, tables and log records again."""
+    """Cancel a drain: the node or host gets leaders, tables and log records again."""
     _change(context, name, "undrain")
 
 
@@ -58,7 +66,7 @@ def undrain(context: CliContext, name: str) -> None:
 @click.argument("name", metavar="NODE", type=identifier)
 @admin_options
 def resume(context: CliContext, name: str) -> None:
-    """Let NODE store log records again after its log was lost or disabled. Then restart it."""
+    """Let a node or host store log records again after its log was lost. Then restart it."""
     _change(context, name, "resume")
     print_message(f"Now restart {name}: it stores log records again from then on.")
 
@@ -68,7 +76,7 @@ def resume(context: CliContext, name: str) -> None:
 @admin_options
 @confirmed("Declare the disk of {name} lost for good?")
 def mark_lost(context: CliContext, name: str) -> None:
-    """Declare the disk of the dead NODE lost for good.
+    """Declare the disk of a dead node or host permanently lost.
 
     Its copies of records no longer count, even if the disk returns.
     """
@@ -80,29 +88,53 @@ def mark_lost(context: CliContext, name: str) -> None:
 @admin_options
 @confirmed("Remove {name}? Its data directory can't join the cluster again")
 def remove(context: CliContext, name: str) -> None:
-    """Remove a drained NODE from the cluster for good."""
-    document = context.client.request("DELETE", path_to(_AT, name)).document
-    context.emit(document, lambda: print_message(f"{name} was removed."))
+    """Permanently remove a drained node or host from the cluster."""
+    path = path_to(_collection(context, name), name)
+    document = context.client.request("DELETE", path).document
+    names = cast(list[str], document.get("nodes") or [])
+    removed = f"Removed {', '.join(names)}." if names else f"{name} was removed."
+    context.emit(document, lambda: print_message(removed))
+
+
+def _collection(context: CliContext, name: str) -> str:
+    """Returns the path for hosts if other nodes have this host, and otherwise that for nodes."""
+    try:
+        rows = rows_of(context.client.get(_NODES), "nodes")
+    except AdminApiError as error:
+        if error.status != HTTPStatus.FORBIDDEN:
+            raise
+        print_message(f"Without the right `look`, {name} selects a single node, not a host.")
+        return _NODES
+    is_host = any(row.get("host") == name and row.get("name") != name for row in rows)
+    return _HOSTS if is_host else _NODES
 
 
 def _change(context: CliContext, name: str, verb: str) -> None:
-    _emit(context, context.client.request("PATCH", path_to(_AT, name, verb)).document)
+    path = path_to(_collection(context, name), name, verb)
+    _emit(context, context.client.request("PATCH", path).document)
 
 
 def _emit(context: CliContext, document: Document) -> None:
     def show() -> None:
-        addresses = cast(dict[str, object], document.get("addresses") or {})
-        emit_facts(
-            [
-                ("node", document.get("name")),
-                ("id", f"N{document.get('id')}:{document.get('generation')}"),
-                *((key, document.get(key)) for key in _FACTS),
-                *addresses.items(),
-            ]
-        )
+        if "nodes" in document:
+            emit_nodes(rows_of(document, "nodes"))
+        else:
+            _emit_node(document)
         held = cast(list[object], document.get("held_by") or [])
         click.echo("held by" if held else "held by nothing: it can be removed")
         for reason in held:
             click.echo(f"  {plain(reason)}")
 
     context.emit(document, show)
+
+
+def _emit_node(document: Document) -> None:
+    addresses = cast(dict[str, object], document.get("addresses") or {})
+    emit_facts(
+        [
+            ("node", document.get("name")),
+            ("id", f"N{document.get('id')}:{document.get('generation')}"),
+            *((key, document.get(key)) for key in _FACTS),
+            *addresses.items(),
+        ]
+    )

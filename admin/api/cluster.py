@@ -33,8 +33,8 @@ from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode
 from perdure.admin.api.requests import Request, Response, json_response
 from perdure.admin.api.routes import Success
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus, PartitionStatus
+from perdure.cluster.protocol import host_edits, segment_chain, zone_quorum
 from perdure.cluster.protocol import membership as edits
-from perdure.cluster.protocol import segment_chain, zone_quorum
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeMeta, WorkerState
 from perdure.cluster.protocol.segment_chain import PartitionMeta, freeze, pin
@@ -179,7 +179,10 @@ async def remove_node(context: Context, request: Request) -> NodeRemoved:
 
     def change(known: NodeMeta) -> NodeMeta:
         nodes = {**plane.membership.nodes, node.node: known}
-        return edits.remove(nodes, node.node, plane.membership.partitions)
+        removed = edits.remove(nodes, node.node, plane.membership.partitions)
+        is_gone = plane.detector.state(node.node).is_gone
+        host_edits.check_stopped(nodes, node.node, () if is_gone else (node.node,))
+        return removed
 
     await plane.membership.edit_node(node.node, change)
     return NodeRemoved(node.value.name, node.node, True)

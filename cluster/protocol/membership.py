@@ -271,26 +271,39 @@ def drain(nodes: Nodes, node: NodeId, replication: int) -> NodeMeta:
     return _to_worker(value, WorkerState.DRAINING)
 
 
-def check_remaining(nodes: Nodes, node: NodeId, replication: int) -> None:
-    """Checks that the cluster can work without a node.
+def begin_drain(node: NodeMeta) -> NodeMeta:
+    """Like ``drain``, for a caller that has checked the remaining nodes."""
+    return _to_worker(node, WorkerState.DRAINING) if node.worker is WorkerState.ACTIVE else node
+
+
+def check_remaining(
+    nodes: Nodes, node: NodeId, replication: int, along_with: Collection[NodeId] = ()
+) -> None:
+    """Checks that the cluster can work without a node, and those of its host in ``along_with``.
 
     Raises:
         MembershipRefused: no other node accepts partitions, or the others can't keep
-            ``replication`` copies.
+            ``replication`` copies on different hosts.
     """
     value = _existing(nodes, node)
-    if not any(other_value.may_work for other, other_value in nodes.items() if other != node):
-        raise MembershipRefused(f"node {value.name!r} is the only one that accepts partitions")
-    remaining = sum(
-        other != node
-        and other_value.may_store
-        and other_value.worker is WorkerState.ACTIVE  # not leaving itself
-        for other, other_value in nodes.items()
-    )
-    if remaining < replication:
+    name = f"host {value.host_name!r}" if along_with else f"node {value.name!r}"
+    others = [each for other, each in nodes.items() if other != node and other not in along_with]
+    if not any(each.may_work for each in others):
+        raise MembershipRefused(f"{name} is the only one that accepts partitions")
+    hosts = [
+        each.host_name
+        for each in others
+        if each.may_store and each.worker is WorkerState.ACTIVE  # not leaving itself
+    ]
+    if len(hosts) < replication:
         raise MembershipRefused(
-            f"without node {value.name!r}, {remaining} nodes have writable storage, and each "
+            f"without {name}, {len(hosts)} nodes have writable storage, and each "
             f"record is stored {replication} times: add a node first"
+        )
+    if len(set(hosts)) < replication and value.host_name not in hosts:
+        raise MembershipRefused(
+            f"without {name}, only {', '.join(sorted(set(hosts)))} would have writable storage, "
+            f"and each record is stored on {replication} hosts: add a machine first"
         )
 
 

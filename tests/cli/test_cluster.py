@@ -76,6 +76,28 @@ def test_node_commands(terminal: Terminal, admin: FakeAdminServer) -> None:
     assert "[MEMB0001] it leads partition 0" in done.err
 
 
+def test_node_commands_accept_a_host(terminal: Terminal, admin: FakeAdminServer) -> None:
+    seen = cluster()
+    rows = [{**to_document(node_detail(node, seen)), "host": "node-2"} for node in seen.nodes[1:]]
+    host = {"name": "node-2", "nodes": rows, "held_by": ["node-3: it holds metadata"]}
+    admin.documents["GET", "/perdure/nodes"] = (200, {"nodes": rows})
+    admin.documents["PATCH", "/perdure/hosts/node-2/drain"] = (200, host)
+    for name in ("node-2", "node-3", "N2"):
+        admin.documents["PATCH", f"/perdure/nodes/{name}/drain"] = (200, rows[0])
+
+    def drain(name: str) -> str:
+        done = terminal.type("nodes", "drain", name, "--admin-url", admin.url)
+        assert done.code == 0, done.err
+        return done.out + done.err
+
+    assert "node-3: it holds metadata" in drain("node-2")
+    for name in ("node-3", "N2"):
+        drain(name)
+        assert admin.requests[-1] == ("PATCH", f"/perdure/nodes/{name}/drain")
+    admin.documents["GET", "/perdure/nodes"] = (403, {"message": "no"})
+    assert "selects a single node" in drain("node-2")
+
+
 def test_voters_are_shown_and_changed(terminal: Terminal, admin: FakeAdminServer) -> None:
     address = ("--admin-url", admin.url)
     path = "/perdure/metadata/voters"

@@ -191,6 +191,7 @@ class AnyResponse(dict[tuple[str, str], tuple[int, object]]):
             "is_sound": True,
             "key": "pdk_",
             "lines": [],
+            "nodes": [],
             "problem": None,
             "published": {},
             "rows": [],

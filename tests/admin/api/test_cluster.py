@@ -5,6 +5,7 @@ A single node shows its status, and rejects commands that need a cluster.
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -15,6 +16,7 @@ from tests.sim.leadership_scenarios import play, wait_until_balanced
 from tests.sim.ports import SimClock
 from tests.sim.simulated_leadership import SimNode, SimulatedLeadership
 
+from perdure.admin.api import hosts
 from perdure.admin.api.cluster import ROUTES
 from perdure.admin.api.context import Context, respond
 from perdure.admin.api.node_info import get_cluster_health
@@ -31,7 +33,7 @@ from perdure.core.errors import (
     PerdureError,
 )
 
-_ROUTER = Router(ROUTES)
+_ROUTER = Router([*ROUTES, *hosts.ROUTES])
 _DEADLINE_S = 120.0
 
 
@@ -291,6 +293,60 @@ def test_dead_node_is_reported_and_can_be_marked_lost() -> None:
         await _assert_rejected(resume, MembershipRefused, "wipe its data directory")
 
     play(scenario)
+
+
+async def _pair_nodes(cluster: SimulatedLeadership) -> None:
+    """Puts n1 and n2 on host a, n3 and n4 on host b, and n5 and n6 on host c."""
+    await wait_until_balanced(cluster)
+    for node, host in zip(cluster.nodes, "aabbcc", strict=True):
+        assert node.life is not None
+        await node.life.plane.membership.edit_node(
+            node.life.joined.node, partial(msgspec.structs.replace, host=host)
+        )
+
+
+@pytest.mark.slow
+def test_concurrent_drains_leave_enough_hosts() -> None:
+    async def scenario(cluster: SimulatedLeadership) -> None:
+        await _pair_nodes(cluster)
+        one, two = Operator(cluster.nodes[0]), Operator(cluster.nodes[1])
+        results = await asyncio.gather(
+            one.send("PATCH", "/perdure/hosts/b/drain"),
+            two.send("PATCH", "/perdure/hosts/c/drain"),
+            return_exceptions=True,
+        )
+        refused = [result for result in results if isinstance(result, MembershipRefused)]
+        assert len(refused) >= 1
+        await asyncio.sleep(5)
+        workers = [node["worker"] for node in (await one.get("/perdure/nodes"))["nodes"]]
+        assert workers.count("active") == 2 + 2 * len(refused)
+        for host in "bc":
+            back = await one.patch(f"/perdure/hosts/{host}/undrain")
+            assert [node["worker"] for node in back["nodes"]] == ["active", "active"]
+
+    play(scenario, size=6)
+
+
+@pytest.mark.slow
+def test_host_is_marked_lost_only_when_all_its_nodes_are_dead() -> None:
+    async def scenario(cluster: SimulatedLeadership) -> None:
+        await _pair_nodes(cluster)
+        operator, lost = Operator(cluster.nodes[0]), "/perdure/hosts/c/mark-lost"
+        await _assert_rejected(operator.send("GET", "/perdure/hosts/d"), NotFound, "no host 'd'")
+        await cluster.nodes[4].kill()
+        await operator.wait_for("/perdure/nodes/n5", lambda row: row["state"] == "dead")
+        await _assert_rejected(operator.send("PATCH", lost), MembershipRefused, "'n6' of host 'c'")
+        assert (await operator.get("/perdure/nodes/n5"))["storage"] == "read_write"
+        await cluster.nodes[5].kill()
+        await operator.wait_for("/perdure/nodes/n6", lambda row: row["state"] == "dead")
+        marked = await operator.patch(lost)
+        assert [node["storage"] for node in marked["nodes"]] == ["data_loss", "data_loss"]
+        resume = operator.send("PATCH", "/perdure/hosts/c/resume")
+        await _assert_rejected(resume, MembershipRefused, "wipe its data directory")
+        remove = operator.send("DELETE", "/perdure/hosts/c")
+        await _assert_rejected(remove, MembershipRefused, "drain it first")
+
+    play(scenario, size=6)
 
 
 def test_single_node_shows_status_and_rejects_cluster_commands(server: SingleNode) -> None:

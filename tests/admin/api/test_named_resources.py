@@ -42,6 +42,7 @@ NOT_FOUND = {
     "perdure/gatherings/{service}": "a setting of a handler, on its page",
     "perdure/views": "the pages of invocations and SQL list them",
     "perdure/metadata/registers": "only commands show them",
+    "perdure/hosts": "the search finds their nodes",
     "perdure/keys": "only commands show them",
     "perdure/sessions": "only commands show them",
     "perdure/access/sources": "only commands show them",

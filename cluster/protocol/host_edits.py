@@ -1,0 +1,50 @@
+"""Changes that apply to all nodes of a host. Pure.
+
+Each node has its own register, so such a change takes several writes. These functions check all
+nodes before the first write. Every change can be repeated to complete one that was interrupted.
+"""
+
+from collections.abc import Collection
+
+from perdure.cluster.protocol import zone_quorum
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import ClusterMeta, Nodes, WorkerState, check_remaining
+from perdure.core.errors import MembershipRefused
+
+
+def nodes_of(nodes: Nodes, host: str) -> list[NodeId]:
+    """Returns the nodes of a host that haven't been removed, in the order of their names."""
+    found = [node for node in nodes if nodes[node].host_name == host and not nodes[node].is_removed]
+    return sorted(found, key=lambda node: (len(nodes[node].name), nodes[node].name))
+
+
+def check_drain(cluster: ClusterMeta, nodes: Nodes, host: str) -> list[NodeId]:
+    """Checks that the cluster can work without a host. Returns the nodes that are still active.
+
+    Raises:
+        MembershipRefused: too few hosts or zones would be left for the copies of a record.
+    """
+    active = [node for node in nodes_of(nodes, host) if nodes[node].worker is WorkerState.ACTIVE]
+    if active:
+        stores = any(nodes[node].may_store for node in active)
+        check_remaining(nodes, active[0], cluster.replication if stores else 0, along_with=active)
+        for last in active:
+            left = {node: nodes[node] for node in nodes if node == last or node not in active}
+            zone_quorum.check_drain(cluster, left, last)
+    return active
+
+
+def check_stopped(nodes: Nodes, node: NodeId, running: Collection[NodeId]) -> None:
+    """Checks that a node that shares its host has stopped before it is removed.
+
+    Otherwise it would go on accepting connections on the host's ports, and fail their requests.
+
+    Raises:
+        MembershipRefused: it is still running.
+    """
+    value = nodes[node]
+    if node in running and len(nodes_of(nodes, value.host_name)) > 1:
+        raise MembershipRefused(
+            f"node {value.name!r} is still running on host {value.host_name!r}: stop the host "
+            "first, or restart it with fewer --engine-processes"
+        )
