@@ -5,9 +5,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import click
+from msgspec.structs import replace
 
+from perdure.core.limits import WORKERS_MAX
 from perdure.node.config.loader import load
-from perdure.node.config.resolution import SETTINGS
+from perdure.node.config.resolution import SETTINGS, Loaded, SourceKind, ValueSource
 from perdure.node.config.restate_keys import KeyPath
 
 # Settings with their own option. All others are set with ``--set``.
@@ -58,6 +60,29 @@ def settings_options(command: Callable[..., int | None]) -> Callable[..., int | 
         metavar="FILE",
         help="TOML file with settings. Also PERDURE_CONFIG.",
     )(decorated)
+
+
+def engine_processes_option(command: Callable[..., int | None]) -> Callable[..., int | None]:
+    """Adds ``--engine-processes`` below ``settings_options``, where it overrides the setting."""
+
+    @functools.wraps(command)
+    def wrapped(loaded: Loaded, engine_processes: int | None, **arguments: object) -> int | None:
+        if engine_processes is not None:
+            config = replace(loaded.config, engine_processes=engine_processes)
+            source = ValueSource(SourceKind.FLAG, "--engine-processes")
+            sources = {**loaded.sources, "engine-processes": source}
+            loaded = replace(loaded, config=config, sources=sources)
+        return command(loaded, **arguments)
+
+    return click.option(
+        "--engine-processes",
+        "--workers",
+        "engine_processes",
+        type=click.IntRange(1, WORKERS_MAX),
+        help="Number of server processes on this machine, each of which uses one CPU core. "
+        "--workers is the former name; --processes sets the number of workers for a program.  "
+        "[default: 1]",
+    )(wrapped)
 
 
 def _parameter(flag: str) -> str:

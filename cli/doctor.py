@@ -28,7 +28,8 @@ from perdure.core.errors import (
 from perdure.core.limits import WORKERS_MAX
 from perdure.node.config.model import Config, advertised
 from perdure.node.config.resolution import Loaded
-from perdure.server.workers.worker_config import check_not_for_workers, worker_configs, worker_count
+from perdure.server.machine_config import needed_processes
+from perdure.server.workers.worker_config import process_configs, worker_count
 
 _CLUSTER = "/perdure/cluster"
 _UNAUTHORIZED = 401
@@ -84,11 +85,10 @@ def _processes(config: Config, workers: int | None) -> list[Config]:
     Raises:
         InvalidConfiguration: the data directory was made for another number of workers.
     """
-    count = workers or worker_count(config.base_dir) or 1
-    if count > 1:
-        return worker_configs(config, count)
-    check_not_for_workers(config.base_dir)
-    return [config]
+    count = workers or worker_count(config.base_dir) or config.engine_processes
+    if workers is None and config.is_clustered:  # the node may have been started with the option
+        count = max(count, needed_processes(config))
+    return process_configs(config, count)
 
 
 def _examine(

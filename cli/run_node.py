@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 import msgspec
@@ -26,75 +27,101 @@ from perdure.server.handler_processes import HandlerOptions
 from perdure.server.lock_wait import wait_until_unlocked
 from perdure.server.process import run, start_logging
 from perdure.server.ready_info import ReadyInfo
-from perdure.server.workers.worker_config import check_not_for_workers, prepare_workers, worker_name
+from perdure.server.workers.worker_config import prepare_workers, process_configs
 from perdure.storage.data_directory import lock_folder
+
+if TYPE_CHECKING:  # only machines with several engine processes load it
+    from perdure.server.machine_status import MachineStatus
 
 
 def serve(
     loaded: Loaded,
-    on_ready: Callable[[ReadyInfo], None],
-    handlers: HandlerOptions | None = None,
-) -> int:
-    """Runs a node until a signal or a failure ends it, and returns the exit code.
-
-    Raises:
-        PerdureError: the node can't start.
-    """
-    _log_configuration(loaded)
-    check_not_for_workers(loaded.config.base_dir)
-    if not _wait_for_lock(loaded.config, loaded.config.base_dir / loaded.config.node_name):
-        return 0
-    return run(loaded.config, on_ready, handlers=handlers)
-
-
-def serve_workers(
-    loaded: Loaded,
-    count: int,
     on_ready: Callable[[list[ReadyInfo]], None],
     handlers: HandlerOptions | None = None,
 ) -> int:
-    """Runs workers until a signal ends all of them, and returns the exit code.
-
-    Each worker has some of the processes for ``handlers``, at least one.
+    """Runs the engine processes until a signal or a failure ends them. Returns the exit code.
 
     Raises:
-        PerdureError: the workers can't start.
+        PerdureError: they can't start.
     """
-    from perdure.server.workers.supervisor import SharedPorts, WorkerSupervisor, share_ports
-
-    if handlers is not None:
-        share = max(handlers.process_count // count, 1)
-        handlers = msgspec.structs.replace(handlers, count=share)
-    work = partial(_run_worker, count=count, handlers=handlers)
     _log_configuration(loaded)
-    base = loaded.config.base_dir
-    if not _wait_for_lock(loaded.config, base):
+    config = loaded.config
+    count = config.engine_processes
+    if count > 1 and not config.is_clustered:
+        return _serve_divided(config, on_ready, handlers)
+    configs = process_configs(config, count)
+    if not all(_wait_for_lock(config, each.base_dir / each.node_name) for each in configs):
         return 0
-    lock = lock_folder(base)
+    if count == 1:
+        return run(config, lambda info: on_ready([info]), handlers=handlers)
+    return _serve_machine(config, on_ready, handlers)
+
+
+def _serve_divided(
+    config: Config, on_ready: Callable[[list[ReadyInfo]], None], handlers: HandlerOptions | None
+) -> int:
+    """Runs processes that form a cluster of their own."""
+    from perdure.server.workers.supervisor import SharedPorts, share_ports
+
+    if not _wait_for_lock(config, config.base_dir):
+        return 0
+    lock = lock_folder(config.base_dir)
     with closing(SharedPorts()) as shared:
         try:
             # A refusal must come before the directory is divided, which can't be undone.
-            config = share_ports(loaded.config, shared)
-            configs = prepare_workers(config, count, SystemEntropy())
-            grace_s = handlers.worker.grace_s if handlers is not None else 0
-            return WorkerSupervisor(configs, work, SystemClock(), grace_s).run(on_ready)
+            config = share_ports(config, shared)
+            configs = prepare_workers(config, config.engine_processes, SystemEntropy())
+            return _supervise(configs, on_ready, handlers, None)
         finally:
             lock.release()
+
+
+def _serve_machine(
+    config: Config, on_ready: Callable[[list[ReadyInfo]], None], handlers: HandlerOptions | None
+) -> int:
+    """Runs processes that are nodes of the configured cluster."""
+    from perdure.server.machine_status import MachineStatus
+    from perdure.server.workers.supervisor import SharedPorts, share_ports
+
+    lock_folder(config.base_dir / config.node_name).release()  # reports a node that still runs
+    with closing(SharedPorts()) as shared:
+        configs = process_configs(share_ports(config, shared), config.engine_processes)
+        machine = MachineStatus([each.node_name for each in configs], SystemClock())
+        return _supervise(configs, on_ready, handlers, machine)
+
+
+def _supervise(
+    configs: list[Config],
+    on_ready: Callable[[list[ReadyInfo]], None],
+    handlers: HandlerOptions | None,
+    machine: "MachineStatus | None",
+) -> int:
+    """Runs the engine processes. Each has a share of the program's workers, at least one."""
+    from perdure.server.workers.supervisor import WorkerSupervisor
+
+    if handlers is not None:
+        share = max(handlers.process_count // len(configs), 1)
+        handlers = msgspec.structs.replace(handlers, count=share)
+    names = [each.node_name for each in configs]
+    work = partial(_run_worker, names=names, handlers=handlers, machine=machine)
+    grace_s = handlers.worker.grace_s if handlers is not None else 0
+    return WorkerSupervisor(configs, work, SystemClock(), grace_s, machine).run(on_ready)
 
 
 def _run_worker(
     config: Config,
     on_ready: Callable[[ReadyInfo], None],
-    count: int,
+    names: list[str],
     handlers: HandlerOptions | None,
+    machine: "MachineStatus | None",
 ) -> int:
     """Runs a worker in its own process, and returns the exit code."""
-    if handlers is not None and config.node_name != worker_name(1):  # one of them says it for all
+    if handlers is not None and config.node_name != names[0]:  # one of them says it for all
         handlers = msgspec.structs.replace(handlers, on_connected=lambda _: None)
-    others = sorted({worker_name(number + 1) for number in range(count)} - {config.node_name})
+    others = (name for name in names if name != config.node_name)
     siblings = tuple(config.base_dir.absolute() / name / ADMIN_SOCKET for name in others)
     try:
-        return run(config, on_ready, sibling_sockets=siblings, handlers=handlers)
+        return run(config, on_ready, sibling_sockets=siblings, machine=machine, handlers=handlers)
     except PerdureError as error:
         print_error(f"{config.node_name}: {error.message}", error.code)
         return exit_codes.exit_code(error)

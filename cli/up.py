@@ -7,11 +7,10 @@ import msgspec
 
 import perdure
 from perdure.cli.browser import open_page, ui_url
-from perdure.cli.config_options import settings_options
+from perdure.cli.config_options import engine_processes_option, settings_options
 from perdure.cli.output import print_message, style
 from perdure.cli.program_options import program_options
-from perdure.cli.run_node import emit_ready, serve, serve_workers
-from perdure.core.limits import WORKERS_MAX
+from perdure.cli.run_node import emit_ready, serve
 from perdure.node.config.enums import LogLevel, UiMode
 from perdure.node.config.resolution import DEFAULT, Loaded
 from perdure.server.handler_processes import HandlerOptions
@@ -22,23 +21,13 @@ from perdure.server.ready_info import ReadyInfo
 @click.option(
     "--json", "as_json", is_flag=True, help="Print a line of JSON when the node is ready."
 )
-@click.option(
-    "--engine-processes",
-    "--workers",
-    "workers",
-    type=click.IntRange(1, WORKERS_MAX),
-    default=1,
-    show_default=True,
-    help="Number of server processes. It can't change once the data directory exists. --workers is "
-    "the former name; --processes sets the number of workers for a program.",
-)
 @click.option("--open", "is_opened", is_flag=True, help="Open the web UI in a browser.")
 @settings_options
+@engine_processes_option
 @program_options
 def up(
     loaded: Loaded,
     as_json: bool,
-    workers: int,
     is_opened: bool,
     handlers: HandlerOptions | None,
 ) -> int:
@@ -62,11 +51,9 @@ def up(
         if is_opened and has_pages:
             open_page(ui_url(infos[0].admin_url))
 
-    if workers == 1:
-        code = serve(_log_only_warnings(loaded), lambda info: on_ready([info]), handlers)
-    else:
-        code = serve_workers(_log_only_warnings(loaded), workers, on_ready, handlers)
+    code = serve(_log_only_warnings(loaded), on_ready, handlers)
     if code == 0:
+        workers = loaded.config.engine_processes
         how = f" {handlers.program}" if handlers is not None else ""
         how += f" --engine-processes {workers}" if workers > 1 else ""
         print_message(f"Stopped. `perdure up{how}` continues with the same data.")

@@ -1313,6 +1313,12 @@ TRACE_CONTEXTS_MAX = 10_000
 # its metadata.
 WORKERS_MAX = 64
 WORKER_PORTS_EACH = 10
+# How often an engine process in a cluster publishes its status to the others of its machine, and
+# how long it may be silent before they report it as unresponsive: longer than a busy loop stalls.
+ENGINE_REPORT_MS = 500
+ENGINE_SILENCE_MS = 10_000
+# How long a scrape waits for another engine process. Prometheus gives up after ten seconds.
+ENGINE_SCRAPE_MS = 5_000
 # Pauses before a worker that has died is restarted.
 WORKER_RESTART_MS_INITIAL = 100
 WORKER_RESTART_MS_MAX = 10_000

@@ -115,9 +115,13 @@ class SocketApplication:
         self._on_admin_head = on_head
         self._connect = connect
         self._gate = gate
+        self.scrape: Callable[[Exchange], None] | None = None
+        """Serves ``/metrics`` to the engine process that combines those of the machine."""
 
     def on_head(self, exchange: Exchange) -> None:
         """Identifies the caller. The socket has done so already, unless there is a key."""
+        if self._is_scrape(exchange):
+            return
         if not exchange.target.startswith(CONNECT):
             self._on_admin_head(exchange)
             return
@@ -127,6 +131,9 @@ class SocketApplication:
             _refuse(exchange, error)
 
     def on_exchange(self, exchange: Exchange) -> None:
+        if self.scrape is not None and self._is_scrape(exchange):
+            self.scrape(exchange)
+            return
         if not exchange.target.startswith(CONNECT):
             self._admin.on_exchange(exchange)
             return
@@ -137,6 +144,9 @@ class SocketApplication:
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
         self._admin.on_oversize(exchange, is_declared)
+
+    def _is_scrape(self, exchange: Exchange) -> bool:
+        return self.scrape is not None and exchange.target == "/metrics"
 
 
 def _refuse(exchange: Exchange, error: PerdureError) -> None:

@@ -50,7 +50,7 @@ class Administration:
             leaders,
         )
         self._maintenance.start()
-        context = Context(
+        context = self.context = Context(
             **msgspec.structs.asdict(node),
             query=self._query,
             cluster=self._maintenance.access,

@@ -12,7 +12,8 @@ from perdure.node.node_storage import NodeStorage
 from perdure.server.listeners import HttpListeners
 from perdure.storage.wal import WalSizes
 
-if TYPE_CHECKING:  # only embedded nodes have one
+if TYPE_CHECKING:  # only some nodes have these
+    from perdure.server.machine_status import MachineStatus
     from perdure.web.in_process import InProcessServer
 
 
@@ -25,6 +26,7 @@ class HostProcess(msgspec.Struct, frozen=True):
         services: The services in this process, keyed by the host in their URLs.
         is_embedded: Whether the process operates the node itself, and so needs no admin socket.
         sibling_sockets: The admin sockets of the other engine processes behind the same ports.
+        machine: The status of these processes, if they belong to a cluster of several machines.
     """
 
     clock: Clock = msgspec.field(default_factory=SystemClock)
@@ -35,6 +37,7 @@ class HostProcess(msgspec.Struct, frozen=True):
     services: "Mapping[str, InProcessServer]" = msgspec.field(default_factory=dict)
     is_embedded: bool = False
     sibling_sockets: tuple[Path, ...] = ()
+    machine: "MachineStatus | None" = None
 
     @property
     def has_operators(self) -> bool:

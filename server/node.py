@@ -59,6 +59,7 @@ if TYPE_CHECKING:  # These are imported only by nodes that use them.
     from perdure.node.runtime.snapshot_setup import NodeSnapshots
     from perdure.node.tracing.export import Tracing
     from perdure.server.administration import Administration
+    from perdure.server.engine_process import EngineProcess
 
     AnyRuntime = SingleNodeRuntime | ClusterRuntime
 
@@ -103,6 +104,7 @@ class Node:
         self._snapshots: NodeSnapshots | None = None
         self._webhooks: NodeWebhooks | None = None
         self._others: OtherNodes | None = None
+        self._engine_process: EngineProcess | None = None
 
     async def start(self) -> ReadyInfo:
         """Starts all parts, each after those that it needs.
@@ -111,6 +113,7 @@ class Node:
             PerdureError: the node can't start. Call ``stop`` to close the parts that were opened.
         """
         disk = self._storage.open()
+        self._join_machine()
         await self._serve_metrics()
         metadata, identity = await self._open_metadata(disk)
         # Each read of the metadata may take two round trips between zones.
@@ -148,6 +151,15 @@ class Node:
         return report_ready(self._listeners.urls, self._folder, took_ms, runtime, self.doors)
 
     # --- Steps of the start -----------------------------------------------------------------------
+
+    def _join_machine(self) -> None:
+        """Starts to publish this node's status, if it is one of a machine's engine processes."""
+        host = self._host_process
+        if host.machine is not None:
+            from perdure.server.engine_process import EngineProcess
+
+            self._engine_process = EngineProcess(self.config, host.machine, host.sibling_sockets)
+            self._supervisor.start("machine.status", self._engine_process.run())
 
     async def _open_registry(self, metadata: Registers) -> None:
         """Loads the deployments and cluster rules, and sets up the built-in services."""
@@ -199,6 +211,8 @@ class Node:
                 self.config.cluster_name, self.config.node_name, self._metrics_thread
             )
             self.metrics.find_missing_handlers = lambda: self.find_missing_handlers()
+            if self._engine_process is not None:
+                self._engine_process.attach_metrics(self.metrics)
             return self.metrics
 
         await self._listeners.open(Listener.NODE, make_endpoint, self.config.bind_address, None)
@@ -219,6 +233,8 @@ class Node:
         bootstrap = ClusterBootstrap(
             config, disk, self._folder, self._clock, self._entropy, self._supervisor
         )
+        if self._engine_process is not None:
+            bootstrap.roles = self._engine_process.roles
         self._bootstrapped = result = await self._wait_for_cluster(bootstrap.run())
         return result.registers, result.identity
 
@@ -346,6 +362,8 @@ class Node:
         if self.metrics is not None:
             ingress.has_started = self.metrics.has_been_ready
             self.metrics.is_stopping = ingress.is_stopping
+        if self._engine_process is not None:
+            self._engine_process.attach_ingress(ingress)
         self._listeners.gates = {Listener.INGRESS: doors.ingress, Listener.ADMIN: doors.admin}
         return await self._listeners.open(
             Listener.INGRESS, lambda: ingress, config.bind_address, config.advertised_address
@@ -382,10 +400,14 @@ class Node:
             application = SocketApplication(
                 admin, admin.on_head, lambda: self.programs.endpoint, self.doors.admin
             )
+            if self._engine_process is not None and self.metrics is not None:
+                application.scrape = self.metrics.scrape_alone
             await self._listeners.open_socket(application, self._folder)
         if self.metrics is not None:
             self.metrics.gate = self.doors.metrics
             self.metrics.statistics = self._administration.statistics
+        if self._engine_process is not None:
+            self._engine_process.context = self._administration.context
 
     def _administer(
         self, runtime: "AnyRuntime", metadata: Registers, ingress_url: str
@@ -408,6 +430,7 @@ class Node:
                 self.programs.processes.crash_loops.find(now_ms) if "programs" in vars(self) else {}
             )
 
+        engine = self._engine_process
         self._administration = Administration(
             StartedNode(
                 config=self.config,
@@ -426,6 +449,7 @@ class Node:
                 unresponsive_processes=unresponsive,
                 worker_group=lambda: self.worker_group,
                 sibling_sockets=self._host_process.sibling_sockets,
+                find_unhealthy_process=engine.find_unhealthy if engine is not None else str,
                 rule_store=self.rule_store,
                 transport=self._transport,
                 webhooks=self._webhooks,
@@ -482,6 +506,8 @@ class Node:
             await self._listeners.aclose()
         if self._snapshots is not None:
             await self._snapshots.stop()
+        if self._engine_process is not None:
+            self._engine_process.close()
         if self._administration is not None:
             await self._administration.aclose()
         if self._metrics_thread is not None:
@@ -515,7 +541,9 @@ class Node:
             # In read-only mode, no invocation that a client waits for can finish.
             return SENDS_END_MS if self.config.read_only else self.config.shutdown_timeout_ms
         # Without workers no call can finish, unless other nodes of a cluster still have some.
-        has_others = self.config.is_clustered and not self._host_process.sibling_sockets
+        host = self._host_process
+        is_only_machine = bool(host.sibling_sockets) and host.machine is None
+        has_others = self.config.is_clustered and not is_only_machine
         if is_clean:
             await self.ingress.begin_shutdown(CALLS_END_MS, accepts_calls=has_others)
         else:

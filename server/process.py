@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import uvloop
 
@@ -35,6 +35,9 @@ from perdure.server.process_signals import handle_report_signals, stop_signals
 from perdure.server.ready_info import ReadyInfo
 from perdure.web.codec_selection import load_native_codec
 
+if TYPE_CHECKING:  # only machines with several engine processes load it
+    from perdure.server.machine_status import MachineStatus
+
 log = structured_logging.logger("node")
 
 
@@ -43,11 +46,13 @@ def run(
     on_ready: Callable[[ReadyInfo], None] | None = None,
     *,
     sibling_sockets: tuple[Path, ...] = (),
+    machine: "MachineStatus | None" = None,
     handlers: HandlerOptions | None = None,
 ) -> int:
     """Runs a node until a signal or a failure ends it, and returns the exit code of the process.
 
     ``sibling_sockets`` are the admin sockets of other engine processes that share the ports.
+    ``machine`` is their status, if they belong to a cluster of several machines.
     ``handlers``: a program that runs beside the node.
 
     Raises:
@@ -58,7 +63,7 @@ def run(
     set_up_process()
     load_native_codec()
     tune_garbage_collection()
-    return uvloop.run(_run_until_stopped(config, on_ready, sibling_sockets, handlers))
+    return uvloop.run(_run_until_stopped(config, on_ready, sibling_sockets, handlers, machine))
 
 
 async def _run_until_stopped(
@@ -66,6 +71,7 @@ async def _run_until_stopped(
     on_ready: Callable[[ReadyInfo], None] | None,
     sibling_sockets: tuple[Path, ...],
     handlers: HandlerOptions | None = None,
+    machine: "MachineStatus | None" = None,
 ) -> int:
     loop = asyncio.get_running_loop()
     supervisor = Supervisor()
@@ -79,7 +85,7 @@ async def _run_until_stopped(
     signalled = asyncio.ensure_future(stopped.wait())
     clock = SystemClock()
     listeners = HttpListeners(config, clock, is_shared=bool(sibling_sockets))
-    host = HostProcess(clock, listeners=listeners, sibling_sockets=sibling_sockets)
+    host = HostProcess(clock, listeners=listeners, sibling_sockets=sibling_sockets, machine=machine)
     node = Node(config, supervisor, host)
     if handlers is not None:  # they begin when the node has started
         node.find_missing_handlers = lambda: "the program is not running yet"

@@ -7,6 +7,7 @@ single node keeps its metadata in ``metadata/``, a metadata member of a cluster 
 
 import json
 import os
+import re
 import zlib
 from pathlib import Path
 
@@ -39,6 +40,7 @@ MEMBER_FOLDER = "metadata-member"
 QUORUM_FILE = "quorum"
 PROMOTION_PLAN = "formation"
 SINGLE_NODE_REGISTER = "metadata/cluster"
+_PROCESS_SUFFIX = re.compile(r"-p\d+$")
 
 
 class Marker(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,12 +80,17 @@ def lock_folder(root: Path) -> FolderLock:
 
 
 def nodes_beside(root: Path) -> list[str]:
-    """Returns the names of other nodes with data in the same base directory."""
+    """Returns the names of other nodes with data in the same base directory.
+
+    Engine processes of one machine, such as ``n1`` and ``n1-p2``, don't count as others.
+    """
     try:
         entries = sorted(root.parent.iterdir())
     except OSError:
         return []  # it doesn't exist yet, or can't be read
-    return [each.name for each in entries if each != root and (each / MARKER).is_file()]
+    machine = _PROCESS_SUFFIX.sub("", root.name)
+    others = (each for each in entries if _PROCESS_SUFFIX.sub("", each.name) != machine)
+    return [each.name for each in others if (each / MARKER).is_file()]
 
 
 def stopped_nodes_beside(root: Path) -> list[str]:

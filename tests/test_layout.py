@@ -38,7 +38,8 @@ LAYERS = {
     "server": (
         *("workers", "process", "lock_wait", "process_signals", "handler_processes"),
         *("node", "administration", "ready_info"),
-        *("host_process", "listeners", "admin_socket", "preloading"),
+        *("host_process", "engine_process", "machine_config", "machine_status"),
+        *("listeners", "admin_socket", "preloading"),
     ),
     "admin": ("metrics", "api", "ui", "maintenance", "sql"),
     "node": (

@@ -52,7 +52,20 @@ async def get_health(context: Context, request: Request) -> Response:
     """200 while the node works. 503 while a partition is halted, the disk is full, the node is
     stopping, or it has no contact with its cluster.
 
-    Liveness probes use the node's own port instead.
+    In a cluster, it covers all engine processes of the machine. Liveness probes use the node's own
+    port instead.
+    """
+    check_health(context)
+    if unhealthy := context.find_unhealthy_process():
+        raise PartitionUnavailable(f"{unhealthy}: use another machine")
+    return empty_response(200)
+
+
+def check_health(context: Context) -> None:
+    """Checks that this process serves everything.
+
+    Raises:
+        PerdureError: it doesn't.
     """
     context.check_accepting()
     context.runtime.disk_space.check_reserve()
@@ -65,7 +78,6 @@ async def get_health(context: Context, request: Request) -> Response:
             f"halted partitions: {names} of {context.gateway.partition_count}; the others serve. "
             "Restart the node; if they halt again, keep the data directory and report it"
         )
-    return empty_response(200)
 
 
 @ROUTES.add("GET", "/version", right=Entry.ANY_CALLER)

@@ -98,7 +98,10 @@ def _plan(context: Context, chosen: list[NodeStatus]) -> Quorum:
                 "take the metadata over"
             )
         if NodeRole.METADATA not in node.value.roles:
-            raise MembershipRefused(f"node {node.value.name!r} may hold no metadata")
+            raise MembershipRefused(
+                f"node {node.value.name!r} can't hold metadata: only the first engine process of "
+                "a machine can"
+            )
     nodes = {node.node: node.value for node in chosen}
     return plan_quorum(nodes, nodes, context.cluster.status().cluster.fingerprint, context.entropy)
 

@@ -304,6 +304,7 @@ def _fit_to_vote(status: ClusterStatus) -> list[NodeId]:
         node.node
         for node in status.nodes
         if status.is_up(node)
+        and NodeRole.METADATA in node.value.roles
         and not node.value.is_disk_lost
         and node.value.worker is WorkerState.ACTIVE
     ]

@@ -41,7 +41,8 @@ class StartedNode(msgspec.Struct, frozen=True, kw_only=True):
     by themselves, and ``unresponsive_processes`` those of them that don't answer pings.
     ``crash_loops`` returns the workers that keep crashing, each with the cause.
     ``worker_group`` returns the workers that the node supervises. ``sibling_sockets`` are the admin
-    sockets of the other engine processes behind the same ports.
+    sockets of the other engine processes behind the same ports. ``find_unhealthy_process`` returns
+    why one of those is unhealthy, or nothing.
     """
 
     config: Config
@@ -58,6 +59,7 @@ class StartedNode(msgspec.Struct, frozen=True, kw_only=True):
     workers: WorkerWatch
     worker_group: "Callable[[], WorkerGroup | None]" = lambda: None
     sibling_sockets: tuple[Path, ...] = ()
+    find_unhealthy_process: Callable[[], str] = str
     rule_store: RuleStore
     webhooks: NodeWebhooks
     transport: Transport | None

@@ -5,7 +5,9 @@ hours, and a process supervisor must not restart it meanwhile. Statistics are re
 the event loop. A thread renders the text, so a scrape doesn't delay requests.
 """
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -14,6 +16,7 @@ from perdure.core.errors import BodyTooLarge, MethodNotAllowed, NotFound, Perdur
 from perdure.core.executor import Executor
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.core.structured_logging import logger
+from perdure.core.task_supervisor import run_for_good
 from perdure.node.access.gate import Gate, check_right, refusal_headers
 from perdure.node.access.rights import Right
 from perdure.web.server import Exchange
@@ -39,6 +42,12 @@ class MetricsEndpoint:
         self.is_stopping: Callable[[], bool] = bool
         self.find_missing_handlers: Callable[[], str] = str
         """Returns why the handlers beside this node can't be called yet, or nothing."""
+        self.find_unready_process: Callable[[], str] = str
+        """Returns why another engine process of the machine isn't ready, or nothing."""
+        self.find_unresponsive_processes: Callable[[], list[str]] = list
+        self.scraped_sockets: Sequence[Path] = ()
+        """The admin sockets of the engine processes whose metrics a scrape includes."""
+        self._scrapes: set[asyncio.Task[None]] = set()
         self._starting: dict[str, object] = {
             "status": "StartingUp",
             "node_name": node_name,
@@ -62,15 +71,35 @@ class MetricsEndpoint:
                 MethodNotAllowed(f"{path} only supports GET, not {exchange.method}", "GET, HEAD"),
             )
         elif path == "/health":
-            exchange.respond(200, [_JSON], msgspec.json.encode(self._read_health()))
+            self._respond_health(exchange)
         elif path == "/ready":
             waits_for = self._read_blockers()
+            if unready := self.find_unready_process():
+                waits_for.append(unready)
             document = {"is_ready": not waits_for, "waits_for": waits_for}
             exchange.respond(503 if waits_for else 200, [_JSON], msgspec.json.encode(document))
         elif self.statistics is None:
             exchange.respond(503, [_JSON], msgspec.json.encode(self._starting))
         elif self._may_scrape(exchange):
+            if self.scraped_sockets:
+                task = run_for_good(self._scrape_machine(exchange), "metrics.scrape")
+                self._scrapes.add(task)
+                task.add_done_callback(self._scrapes.discard)
+            else:
+                self._scrape(exchange, self.statistics())
+
+    def scrape_alone(self, exchange: Exchange) -> None:
+        """Responds with the metrics of this process, without those of the machine's others."""
+        if self.statistics is None:
+            exchange.respond(503, [_JSON], msgspec.json.encode(self._starting))
+        elif self._may_scrape(exchange):
             self._scrape(exchange, self.statistics())
+
+    def cancel_scrapes(self) -> None:
+        """Abandons the scrapes that wait for other processes, because this one is stopping."""
+        self.scraped_sockets = ()
+        for task in self._scrapes:
+            task.cancel()
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
         """Rejects a request with a body above the limit."""
@@ -89,6 +118,13 @@ class MetricsEndpoint:
             self._refuse(exchange, error)
             return False
         return True
+
+    def _respond_health(self, exchange: Exchange) -> None:
+        """Fails if another engine process hangs, so that a liveness probe restarts the machine."""
+        document = self._read_health()
+        if unresponsive := self.find_unresponsive_processes():
+            document = {**document, "unresponsive_processes": unresponsive}
+        exchange.respond(503 if unresponsive else 200, [_JSON], msgspec.json.encode(document))
 
     def _read_health(self) -> dict[str, object]:
         if self.statistics is None:
@@ -116,7 +152,16 @@ class MetricsEndpoint:
         self._was_ready = not found
         return found
 
-    def _scrape(self, exchange: Exchange, node: "NodeStatistics") -> None:
+    async def _scrape_machine(self, exchange: Exchange) -> None:
+        from perdure.admin.metrics.machine_metrics import scrape_processes
+
+        others = await scrape_processes(self.scraped_sockets)
+        assert self.statistics is not None
+        self._scrape(exchange, self.statistics(), others)
+
+    def _scrape(
+        self, exchange: Exchange, node: "NodeStatistics", others: Sequence[bytes] = ()
+    ) -> None:
         def failed(error: BaseException) -> None:
             log.error("metrics.scrape.failed", cause=error)
             self._refuse(exchange, PerdureError("internal error during the scrape: see the log"))
@@ -125,7 +170,7 @@ class MetricsEndpoint:
             content_type, body = response
             exchange.respond(200, [(b"content-type", content_type)], body)
 
-        self._thread.submit(lambda: _render(node), done, failed)
+        self._thread.submit(lambda: _render(node, others), done, failed)
 
     def _refuse(self, exchange: Exchange, error: PerdureError) -> None:
         document = {"message": str(error), "restate_code": error.code}
@@ -135,9 +180,13 @@ class MetricsEndpoint:
         exchange.respond(error.http_status, headers, msgspec.json.encode(document))
 
 
-def _render(node: "NodeStatistics") -> tuple[bytes, bytes]:
+def _render(node: "NodeStatistics", others: Sequence[bytes]) -> tuple[bytes, bytes]:
     from perdure.admin.metrics import exposition  # only a scrape loads the Prometheus library
     from perdure.admin.metrics.collector import collect
 
     text = exposition.render(collect(node), node.cluster_name, node.node_name)
+    if others:
+        from perdure.admin.metrics.machine_metrics import merge
+
+        text = merge([text, *others])
     return exposition.CONTENT_TYPE, text

@@ -21,6 +21,8 @@ from perdure.cluster.protocol.membership import (
 )
 from perdure.core.errors import DataDirectoryForeign, MembershipRefused, MetadataRegressed
 
+_RELEASES_WITHOUT_HOSTS = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
+
 
 class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
     """The settings and new ids of a starting process.
@@ -123,9 +125,29 @@ def _plan_join(nodes: Nodes, profile: NodeProfile, storage_uuid: str) -> StartPl
         raise MembershipRefused(
             f"the name {profile.name!r} belongs to node {holder} already: choose another one"
         )
+    _check_hosts_known(nodes, profile)
     unused = NodeMeta(profile.name, 0, 0, "", storage=StorageState.PROVISIONING)
     value = _next_run(unused, profile, storage_uuid)
     return StartPlan(next_id(nodes), value, True, StartDecision.JOIN)
+
+
+def _check_hosts_known(nodes: Nodes, profile: NodeProfile) -> None:
+    """Refuses a second node on a host while an older release may put two copies on that host."""
+    if profile.host in ("", profile.name):
+        return
+    older = [
+        value.name
+        for value in nodes.values()
+        if value.software.startswith(_RELEASES_WITHOUT_HOSTS)
+        and not value.is_removed
+        and value.host_name != profile.host  # it is restarting with this release
+    ]
+    if older:
+        raise MembershipRefused(
+            f"{profile.name!r} can't join as a node of host {profile.host!r} until all nodes run "
+            f"release 0.6.0 or later: upgrade {', '.join(older)} before you add engine processes "
+            "or set cluster.host"
+        )
 
 
 def _plan_empty_disk(node: NodeId, known: NodeMeta, profile: NodeProfile) -> StartPlan:

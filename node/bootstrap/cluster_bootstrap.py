@@ -144,6 +144,8 @@ class ClusterBootstrap:
         entropy: Entropy,
         supervisor: Supervisor,
     ) -> None:
+        self.roles = tuple(NodeRole)
+        """The roles that the node publishes when it joins."""
         self._config = config
         self._disk = disk
         self._member_folder = folder / MEMBER_FOLDER
@@ -197,7 +199,7 @@ class ClusterBootstrap:
                 zone=self._config.cluster.zone or "",
                 host=self._config.cluster.host or "",
                 leader_zones=self._config.cluster.leader_zones,
-                roles=tuple(NodeRole),
+                roles=self.roles,
                 software=perdure.__version__,
                 incarnation=self._entropy.bits(60),
                 new_disk_uuid=f"{self._entropy.bits(128):032x}",

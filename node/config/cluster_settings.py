@@ -115,12 +115,18 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         "Failure zone of the node, such as its data centre. Copies are spread over zones, and a "
         "record is acknowledged only when it is in two of them ([Zones](cluster.md#zones)).",
     )
+    zone_file: Path | None = setting(
+        None,
+        optional(PATH, "none"),
+        "File that contains the zone, for platforms that discover it at startup. It is used if "
+        "`cluster.zone` is not set. An empty file means no zone.",
+    )
     host: str | None = setting(
         None,
         optional(NAME, "none"),
         "Name of the machine that the node runs on. Give nodes that share a machine the same "
-        "value, so that copies are spread over machines. `none`: the node counts as a machine of "
-        "its own.",
+        "value, so that copies are spread over machines. `none`: the name of the node, which "
+        "all of its engine processes share.",
     )
     leader_zones: tuple[str, ...] = setting(
         (),

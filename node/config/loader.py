@@ -6,10 +6,19 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from perdure.core.errors import UnreadableConfiguration
+from perdure.core.errors import InvalidConfiguration, UnreadableConfiguration
 from perdure.core.text_encoding import without_mark
-from perdure.node.config.resolution import FOREIGN_PREFIX, OWN_PREFIX, File, Loaded, resolve
+from perdure.node.config.resolution import (
+    FOREIGN_PREFIX,
+    OWN_PREFIX,
+    File,
+    Loaded,
+    SourceKind,
+    ValueSource,
+    resolve,
+)
 from perdure.node.config.restate_keys import KeyPath
+from perdure.node.config.value_types import NAME
 
 # Settings are written by hand: a larger file is the wrong one.
 _FILE_BYTES_MAX = 1024 * 1024
@@ -32,7 +41,7 @@ def load(
     named = variables.get(f"{OWN_PREFIX}CONFIG") or variables.get(f"{FOREIGN_PREFIX}CONFIG")
     path = config_file or (Path(named) if named else None)
     file = read_file(path) if path is not None else None
-    return replace(resolve(file, variables, flags or {}), file=path)
+    return _read_zone(replace(resolve(file, variables, flags or {}), file=path))
 
 
 def read_file(path: Path) -> File:
@@ -62,3 +71,27 @@ def read_file(path: Path) -> File:
         raise UnreadableConfiguration(f"{path} isn't valid TOML: {error}") from error
     except ValueError as error:
         raise UnreadableConfiguration(f"{path} {error}") from error
+
+
+def _read_zone(loaded: Loaded) -> Loaded:
+    """Takes ``cluster.zone`` from ``cluster.zone-file``, unless it is set."""
+    cluster = loaded.config.cluster
+    if cluster.zone is not None or cluster.zone_file is None:
+        return loaded
+    try:
+        text = without_mark(cluster.zone_file.read_bytes()).decode().strip()
+        zone = NAME.parse(text) if text else None
+    except OSError as error:
+        raise UnreadableConfiguration(
+            f"cluster.zone-file {cluster.zone_file} can't be read: {error.strerror}"
+        ) from error
+    except ValueError as error:
+        raise InvalidConfiguration(
+            f"cluster.zone-file {cluster.zone_file} doesn't contain a valid zone: {error}"
+        ) from error
+    source = ValueSource(SourceKind.FILE, str(cluster.zone_file))
+    return replace(
+        loaded,
+        config=replace(loaded.config, cluster=replace(cluster, zone=zone)),
+        sources={**loaded.sources, "cluster.zone": source},
+    )

@@ -25,6 +25,7 @@ from perdure.core.limits import (
     QUERY_TIMEOUT_MS_MAX,
     SERVER_IDLE_MS,
     SNAPSHOTS_RETAINED_MAX,
+    WORKERS_MAX,
 )
 from perdure.core.secret import Secret
 from perdure.node.access.register import Door
@@ -423,6 +424,13 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         Path("perdure-data"),
         PATH,
         "The data directory. A relative path starts at the working directory.",
+    )
+    engine_processes: int = setting(
+        1,
+        count(1, WORKERS_MAX),
+        "Number of processes that `perdure server` and `perdure up` run on this machine. Each uses "
+        "one CPU core. In a cluster, you can raise it with a restart, and lower it after a drain. "
+        "Otherwise it can't change once the data directory exists.",
     )
     lock_timeout_ms: int | None = setting(
         None,

@@ -141,6 +141,8 @@ class IngressApplication:
         self.find_missing_handlers: Callable[[], str] = str
         """Returns why the program beside this node isn't connected, or nothing."""
         self.has_started: Callable[[], bool] = lambda: True
+        self.is_machine_serving: Callable[[], bool] = lambda: True
+        self.is_machine_ready: Callable[[], bool] = lambda: True
         """Returns whether the node has finished starting and has caught up with its cluster."""
         self._idle = asyncio.Event()
         self._idle.set()
@@ -362,6 +364,8 @@ class IngressApplication:
             return "the program's workers are not connected: see the node's log"
         if not self.has_started():
             return "the node is starting"
+        if not self.is_machine_ready():
+            return "another engine process of this machine is not ready"
         if len(self._gateway.halted()) == self._gateway.partition_count:
             return "every partition is halted"
         return ""
@@ -369,6 +373,8 @@ class IngressApplication:
     def _health(self, catalogue: Catalogue, caller: Caller) -> Response:
         if self._is_stopping:
             raise Draining(_STOPPING)
+        if not self.is_machine_serving():
+            raise PartitionUnavailable("another engine process of this machine is not serving")
         halted = self._gateway.halted()
         if len(halted) == self._gateway.partition_count:
             raise PartitionUnavailable("every partition is halted: see the log of the node")

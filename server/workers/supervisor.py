@@ -1,4 +1,4 @@
-"""Starts, restarts and stops the processes of ``perdure up --engine-processes N``.
+"""Starts, restarts and stops the processes of ``--engine-processes N``.
 
 The supervisor itself has no event loop and no threads, so it can fork a worker at any time. When it
 ends, for whatever reason, the kernel kills the workers.
@@ -25,6 +25,7 @@ from perdure.core.output_queue import flush_output
 from perdure.core.retry import RestartBackoff
 from perdure.node.config.model import Config
 from perdure.node.config.values import Address
+from perdure.server.machine_status import MachineStatus
 from perdure.server.preloading import ADMIN_MODULES, CLUSTER_MODULES, preload
 from perdure.server.process_signals import REPORT_SIGNALS, stop_signals
 from perdure.server.ready_info import ReadyInfo
@@ -62,7 +63,15 @@ class _Worker(msgspec.Struct):
 class WorkerSupervisor:
     """Runs one worker process for each configuration."""
 
-    def __init__(self, configs: list[Config], work: Work, clock: Clock, grace_s: float = 0) -> None:
+    def __init__(
+        self,
+        configs: list[Config],
+        work: Work,
+        clock: Clock,
+        grace_s: float = 0,
+        machine: MachineStatus | None = None,
+    ) -> None:
+        self._machine = machine
         self._grace_s = grace_s
         self._workers = [_Worker(config) for config in configs]
         self._work = work
@@ -159,6 +168,8 @@ class WorkerSupervisor:
                 continue
             was_ready = worker.ready is not None
             worker.process, worker.ready = None, None
+            if self._machine is not None:
+                self._machine.clear(worker.name)
             if worker.pipe is not None:  # an unread ReadyInfo is outdated
                 os.close(worker.pipe)
                 worker.pipe = None
@@ -234,11 +245,14 @@ class WorkerSupervisor:
     def _stop(self) -> int:
         """Stops all workers, and returns their highest exit code.
 
-        The first worker ends last, because the others need its metadata for their own stop. After
-        the timeout or a second signal, workers are killed. Their logs keep everything.
+        If the first worker is the only metadata member, it ends last, because the others need it
+        for their own stop. After the timeout or a second signal, workers are killed. Their logs
+        keep everything.
         """
         codes = [0]
-        for group in (self._workers[1:], self._workers[:1]):
+        first = self._workers[0]
+        is_only_member = [name for name, _ in first.config.cluster.members] == [first.name]
+        for group in (self._workers[1:], [first]) if is_only_member else (self._workers,):
             self._signals.clear()
             for worker in group:
                 self._send(worker, signal.SIGTERM)

@@ -76,6 +76,28 @@ def check_not_for_workers(base_dir: Path) -> None:
         )
 
 
+def process_configs(config: Config, count: int) -> list[Config]:
+    """Returns the configuration of each engine process, in a cluster or not.
+
+    Raises:
+        InvalidConfiguration: the data directory or the settings don't allow this number.
+    """
+    if count > 1 and not config.is_clustered:
+        return worker_configs(config, count)
+    if not config.is_clustered:
+        check_not_for_workers(config.base_dir)
+        return [config]
+    if worker_count(config.base_dir) is not None:
+        raise InvalidConfiguration(
+            f"{config.base_dir} was made for engine processes that form a cluster of their own, "
+            "and can't join another one: remove `cluster.members` and `etcd` from the settings, "
+            "or choose another --base-dir and restore a snapshot into the cluster"
+        )
+    from perdure.server.machine_config import machine_configs
+
+    return machine_configs(config, count)
+
+
 def prepare_workers(config: Config, count: int, entropy: Entropy) -> list[Config]:
     """Sets up the data directory, which the caller has locked. Returns each worker's configuration.
 
@@ -114,11 +136,6 @@ def worker_configs(config: Config, count: int) -> list[Config]:
 
 
 def _check(config: Config, count: int) -> None:
-    if config.is_clustered:
-        raise InvalidConfiguration(
-            "--engine-processes creates its own cluster: remove `cluster.members` and "
-            "`etcd` from the settings, or start `perdure server` on each machine instead"
-        )
     if config.worker.partition_count < count:
         raise InvalidConfiguration(
             f"worker.partition-count is {config.worker.partition_count}, but {count} workers need "
@@ -181,6 +198,7 @@ def _worker_config(config: Config, number: int) -> Config:
             members=((worker_name(1), str(Address(_LOOPBACK, first))),),
             bind_address=Address(_LOOPBACK, first + ahead),
             advertised_address=None,
+            host=None,  # nothing is replicated, and each process leads its own partitions
             secret_file=(config.base_dir / SECRET).absolute(),
             other_secret_file=None,
             encryption=False,  # nothing leaves the machine

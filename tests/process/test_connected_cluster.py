@@ -143,7 +143,7 @@ def test_process_that_reaches_one_node_serves_all_partitions(tmp_path: Path) -> 
                         await clients.progress()
             finally:
                 process.close()
-            _check(tmp_path, clients)
+            check_results(tmp_path, clients)
 
     asyncio.run(scenario())
 
@@ -168,7 +168,7 @@ def test_websocket_connections_are_relayed_to_other_nodes(tmp_path: Path) -> Non
                     process.close()
             upgraded = b"".join(head for head in proxy.heads if b"websocket" in head)
             assert {b"2", b"3"} <= set(re.findall(rb"node=(\d)", upgraded))
-            _check(tmp_path, clients)
+            check_results(tmp_path, clients)
 
     asyncio.run(scenario())
 
@@ -200,7 +200,7 @@ def test_process_behind_a_load_balancer_serves_all_partitions(tmp_path: Path) ->
             finally:
                 process.close()
                 balancer.close()
-            _check(tmp_path, clients)
+            check_results(tmp_path, clients)
 
     asyncio.run(scenario())
 
@@ -219,7 +219,7 @@ def test_process_serves_all_workers_behind_a_port(tmp_path: Path) -> None:
         finally:
             process.close()
             server.close()
-        _check(tmp_path, clients)
+        check_results(tmp_path, clients)
 
     asyncio.run(scenario())
 
@@ -232,7 +232,7 @@ async def _connected(cluster: ClusterServers) -> list[object]:
     return found
 
 
-def _check(folder: Path, clients: Clients) -> None:
+def check_results(folder: Path, clients: Clients) -> None:
     """Each call has the results of its steps, and none was executed after it was recorded."""
     reader = LedgerReader(folder / "ledger")
     facts = check_steps(reader.read_new())

@@ -17,6 +17,7 @@ from perdure.server.workers.worker_config import (
     SECRET,
     check_not_for_workers,
     prepare_workers,
+    process_configs,
     worker_count,
 )
 
@@ -104,9 +105,14 @@ def test_unsuitable_settings_are_rejected(tmp_path: Path) -> None:
     config = configured(tmp_path)
     with pytest.raises(InvalidConfiguration, match="at least one partition each"):
         prepare_workers(replace(config, worker=WorkerConfig(partition_count=2)), 3, SystemEntropy())
+
+
+def test_divided_directory_cannot_join_a_cluster(tmp_path: Path) -> None:
+    config = configured(tmp_path)
+    prepare_workers(config, 2, SystemEntropy())
     clustered = replace(config, cluster=ClusterConfig(members=(("n1", "127.0.0.1:1"),)))
-    with pytest.raises(InvalidConfiguration, match="perdure server"):
-        prepare_workers(clustered, 2, SystemEntropy())
+    with pytest.raises(InvalidConfiguration, match="can't join another one"):
+        process_configs(clustered, 2)
 
 
 def test_unreadable_marker_is_reported_as_damaged(tmp_path: Path) -> None:

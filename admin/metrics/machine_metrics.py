@@ -1,0 +1,44 @@
+"""Combines the metrics of a machine's engine processes, so that one scrape returns all of them."""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from perdure.core.limits import ENGINE_SCRAPE_MS
+from perdure.web.upgrade import UNIX, send_alone
+
+_HELP = b"# HELP "
+
+
+async def scrape_processes(sockets: Sequence[Path]) -> list[bytes]:
+    """Returns the metrics of the processes that respond on their admin sockets.
+
+    The others are left out. The cluster's metrics report them as dead.
+    """
+    return [text for text in await asyncio.gather(*map(_scrape, sockets)) if text]
+
+
+def merge(texts: Iterable[bytes]) -> bytes:
+    """Merges expositions whose samples have different labels.
+
+    The text format requires each metric to be described once, with all of its samples together.
+    """
+    families: dict[bytes, list[bytes]] = {}
+    for text in texts:
+        family, is_new = list[bytes](), True
+        for line in text.splitlines(keepends=True):
+            if line.startswith(_HELP):
+                family = families.setdefault(line.split(maxsplit=3)[2], [])
+                is_new = not family
+            if is_new or not line.startswith(b"#"):
+                family.append(line)
+    return b"".join(line for family in families.values() for line in family)
+
+
+async def _scrape(socket: Path) -> bytes:
+    try:
+        async with asyncio.timeout(ENGINE_SCRAPE_MS / 1000):
+            answer = await send_alone(f"{UNIX}:{socket}", "GET", "/metrics", [])
+    except OSError:  # includes the timeout
+        return b""
+    return answer.body if answer.status == 200 else b""

@@ -1,0 +1,132 @@
+"""Derives the configuration of each engine process of a machine in a cluster.
+
+The first process is the node that the settings describe, so it keeps its name, its data and its
+place in ``cluster.members``. The others join like any new node. They are named ``<node>-p2``,
+``<node>-p3`` and so on, and use the ports ten, twenty and so on above those of the first.
+"""
+
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from perdure.core.errors import InvalidConfiguration
+from perdure.core.limits import WORKER_PORTS_EACH, WORKERS_MAX
+from perdure.node.bootstrap.advertised_address import advertised_cluster_address, check_ports
+from perdure.node.config.model import Config
+from perdure.node.config.value_types import NAME
+from perdure.node.config.values import PORT_MAX, Address, parse_address
+from perdure.storage.data_directory import MARKER
+
+DRAINED = "DRAINED"
+"""A file in the folder of an engine process. It exists while the cluster doesn't need the node."""
+
+
+def machine_configs(config: Config, count: int) -> list[Config]:
+    """Returns the configuration of each process, without changing the data directory.
+
+    Raises:
+        InvalidConfiguration: the names or ports don't fit, or a process that has data would no
+            longer run.
+    """
+    _check_omitted(config, count)
+    if count == 1:
+        return [config]
+    check_ports(config)
+    first = replace(
+        config, cluster=replace(config.cluster, host=config.cluster.host or config.node_name)
+    )
+    advertised = parse_address(advertised_cluster_address(config))
+    configs = [first, *(_derive(first, advertised, number) for number in range(2, count + 1))]
+    _check_overlap(configs)
+    return configs
+
+
+def needed_processes(config: Config) -> int:
+    """Returns the lowest number of processes that the data directory allows."""
+    return max(_find_needed(config), default=1)
+
+
+def _process_name(config: Config, number: int) -> str:
+    return f"{config.node_name}-p{number}"
+
+
+def _derive(first: Config, advertised: Address, number: int) -> Config:
+    name, offset = _process_name(first, number), (number - 1) * WORKER_PORTS_EACH
+    try:
+        NAME.parse(name)
+    except ValueError:
+        raise InvalidConfiguration(
+            f"node-name is too long for several engine processes: {name!r} must be {NAME.syntax}"
+        ) from None
+    if name in dict(first.cluster.members):
+        raise InvalidConfiguration(
+            f"cluster.members lists {name}, which is the name of engine process {number} of "
+            f"{first.node_name}: list each machine once, by its node-name"
+        )
+    return replace(
+        first,
+        node_name=name,
+        bind_address=_shift(first.bind_address, offset, "bind-address"),
+        cluster=replace(
+            first.cluster,
+            bind_address=_shift(first.cluster.bind_address, offset, "cluster.bind-address"),
+            advertised_address=str(_shift(advertised, offset, "cluster.advertised-address")),
+        ),
+    )
+
+
+def _shift(address: Address, offset: int, key: str) -> Address:
+    if address.port + offset > PORT_MAX:
+        raise InvalidConfiguration(
+            f"{key} {address} is too high: each engine process uses the port {WORKER_PORTS_EACH} "
+            "above that of the previous one. Choose a lower port"
+        )
+    return Address(address.host, address.port + offset if address.port else 0)
+
+
+def _check_overlap(configs: list[Config]) -> None:
+    first = configs[0]
+    bind = first.cluster.bind_address
+    used = [
+        ("ingress.bind-address", first.ingress.bind_address),
+        ("admin.bind-address", first.admin.bind_address),
+        ("bind-address", first.bind_address),
+        ("cluster.bind-address", bind),
+        ("the metadata member", Address(bind.host, bind.port + 1)),
+    ]
+    for each in configs[1:]:
+        for address in (each.bind_address, each.cluster.bind_address):
+            for user, other in used:
+                if address.port and address.port == other.port and address.overlaps(other):
+                    raise InvalidConfiguration(
+                        f"engine process {each.node_name} needs {address}, which is used by "
+                        f"{user}: each process uses the ports {WORKER_PORTS_EACH} above the "
+                        "bind-address and cluster.bind-address of the previous one"
+                    )
+            used.append((each.node_name, address))
+
+
+def _check_omitted(config: Config, count: int) -> None:
+    """Checks that every process above ``count`` has been drained, if it ever joined."""
+    needed = {number: name for number, name in _find_needed(config).items() if number > count}
+    if needed:
+        drains = " and ".join(f"`perdure nodes drain {name}`" for name in needed.values())
+        raise InvalidConfiguration(
+            f"the number of engine processes can't be lowered to {count}, because the cluster "
+            f"may still need the data of {', '.join(needed.values())}. Start with "
+            f"--engine-processes {max(needed)}, run {drains}, and lower the number when `perdure "
+            "nodes describe` shows that nothing is left. If a node has already been removed from "
+            f"the cluster, delete its folder in {config.base_dir} instead"
+        )
+
+
+def _find_needed(config: Config) -> dict[int, str]:
+    names = {number: _process_name(config, number) for number in range(2, WORKERS_MAX + 1)}
+    return {number: name for number, name in names.items() if _is_needed(config.base_dir / name)}
+
+
+def _is_needed(folder: Path) -> bool:
+    try:
+        return (folder / MARKER).exists() and not (folder / DRAINED).exists()
+    except PermissionError:
+        return False  # the start reports that the data directory is inaccessible

@@ -1,0 +1,69 @@
+"""The status of the engine processes of one machine in a cluster, in memory that they share.
+
+A health check reaches an arbitrary process, but load balancers and rolling updates act on the whole
+machine. So each process publishes its status here, and reads that of the others before it responds.
+"""
+
+import mmap
+from collections.abc import Iterator, Sequence
+from enum import IntFlag
+
+from perdure.core.clock import Clock
+from perdure.core.limits import ENGINE_SILENCE_MS
+
+_SLOT_BYTES = 8
+_STATUS_BITS = 8
+
+
+class Status(IntFlag):
+    """The checks that a process passes."""
+
+    NONE = 0
+    SERVING = 1  # its ports are open, and it isn't stopping
+    READY = 2  # it has caught up with the cluster
+    HEALTHY = 4  # it passes the health check of the admin API
+
+
+class MachineStatus:
+    """One slot for each process. Create it before the processes are forked.
+
+    A slot is a single aligned word, so it needs no lock. It holds the time of the last report and
+    the status, or 0 while the process isn't running.
+    """
+
+    def __init__(self, names: Sequence[str], clock: Clock) -> None:
+        self.names = tuple(names)
+        self._clock = clock
+        self._slots = memoryview(mmap.mmap(-1, _SLOT_BYTES * len(names))).cast("Q")
+
+    def report(self, name: str, status: Status) -> None:
+        """Publishes the status of a running process."""
+        self._slots[self.names.index(name)] = self._now_ms() << _STATUS_BITS | status
+
+    def clear(self, name: str) -> None:
+        """Records that a process has exited."""
+        self._slots[self.names.index(name)] = 0
+
+    def find_failing(self, own: str, check: Status) -> str:
+        """Returns why a process other than ``own`` fails a check, or an empty string."""
+        for name, slot in self._others(own):
+            if not slot:
+                return f"engine process {name} is not running"
+            if self._is_silent(slot):
+                return f"engine process {name} is not responding"
+            if not slot & check:
+                return f"engine process {name} is not {str(check.name).lower()}"
+        return ""
+
+    def find_unresponsive(self, own: str) -> list[str]:
+        """Returns the other processes that are running but have stopped reporting."""
+        return [name for name, slot in self._others(own) if slot and self._is_silent(slot)]
+
+    def _others(self, own: str) -> Iterator[tuple[str, int]]:
+        return (each for each in zip(self.names, self._slots, strict=True) if each[0] != own)
+
+    def _is_silent(self, slot: int) -> bool:
+        return self._now_ms() - (slot >> _STATUS_BITS) > ENGINE_SILENCE_MS
+
+    def _now_ms(self) -> int:
+        return round(self._clock.monotonic() * 1000)
