@@ -21,6 +21,7 @@ x-store: &store
   AWS_SECRET_ACCESS_KEY: only-for-this-machine
 x-environment: &environment
   PERDURE_CLUSTER_NAME: compose
+  # PERDURE_ENGINE_PROCESSES: "4" # per container, to use more than one core
   PERDURE_CLUSTER__MEMBERS: "node-1=node-1:5123, node-2=node-2:5123, node-3=node-3:5123"
   PERDURE_CLUSTER__SECRET_FILE: /run/secrets/cluster
   PERDURE_ADMIN__ACCESS: open # only this machine can reach the port: remove it if you publish more

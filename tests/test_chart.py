@@ -39,6 +39,7 @@ def render(helm: Path, folder: Path, **values: Any) -> dict[tuple[str, str], Man
         "template",
         "perdure",
         CHART,
+        "--namespace=shop",
         "--values",
         folder / "values.json",
     ]
@@ -51,7 +52,29 @@ def render(helm: Path, folder: Path, **values: Any) -> dict[tuple[str, str], Man
 
 def test_chart_contains_manifests_unchanged(helm: Path, tmp_path: Path) -> None:
     base = [item for name in _BASE for item in documents(f"base/{name}.yaml")]
-    assert list(render(helm, tmp_path).values()) == base
+    assert list(render(helm, tmp_path, updatePolicy=False).values()) == base
+
+
+def test_update_policy_is_limited_to_the_namespace(helm: Path, tmp_path: Path) -> None:
+    made, name = render(helm, tmp_path), "perdure-updates-shop"
+    policy, _ = documents("base/update-policy.yaml")
+    assert made["ValidatingAdmissionPolicy", name]["spec"] == policy["spec"]
+    binding = made["ValidatingAdmissionPolicyBinding", name]["spec"]
+    assert binding["policyName"] == name
+    selector = binding["matchResources"]["namespaceSelector"]
+    assert selector == {"matchLabels": {"kubernetes.io/metadata.name": "shop"}}
+
+
+def test_zones_are_read_from_nodes(helm: Path, tmp_path: Path) -> None:
+    made = render(helm, tmp_path, zonesFromNodes=True, image={"tag": 7})
+    pod = made["StatefulSet", "perdure"]["spec"]["template"]["spec"]
+    (init,), (container,) = pod["initContainers"], pod["containers"]
+    assert init["image"] == container["image"] == "perdure:7"
+    assert {"name": "PERDURE_CLUSTER__ZONE_FILE", "value": "/run/zone/name"} in container["env"]
+    assert [each["name"] for each in container["volumeMounts"]] == ["data", "cluster", "zone"]
+    assert [each["name"] for each in pod["volumes"]] == ["cluster", "zone", "kubernetes"]
+    account = {"kind": "ServiceAccount", "name": pod["serviceAccountName"], "namespace": "shop"}
+    assert made["ClusterRoleBinding", "perdure-zones-shop"]["subjects"] == [account]
 
 
 def test_values_change_manifests(helm: Path, tmp_path: Path) -> None:
@@ -60,6 +83,7 @@ def test_values_change_manifests(helm: Path, tmp_path: Path) -> None:
         tmp_path,
         image={"repository": "registry.example.com/perdure", "tag": 7},
         replicas=5,
+        engineProcesses=4,
         storage={"size": "1Ti", "class": "fast-ssd"},
         resources={"limits": {"memory": "8Gi"}},
         snapshots={"destination": "s3://my-bucket/perdure", "path-style": True},
@@ -80,6 +104,7 @@ def test_values_change_manifests(helm: Path, tmp_path: Path) -> None:
         "PERDURE_SNAPSHOTS__DESTINATION": "s3://my-bucket/perdure",
         "PERDURE_SNAPSHOTS__PATH_STYLE": "true",
         "PERDURE_WORKER__TRIM_DELAY": "10s",
+        "PERDURE_ENGINE_PROCESSES": "4",
         "LIMIT": "1000000",
     }
     assert made["Secret", "perdure-cluster"]["stringData"] == {"secret": "secret"}

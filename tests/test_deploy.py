@@ -16,6 +16,7 @@ from tests.namespaces.compose import read_image
 from perdure.core.limits import WORKER_STOP_MS
 from perdure.node.config.model import Config
 from perdure.node.config.resolution import resolve
+from perdure.server.workers.worker_config import process_configs
 
 ROOT = Path(__file__).resolve().parent.parent
 DEPLOY = ROOT / "deploy"
@@ -108,6 +109,14 @@ def test_composed_nodes_form_one_cluster() -> None:
     assert all(config.cluster.bind_address.listen_host == "" for config in configs)
     urls = [config.ingress.advertised_address for config in configs]
     assert urls == [f"http://{name}:8080/" for name in nodes]  # services get it for streams
+
+
+def test_composed_nodes_can_run_several_engine_processes(tmp_path: Path) -> None:
+    text = (DEPLOY / "compose.yaml").read_text().replace("# PERDURE_ENGINE", "PERDURE_ENGINE")
+    environment = yaml.safe_load(text)["services"]["node-2"]["environment"]
+    config = config_of({**environment, "PERDURE_BASE_DIR": str(tmp_path)})
+    last = process_configs(config, config.engine_processes)[-1]
+    assert (last.node_name, last.cluster.advertised_address) == ("node-2-p4", "node-2:5153")
 
 
 def test_image_listens_on_ipv4_and_ipv6() -> None:

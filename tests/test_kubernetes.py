@@ -139,7 +139,9 @@ def test_ports_have_names_that_exist() -> None:
     assert nodes()["spec"]["serviceName"] in services
     used = {port["targetPort"] for spec in services.values() for port in spec["ports"]}
     (policy,) = documents("base/network-policy.yaml")
-    allowed = {port["port"] for rule in policy["spec"]["ingress"] for port in rule["ports"]}
+    *rules, between_nodes = policy["spec"]["ingress"]
+    assert between_nodes == {"from": [{"podSelector": policy["spec"]["podSelector"]}]}  # any port
+    allowed = {"nodes", "metadata", *(port["port"] for rule in rules for port in rule["ports"])}
     (monitor,) = documents("components/monitoring/pod-monitor.yaml")
     used |= {endpoint["port"] for endpoint in monitor["spec"]["podMetricsEndpoints"]}
     assert used == allowed == known
@@ -165,10 +167,18 @@ def test_disruption_budget_leaves_majority() -> None:
     assert budget["spec"]["maxUnavailable"] == 1
 
 
+def test_update_policy_applies_to_the_pods_of_the_nodes() -> None:
+    policy, binding = documents("base/update-policy.yaml")
+    name, spec = nodes()["metadata"]["name"], binding["spec"]
+    assert (spec["policyName"], spec["paramRef"]["name"]) == (policy["metadata"]["name"], name)
+    assert spec["matchResources"]["objectSelector"] == nodes()["spec"]["selector"]
+    assert "-" not in name  # the policy takes a pod's ordinal from after the first hyphen
+
+
 def test_images_have_tag_of_this_release() -> None:
     texts = [path.read_text() for path in KUBERNETES.rglob("*.yaml")]
     tags = re.findall(r"(?:image: perdure:|newTag: )([\w.]+)", "\n".join(texts))
-    assert len(tags) == 3
+    assert len(tags) == 4
     chart = yaml.safe_load((KUBERNETES.with_name("chart") / "Chart.yaml").read_text())
     assert {*tags, chart["version"], chart["appVersion"]} == {perdure.__version__}
 
@@ -213,6 +223,10 @@ def test_kustomize_builds_valid_manifests(kustomize: list[str], tmp_path: Path) 
     (stateful_set,) = [item for item in manifests if item["kind"] == "StatefulSet"]
     pod = stateful_set["spec"]["template"]["spec"]
     assert "affinity" not in pod
+    assert pod["initContainers"][0]["image"] == pod["containers"][0]["image"]
+    (binding,) = [item for item in manifests if item["kind"] == "ClusterRoleBinding"]
+    account = {"kind": "ServiceAccount", "name": pod["serviceAccountName"], "namespace": "perdure"}
+    assert binding["subjects"] == [account]
     variables = {each["name"]: each.get("value", "") for each in pod["containers"][0]["env"]}
     config = config_of({name: variables[name] for name in variables if "_TLS__" in name})
     names = list(variables)  # a value may name only what stands before it

@@ -4,6 +4,17 @@ image: { repository: perdure, tag: "" } # by default, the tag is the version of 
 # Three nodes at least. Drain a node before you remove it: docs/kubernetes.md.
 replicas: 3
 
+# Engine processes per pod. Each uses one CPU core, so raise `resources` to match. Drain a process before you lower it.
+engineProcesses: 1
+
+# Read each pod's zone from the labels of its machine. Kubernetes before 1.35 needs this for zones. It creates a
+# ServiceAccount, and a ClusterRole that can read Node objects.
+zonesFromNodes: false
+
+# Pause rolling updates while a pod is down. It creates a ValidatingAdmissionPolicy, which is cluster-scoped. Turn it
+# off only if an administrator has applied deploy/kubernetes/base/update-policy.yaml for you.
+updatePolicy: true
+
 storage: { size: 20Gi, class: "" } # by default, the storage class is that of your Kubernetes
 
 resources:

@@ -27,6 +27,7 @@ def run_chart() -> None:
         "snapshots.destination": "s3://my-bucket/chart",
         "storage.class": STORAGE_CLASS,
         "storage.size": "1Gi",
+        "zonesFromNodes": "true",
     }
     values |= {f"settings.{name}": value for name, value in STORE_SETTINGS.items()}
     values |= {f"secrets.credentials.{name}": value for name, value in STORE_KEYS.items()}
@@ -36,6 +37,10 @@ def run_chart() -> None:
     say("upgrading it")
     with nodes.calls("Shop"):
         _upgrade("image.tag=2")
+    say("adding a second engine process to each pod")
+    with nodes.calls("Shop"):
+        _upgrade("engineProcesses=2")
+        assert "perdure-2-p2" in nodes.status(), nodes.status()
     say("adding two nodes")
     with nodes.calls("Shop"):
         _upgrade("replicas=5")

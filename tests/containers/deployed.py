@@ -9,7 +9,15 @@ from tests.containers.charted import run_chart
 from tests.containers.components import run_components
 from tests.containers.engine import DOCKER
 from tests.containers.images import STORE
-from tests.containers.kubernetes import apply, get, kill_container, kubectl, load_images
+from tests.containers.kubernetes import (
+    ZONE,
+    apply,
+    get,
+    kill_container,
+    kubectl,
+    load_images,
+    signal_container,
+)
 from tests.containers.lab import LOGS, output, run, say, wait_for
 from tests.containers.nodes import Manifests, perdure, status, wait_updated
 from tests.containers.policies import run_policies
@@ -64,6 +72,7 @@ def _start(folder: Path) -> Manifests:
     manifests.create()
     wait_updated()
     run("kubectl", "--namespace=default", "rollout", "status", "deployment/greeter")
+    assert ZONE in status(), status()
     perdure("deployments", "register", "http://greeter.default:9080")
     return manifests
 
@@ -89,10 +98,20 @@ def _restarts(pod: str) -> int:
 
 
 def _upgrade(manifests: Manifests) -> None:
+    say("starting an upgrade while a node is frozen")
+    signal_container("perdure-0", "SIGSTOP")
+    kubectl("wait", "pod/perdure-0", "--for=condition=Ready=false", f"--timeout={_SECONDS}s")
+    manifests.use_image(_IMAGE, "next")
+    wait_for("a refused deletion", _is_update_paused, _SECONDS)
+    assert "deletionTimestamp" not in get("pod", "perdure-2")["metadata"]
+    signal_container("perdure-0", "SIGCONT")
     say("upgrading node by node")
     with nodes.calls():
-        manifests.use_image(_IMAGE, "next")
         wait_updated()
+
+
+def _is_update_paused() -> bool:
+    return "the update waits" in output("kubectl", "get", "events")
 
 
 def _read_stream() -> None:

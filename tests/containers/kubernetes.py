@@ -24,6 +24,7 @@ from tests.containers.lab import (
 from tests.containers.packages import PROGRAMS, install_conda, prepare_go
 
 STORAGE_CLASS = "fast-ssd"
+ZONE = "lab-a"
 _STATE = FOLDER / "kubernetes"
 _CONFIG = _STATE / "admin.json"
 _API = "https://127.0.0.1:6443"
@@ -134,9 +135,14 @@ def load_images(*names: str) -> None:
 
 def kill_container(pod: str) -> None:
     """Kills the processes of a pod's container, as ``kill -9`` does."""
+    signal_container(pod, "SIGKILL")
+
+
+def signal_container(pod: str, signal: str) -> None:
+    """Sends a signal to all processes of a pod's container."""
     (status,) = get("pod", pod)["status"]["containerStatuses"]
     container = status["containerID"].removeprefix("containerd://")
-    run(*_CONTAINERS, "tasks", "kill", "--signal", "SIGKILL", container)
+    run(*_CONTAINERS, "tasks", "kill", "--all", "--signal", signal, container)
 
 
 def _keep_inside() -> None:
@@ -175,6 +181,7 @@ def _start_control_plane(ip: str) -> None:
         "kube-controller-manager",
         *("kube-controller-manager", f"--kubeconfig={_CONFIG}", "--leader-elect=false"),
         *(f"--service-account-private-key-file={key}", f"--cert-dir={certificates}"),
+        "--use-service-account-credentials",  # the update policy recognises the controller by name
         f"--root-ca-file={certificates / 'apiserver.crt'}",
     )
     start("kube-scheduler", "kube-scheduler", f"--kubeconfig={_CONFIG}", "--leader-elect=false")
@@ -210,6 +217,7 @@ def _start_machine(ip: str) -> None:
         *("kubelet", f"--config={_STATE / 'kubelet.json'}", f"--kubeconfig={_CONFIG}"),
         *(f"--root-dir={_STATE / 'kubelet'}", f"--cert-dir={_STATE / 'certificates'}"),
         *(f"--hostname-override={_MACHINE}", f"--node-ip={ip}"),
+        f"--node-labels=topology.kubernetes.io/zone={ZONE}",
     )
     start(
         "kube-proxy",

@@ -15,14 +15,37 @@
 {{- if $values.oneMachine }}
 {{- $_ := unset $pod "affinity" }}
 {{- end }}
+{{- if $values.zonesFromNodes }}
+{{- include "perdure.zones" (dict "pod" $pod "root" .root) }}
+{{- end }}
 {{- /* Nodes read settings at their start, so a change starts new pods. */}}
 {{- with include "perdure.settings" .root }}
 {{- $_ := set $.spec.template.metadata "annotations" (dict "checksum/settings" (sha256sum .)) }}
 {{- end }}
 {{- end }}
 
+{{- /* Applies the patch of the component `zones` to the pod. It has no output. */}}
+{{- define "perdure.zones" }}
+{{- $pod := .pod }}
+{{- $container := first $pod.containers }}
+{{- $component := .root.Files.Get "zones/kustomization.yaml" | fromYaml }}
+{{- range fromYamlArray (first $component.patches).patch }}
+{{- $owner := contains "/containers/0/" .path | ternary $container $pod }}
+{{- $field := trimSuffix "/-" .path | base }}
+{{- if hasSuffix "/-" .path }}
+{{- $_ := set $owner $field (append (get $owner $field) .value) }}
+{{- else }}
+{{- $_ := set $owner $field .value }}
+{{- end }}
+{{- end }}
+{{- $_ := set (first $pod.initContainers) "image" $container.image }}
+{{- end }}
+
 {{- define "perdure.settings" }}
 {{- $settings := deepCopy .Values.settings }}
+{{- if ne (int .Values.engineProcesses) 1 }}
+{{- $_ := set $settings "PERDURE_ENGINE_PROCESSES" .Values.engineProcesses }}
+{{- end }}
 {{- range $name, $value := .Values.snapshots }}
 {{- $_ := set $settings (printf "PERDURE_SNAPSHOTS__%s" ($name | replace "-" "_" | upper)) $value }}
 {{- end }}

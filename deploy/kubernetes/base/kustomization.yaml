@@ -3,5 +3,6 @@ kind: Kustomization
 resources:
   - services.yaml
   - network-policy.yaml
+  - update-policy.yaml
   - nodes.yaml
   - disruptions.yaml

@@ -20,8 +20,7 @@ spec:
     - ports: [{ port: monitoring }]
       from:
         - namespaceSelector: {}
-    # Other nodes.
-    - ports: [{ port: nodes }, { port: metadata }]
-      from:
+    # Other nodes. Each engine process has its own port, and not all network plugins support ranges.
+    - from:
         - podSelector:
             matchLabels: { app.kubernetes.io/name: perdure }

@@ -6,7 +6,7 @@ metadata:
 spec:
   serviceName: perdure-nodes
   replicas: 3
-  # All three nodes must be up at the first start of the cluster.
+  # No node is ready without the others, so pods must start together. update-policy.yaml keeps updates safe.
   podManagementPolicy: Parallel
   # A node is ready once it has caught up. In this time, the others reconnect to it, before the next one
   # is updated.
@@ -82,7 +82,7 @@ spec:
             # The network policy protects the admin port. Without one, set `closed`, and use API keys.
             - name: PERDURE_ADMIN__ACCESS
               value: open
-            # Kubernetes sets this label from version 1.35 on. Before, it is empty: all nodes are in one zone.
+            # Kubernetes sets this label from version 1.35 on. For older versions, add the component `zones`.
             - name: PERDURE_CLUSTER__ZONE
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }

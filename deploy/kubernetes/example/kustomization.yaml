@@ -7,6 +7,7 @@ resources:
   - ../base
 components:
   - ../components/metadata-backup
+  - ../components/zones           # not needed from Kubernetes 1.35 on
   # - ../components/monitoring    # with the Prometheus Operator
   # - ../components/one-machine   # for trials with kind or minikube
   # - ../components/tls           # with cert-manager; after the others
@@ -21,6 +22,7 @@ configMapGenerator:
     literals:
       - PERDURE_SNAPSHOTS__DESTINATION=s3://my-bucket/perdure
       - PERDURE_SNAPSHOTS__REGION=eu-central-1
+      # - PERDURE_ENGINE_PROCESSES=4   # per pod; each needs a CPU core and its own memory
 
 patches:
   - target: { kind: StatefulSet, name: perdure }
