@@ -147,6 +147,14 @@ class Fabric:
         session = self._session(to)
         return session.peer if session is not None else None
 
+    def has_session_in_zone(self, address: str) -> bool:
+        """Returns whether a connected member of this node's own zone is at an address."""
+        own = self._zones.get(self._me.node)
+        return own is not None and any(
+            member.address == address and self._zones.get(node) == own and self._session(node)
+            for node, member in self._members.items()
+        )
+
     def queued_bytes(self, to: NodeId) -> int:
         session = self._session(to)
         return session.outbox.queued_bytes if session is not None else 0

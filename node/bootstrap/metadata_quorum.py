@@ -181,8 +181,14 @@ class MetadataMember:
             [*connections.values()],
             self._remote_members({name: at for name, at in spare.items() if name not in members}),
             [*connections],
-            has_own=self.own_member.inner is not None,
+            is_near=self._is_near,
         )
+
+    def _is_near(self, member: MemberConnection) -> bool:
+        """Returns whether a member remains reachable if another zone is cut off."""
+        if isinstance(member, RemoteMember):
+            return self._get_fabric().has_session_in_zone(member.address)
+        return self.own_member.inner is not None
 
     def _remote_members(self, members: Mapping[str, str]) -> list[MemberConnection]:
         others = [address for name, address in members.items() if name != self._me]

@@ -4,9 +4,9 @@ Each write has a number. If its response is lost, the write is repeated under th
 possibly at another member, and is executed only once. After the timeout its outcome is Unknown.
 Hints come from a long poll at one member; a new member hints at every key.
 
-A request goes to the node's own member first, or else to the member that answered last. If there is
-no response soon, it is also sent to the next member, and the first result counts. So a member that
-was cut off delays a request only briefly, and a slow one can still answer it.
+A request goes first to the node's own member, to one in its zone, or else to the one that answered
+last. If there is no response soon, it is also sent to the next member, and the first result counts.
+So a member that was cut off delays a request only briefly, and a slow one can still answer it.
 """
 
 import asyncio
@@ -88,6 +88,9 @@ class MemberConnection(Protocol):
         ...
 
 
+IsNear = Callable[[MemberConnection], bool]
+
+
 class RaftMetadata:
     """Implements ``Registers`` over connections to the members."""
 
@@ -96,7 +99,7 @@ class RaftMetadata:
         self._member_count = len(self._connections)
         self._names: Sequence[str] = ()
         self._current = 0  # the connection that answered last, and is asked for hints
-        self._has_own = False
+        self._is_near: IsNear = lambda _: False
         self._clock = clock
         self._client = entropy.bits(62)
         self._number = 0
@@ -112,18 +115,18 @@ class RaftMetadata:
         fallbacks: Sequence[MemberConnection] = (),
         names: Sequence[str] = (),
         *,
-        has_own: bool = False,
+        is_near: IsNear = lambda _: False,
     ) -> None:
         """Sends requests to these members from now on.
 
         ``fallbacks``: connections to nodes that may have a member. A member of a stopped quorum
         redirects, and the next one is tried. ``names``: display names of ``members``.
-        ``has_own``: the first member runs beside this node.
+        ``is_near`` selects the members that are always asked first, in their order.
         """
         self._connections = [*members, *fallbacks]
         self._member_count = len(members)
         self._names = names
-        self._has_own = has_own
+        self._is_near = is_near
         self._switch_to(0)
 
     # --- Registers --------------------------------------------------------------------------------
@@ -334,7 +337,8 @@ class RaftMetadata:
 
     def _by_preference(self) -> list[MemberConnection]:
         connections, current = self._connections, self._current
-        return [*connections[: self._has_own], *connections[current:], *connections[:current]]
+        near = filter(self._is_near, connections[: self._member_count])
+        return [*near, *connections[current:], *connections[:current]]
 
     def _prefer(self, connection: MemberConnection) -> None:
         """Asks this member first from now on, also for hints: the previous one may be cut off."""

@@ -28,15 +28,15 @@ class RemoteMember:
 
     def __init__(self, transport: Callable[[], Transport], address: str) -> None:
         self._transport = transport
-        self._address = address
+        self.address = address
 
     async def request(self, request: MemberRequest, timeout_s: float) -> MemberResponse:
         try:
             message = MetadataRequest(request)
-            return (await self._transport().request_at(self._address, message, timeout_s)).response
+            return (await self._transport().request_at(self.address, message, timeout_s)).response
         except PerdureError as error:
             raise MemberUnreachable(
-                f"the metadata member at {self._address} can't be reached: {error}"
+                f"the metadata member at {self.address} can't be reached: {error}"
             ) from error
 
 

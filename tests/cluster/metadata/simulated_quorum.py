@@ -191,7 +191,7 @@ class SimQuorum:
         own = [] if node == OUTSIDER else [_LocalMember(self, node)]
         client = RaftMetadata([], self.clock, self.entropy)
         names = [f"node-{node}"] * len(own) + others
-        client.set_members([*own, *members], names=names, has_own=bool(own))
+        client.set_members([*own, *members], names=names, is_near=own.__contains__)
         self._clients.append(client)
         return client
 

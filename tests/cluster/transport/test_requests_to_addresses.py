@@ -12,12 +12,13 @@ from tests.cluster.transport.fabric_harness import (
     StreamListener,
     gather,
     is_up,
+    on_sim,
     peer,
     until,
 )
 
 from perdure.cluster.protocol.message_codec import GUEST, Peer
-from perdure.cluster.transport.interface import Respond
+from perdure.cluster.transport.interface import PeerAddress, Respond
 from perdure.cluster.transport.network import FrameStream, Listener, Network
 from perdure.core.errors import Unreachable
 
@@ -107,3 +108,17 @@ def test_dialling_a_silent_process_can_be_cancelled(on: Run) -> None:
         await silent.aclose()
 
     on(check)
+
+
+@pytest.mark.parametrize(("zones", "is_near"), [("aa", True), ("ab", False), (("", ""), False)])
+def test_member_is_near_while_it_is_connected_in_the_same_zone(zones: str, is_near: bool) -> None:
+    async def check(harness: FabricHarness) -> None:
+        one, two = await harness.pair()
+        for member, zone in zip((one, two), zones, strict=True):
+            member.peer_address = PeerAddress(address=member.peer_address.address, zone=zone)
+        harness.connect(one, two)
+        assert one.fabric.has_session_in_zone(two.peer_address.address) is is_near
+        await two.fabric.aclose()
+        await until(lambda: not one.fabric.has_session_in_zone(two.peer_address.address))
+
+    on_sim(check)
