@@ -8,7 +8,7 @@ from typing import TypeVar
 from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.log_server_rpc import ask_replica
 from perdure.cluster.log.replication_sender import ReplicationSender
-from perdure.cluster.protocol.log_messages import ReadSegment, RepairSegment, SealSegment
+from perdure.cluster.protocol.log_messages import ReadSegment, Records, RepairSegment, SealSegment
 from perdure.cluster.protocol.log_types import Member, SealOk, SegmentParams
 from perdure.cluster.protocol.message_codec import Request
 from perdure.cluster.protocol.segment_recovery import (
@@ -152,12 +152,15 @@ class Recoverer:
             return found.records
         if self._sender is None:
             raise Unreachable(f"node {source.node} can't be reached")
-        stream = self._sender.transport.stream(
-            source.node, ReadSegment(*key, lower, upper, for_repair=True)
-        )
+        transport = self._sender.transport
+        request = ReadSegment(*key, lower, upper, for_repair=True)
+        chunk: Records | None
         try:
             async with asyncio.timeout(_TIMEOUT_S):
-                chunk = await first_of(stream)
+                try:
+                    chunk = await transport.request(source.node, request, _TIMEOUT_S)
+                except Unreachable:  # too large for the session, or an earlier release
+                    chunk = await first_of(transport.stream(source.node, request))
         except TimeoutError as late:
             raise Unreachable(f"node {source.node} doesn't respond") from late
         if chunk is None or chunk.first_offset != lower or not chunk.records:
