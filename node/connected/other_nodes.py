@@ -141,6 +141,7 @@ class OtherNodes:
             pid_namespace=request.pid_namespace,
             is_draining=request.is_draining,
             zone=request.zone,
+            relay_node=peer.node,
             relay_zone=relay.zone if relay is not None else "",
         )
         respond(self._transport.expect_pipe(self._accept(process, request.is_local)))

@@ -50,7 +50,8 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
     is_draining: bool = False
     pid_namespace: str = ""
     zone: str = ""  # empty if it is unknown
-    relay_zone: str = ""  # of the node that passes its connections on
+    relay_node: int = 0  # the node that passes its connections on
+    relay_zone: str = ""  # of that node
 
 
 class ConnectedProcesses:

@@ -55,6 +55,7 @@ class Workers:
         self, client: HttpClient, catalogue: Callable[[], Catalogue], clock: Clock, node: int
     ) -> None:
         self.processes: ConnectedProcesses | None = None
+        self.is_node_dead: Callable[[int], bool] = lambda node: False
         self.suspects = Suspects(self._isolate)
         self._client = client
         self._catalogue = catalogue
@@ -277,7 +278,8 @@ class Workers:
         """Asks all workers for their steps, and waits a moment for the answers."""
         await self._is_listening.wait()
         connected = self.processes.all() if self.processes is not None else []
-        asked = [self._run(self._ask(each.id, [on_claims])) for each in connected]
+        requests = {each.id: self._run(self._ask(each.id, [on_claims])) for each in connected}
+        asked = [request for id, request in requests.items() if not self._is_stranded(id)]
         if asked and not self._is_any_expected_back():
             await asyncio.wait(asked, timeout=CLAIMS_WAIT_MS / 1000)
             # Just after a start, the other workers may have yet to reconnect.
@@ -288,8 +290,13 @@ class Workers:
     def _is_any_expected_back(self) -> bool:
         """Returns whether a worker is reconnecting, as when the old leader was relaying for it."""
         departed = self.processes.departed() if self.processes is not None else []
-        states = (self.state_of(self.describe(id, ""), CONNECTED_RETURN_MS) for id in departed)
-        return WorkerState.ABSENT in states
+        expected = (self.describe(id, "") for id in departed if not self._is_stranded(id))
+        return WorkerState.ABSENT in (self.state_of(each, CONNECTED_RETURN_MS) for each in expected)
+
+    def _is_stranded(self, id: str) -> bool:
+        """Returns whether a worker belongs to a dead node, its only way to reach this one."""
+        found = self.processes.find(id) if self.processes is not None else None
+        return found is not None and found.is_reserve and self.is_node_dead(found.relay_node)
 
     async def _ask(self, id: str, subscribers: list[OnClaims]) -> None:
         worker = self.describe(id, "")

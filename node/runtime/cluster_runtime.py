@@ -23,6 +23,7 @@ from perdure.cluster.log.takeover import Takeover
 from perdure.cluster.metadata.register_store import Registers
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.disk_generation import StartDecision
+from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.log_replica import ReplicaCore
 from perdure.cluster.protocol.log_types import Member, NodeId, Writer
 from perdure.cluster.protocol.message_codec import Peer
@@ -323,6 +324,9 @@ class ClusterRuntime:
     def present_nodes(self) -> list[NodeId]:
         state = self.plane.detector.state
         return [node for node in self.plane.membership.members() if not state(node).is_gone]
+
+    def is_node_dead(self, node: int) -> bool:
+        return self.plane.detector.state(NodeId(node)) is NodeState.DEAD
 
     def older_nodes(self, version: int) -> list[str]:
         return self.plane.older_nodes(version)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from msgspec.structs import replace
 
@@ -93,6 +93,7 @@ class ConnectedPrograms:
         )
         if others is not None:
             others.watch(self.processes.inform)
+            workers.is_node_dead = cast("ClusterRuntime", runtime).is_node_dead
 
     def accept(self, process: Process, is_local: bool) -> Callable[[asyncio.Transport], None]:
         """Returns what uses the connection of a process that another node passes on.

@@ -12,7 +12,6 @@ from tests.cluster.transport.fabric_harness import (
     StreamListener,
     gather,
     is_up,
-    on_sim,
     peer,
     until,
 )
@@ -111,7 +110,9 @@ def test_dialling_a_silent_process_can_be_cancelled(on: Run) -> None:
 
 
 @pytest.mark.parametrize(("zones", "is_near"), [("aa", True), ("ab", False), (("", ""), False)])
-def test_member_is_near_while_it_is_connected_in_the_same_zone(zones: str, is_near: bool) -> None:
+def test_member_is_near_while_it_is_connected_in_the_same_zone(
+    on: Callable[[Check], None], zones: str, is_near: bool
+) -> None:
     async def check(harness: FabricHarness) -> None:
         one, two = await harness.pair()
         for member, zone in zip((one, two), zones, strict=True):
@@ -121,4 +122,4 @@ def test_member_is_near_while_it_is_connected_in_the_same_zone(zones: str, is_ne
         await two.fabric.aclose()
         await until(lambda: not one.fabric.has_session_in_zone(two.peer_address.address))
 
-    on_sim(check)
+    on(check)

@@ -4,9 +4,11 @@ import asyncio
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from msgspec.structs import replace
 
 from perdure.core.clock import SystemClock
 from perdure.node.connected import workers as workers_module
+from perdure.node.connected.processes import Process
 from perdure.node.connected.workers import Workers
 
 
@@ -43,6 +45,45 @@ def test_new_leader_waits_for_a_worker_that_has_just_lost_its_connection(
         for _ in range(100):
             await asyncio.sleep(0)
         assert is_over.is_set() is has_said_goodbye
+        workers.close()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+@pytest.mark.parametrize(
+    ("is_supervised", "is_dead", "waits"),
+    [(True, True, False), (True, False, True), (False, True, True)],
+)
+def test_new_leader_does_not_wait_for_the_supervised_workers_of_a_dead_node(
+    is_connected: bool,
+    is_supervised: bool,
+    is_dead: bool,
+    waits: bool,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    own = Process(id="own", machine="m", pid=1, deployment="d", caller="", since_ms=0)
+    silent = replace(own, id="silent", is_relayed=True, is_reserve=is_supervised, relay_node=2)
+
+    async def ask(id: str, _: object) -> None:
+        if id == "silent":
+            await asyncio.Event().wait()
+
+    async def scenario() -> None:
+        workers, is_over = Workers(Mock(), Mock(), SystemClock(), 1), asyncio.Event()
+        workers.processes = processes = Mock(find={"own": own, "silent": silent}.get)
+        processes.all.return_value = [own, silent] if is_connected else [own]
+        processes.departed.return_value = [] if is_connected else ["silent"]
+        processes.has_room.return_value = processes.has_said_goodbye.return_value = False
+        workers.is_node_dead = lambda node: is_dead and node == 2
+        monkeypatch.setattr(workers, "_ask", ask)
+        monkeypatch.setattr(workers_module, "CLAIMS_WAIT_MS", 0)
+        workers.on_listening()
+        monkeypatch.setattr(workers_module, "CLAIMS_WAIT_MS", 600_000)
+        workers.subscribe(Mock(), is_over.set)
+        for _ in range(100):
+            await asyncio.sleep(0)
+        assert is_over.is_set() is not waits
         workers.close()
 
     asyncio.run(scenario())
