@@ -52,10 +52,12 @@ class MessageFilter:
         self._clock = clock
         self._stickiness_s = stickiness_s
         self._leader_seen_at = -stickiness_s
+        self._conflict_term = 0  # of a leader whose log contradicts this member's, until repaired
 
     def outgoing(self, message: dict[str, Any]) -> PeerMessage:
         """Converts a message of the library, and adds the fields that it lacks."""
-        return from_library(message, self._raft.term(), self._raft.dump_end())
+        converted = from_library(message, self._raft.term(), self._raft.dump_end())
+        return self._skip_conflicts(converted) if isinstance(converted, Position) else converted
 
     def incoming(self, peer: int, message: PeerMessage) -> dict[str, Any] | None:
         """Converts a peer's message for the library. Returns None if a rule drops it."""
@@ -69,6 +71,7 @@ class MessageFilter:
             case Append():
                 self._note_leader(message.term)
                 self._check_applied(message)
+                self._note_conflict(message)
                 message = self._skip_known_entries(message)
             case DumpChunk():
                 self._note_leader(message.term)
@@ -143,6 +146,25 @@ class MessageFilter:
         return msgspec.structs.replace(
             message, previous_index=index, previous_term=term, entries=message.entries[known:]
         )
+
+    def _note_conflict(self, message: Append) -> None:
+        if message.previous_index is not None and message.term >= self._raft.term():
+            held = self._raft.entry_term(message.previous_index)
+            if held is not None and held != message.previous_term:
+                self._conflict_term = message.term
+
+    def _skip_conflicts(self, response: Position) -> Position:
+        """Asks for all uncommitted entries again, once one of them has contradicted the leader.
+
+        The library goes back by one entry per round trip, and starts over whenever the leader sends
+        two messages in a row. In a busy quorum, a former leader would never catch up.
+        """
+        if response.success:
+            self._conflict_term = 0
+        if not response.reset or response.term != self._conflict_term:
+            return response
+        committed = max(self._raft.commit_index(), self._raft.applied_index())
+        return msgspec.structs.replace(response, next_index=min(response.next_index, committed + 1))
 
     def _note_leader(self, term: int) -> None:
         if term >= self._raft.term():

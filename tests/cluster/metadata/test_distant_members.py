@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable
+from contextlib import suppress
 
 import pytest
 from tests.cluster.metadata.simulated_quorum import OUTSIDER, SimQuorum, run_scenario
@@ -9,6 +10,7 @@ from tests.cluster.metadata.simulated_quorum import OUTSIDER, SimQuorum, run_sce
 from perdure.cluster.metadata.raft.member_api import GetStatus, StatusResponse
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.cluster.protocol.log_types import NodeId
+from perdure.core.errors import MetadataUnavailable
 
 
 async def _move_apart(quorum: SimQuorum, round_trip_ms: int) -> NodeId:
@@ -105,3 +107,34 @@ def test_writes_resume_after_the_zone_of_the_leader_is_cut_off(
     for seed in range(20 if round_trip_ms == 40 else 5):
         run_scenario(seed, scenario)
     assert max(found) < seconds_max
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("round_trip_ms", [40, 250])
+def test_former_leader_replaces_its_uncommitted_entries_while_the_quorum_is_busy(
+    round_trip_ms: int,
+) -> None:
+    async def keep_reading(quorum: SimQuorum, node: NodeId) -> None:
+        client = quorum.client(node)
+        while True:
+            with suppress(MetadataUnavailable):
+                await client.get("key")
+
+    async def scenario(quorum: SimQuorum) -> None:
+        leader = await _move_apart(quorum, round_trip_ms)
+        readers = []
+        for node in quorum.nodes * 2:
+            readers.append(asyncio.ensure_future(keep_reading(quorum, node)))
+            await asyncio.sleep(0.013)
+        _cut_off(quorum, leader)
+        await asyncio.sleep(3)
+        quorum.network.heal()
+        target = max([(await _status(quorum, node)).applied_index for node in quorum.nodes])
+        await asyncio.sleep(2 + 8 * round_trip_ms / 1000)
+        applied = (await _status(quorum, leader)).applied_index
+        for reader in readers:
+            reader.cancel()
+        await asyncio.wait(readers)
+        assert applied >= target
+
+    run_scenario(4, scenario)
