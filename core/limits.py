@@ -78,6 +78,9 @@ COMPACTION_URGENT_INTERVAL_MS = 5_000
 # Number of partitions: the default of a single node, and the most that can be configured.
 PARTITIONS_SINGLE_NODE = 8
 PARTITIONS_MAX = 4096
+# With more partitions than a single node's default, each waits longer to batch its background
+# work, up to this factor. A node then does about as much of that work as with the default.
+BATCH_DELAY_FACTOR_MAX = 3
 # A memtable of this size is flushed, and a smaller one after the interval. A busy node needs twice
 # this size per partition more memory than an idle one.
 MEMTABLE_FLUSH_BYTES = 768 * KIB

@@ -60,19 +60,21 @@ class FollowerPorts(msgspec.Struct, frozen=True, kw_only=True):
     """The sources of a follower. Without ``transport`` it reads only the local replica.
 
     ``has_only_tables``: True if a record is in the tables of other replicas, and on none of some
-    disks that can't be read now.
+    disks that can't be read now. ``delay_factor`` multiplies the wait for further records.
     """
 
     metadata: MetadataStore
     server: LogServer
     transport: Transport | None = None
     has_only_tables: Callable[[int, tuple[Member, ...]], bool] = lambda _lsn, _disks: False
+    delay_factor: float = 1
 
 
 class _News:
     """Wakes a follower: a little after new records, so that it applies several together, or now."""
 
-    def __init__(self) -> None:
+    def __init__(self, delay_s: float) -> None:
+        self._delay_s = delay_s
         self._loop = asyncio.get_running_loop()
         self._waiting: asyncio.Future[None] | None = None
         self._gathering: asyncio.TimerHandle | None = None
@@ -84,7 +86,7 @@ class _News:
         if self.is_urgent:
             self.wake()
         elif self._gathering is None:
-            self._gathering = self._loop.call_later(READER_GATHER_MS / 1000, self.wake)
+            self._gathering = self._loop.call_later(self._delay_s, self.wake)
 
     def wake(self) -> None:
         """Ends the wait, or the next one if the follower is busy."""
@@ -126,7 +128,7 @@ class Follower:
         self._ports = ports
         self._core = ReaderCore(partition, next_lsn, ports.server.member, epoch)
         self._meta: PartitionMeta
-        self._news = _News()
+        self._news = _News(ports.delay_factor * READER_GATHER_MS / 1000)
         self._watching: tuple[SegmentKey, Callable[[], object]] | None = None
         self._polled = 0
         # The local replica hears nothing of records that it missed long ago, unless more follow.

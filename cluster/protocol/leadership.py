@@ -332,6 +332,13 @@ class LeadershipCore:
 
     def _claim_if_vacant(self, now: int, draw: float) -> list[Effect]:
         """Claims a partition without a leader, after a nomination or when its turn has come."""
+        reason = self._vacancy_reason(now)
+        if reason is None:
+            self._vacant_since = None
+            return []
+        if self._vacant_since is None:
+            self._vacant_since = now
+            self._wait_ms = NOMINATION_GRACE_MS + int(CLAIM_RANK_WAIT_MS * (self._rank() + draw))
         can_claim = (
             self.state is ReplicaState.FOLLOWING
             and self._is_eligible()
@@ -340,13 +347,6 @@ class LeadershipCore:
             and now >= self._backoff_until
             and not self._is_offer_pending(now)
         )
-        reason = self._vacancy_reason(now)
-        if reason is None:
-            self._vacant_since = None
-            return []
-        if self._vacant_since is None:
-            self._vacant_since = now
-            self._wait_ms = NOMINATION_GRACE_MS + int(CLAIM_RANK_WAIT_MS * (self._rank() + draw))
         is_nominated = self._nominated_epoch == self.meta.epoch and now < self._nominated_until
         if can_claim and (is_nominated or now - self._vacant_since >= self._wait_ms):
             return self._claim(self.meta.epoch, reason)

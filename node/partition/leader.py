@@ -157,6 +157,7 @@ class Leader:
             ),
             lambda target, sequence: self._propose_own(TrimOutbox(target, sequence)),
             lambda target, sequence: self._route_dropped(processor.partition, target, sequence),
+            processor.batch_delay_factor**2,  # each pair of partitions is trimmed separately
         )
         self.lost_call_scan = LostCallScan(store, processor.partition_count, self._propose_own)
         self.pool_scan = PoolScan(store, self._propose_own)

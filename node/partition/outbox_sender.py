@@ -57,6 +57,7 @@ class OutboxSender:
 
     ``deliver`` sends a message. ``trim`` proposes to delete acknowledged messages.
     ``report_dropped`` informs a partition that messages up to a sequence no longer exist.
+    ``delay_factor`` multiplies the delay before a trim.
     """
 
     def __init__(
@@ -65,11 +66,13 @@ class OutboxSender:
         deliver: Deliver,
         trim: Callable[[int, int], None],
         give_up: Callable[[int, int], None],
+        delay_factor: float = 1,
     ) -> None:
         self._store = store
         self._deliver = deliver
         self._trim = trim
         self._report_dropped = give_up
+        self._trim_delay_s = delay_factor * OUTBOX_TRIM_INTERVAL_MS / 1000
         self._loop = asyncio.get_running_loop()
         self._channels: dict[int, _Channel] = {}
         self._untrimmed: dict[int, int] = {}
@@ -119,9 +122,7 @@ class OutboxSender:
         channel.sent = max(channel.sent, sequence)
         self._untrimmed[partition] = sequence
         if self._trim_timer is None:
-            self._trim_timer = self._loop.call_later(
-                OUTBOX_TRIM_INTERVAL_MS / 1000, self._trim_applied
-            )
+            self._trim_timer = self._loop.call_later(self._trim_delay_s, self._trim_applied)
         self._send_next(partition)
 
     def resend_later(self, partition: int, expected: int = 0) -> None:
@@ -227,6 +228,4 @@ class OutboxSender:
                 newest = max(sequence, self._untrimmed.get(partition, 0))
                 self._untrimmed[partition] = newest
         if self._untrimmed and not self._is_stopped:
-            self._trim_timer = self._loop.call_later(
-                OUTBOX_TRIM_INTERVAL_MS / 1000, self._trim_applied
-            )
+            self._trim_timer = self._loop.call_later(self._trim_delay_s, self._trim_applied)

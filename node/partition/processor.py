@@ -20,9 +20,11 @@ from perdure.core.executor import Executor
 from perdure.core.ids import PartitionId
 from perdure.core.invariant import InvariantViolation, invariant
 from perdure.core.limits import (
+    BATCH_DELAY_FACTOR_MAX,
     MEMTABLE_BYTES_MAX,
     MEMTABLE_FLUSH_BYTES,
     MEMTABLE_FLUSH_INTERVAL_MS,
+    PARTITIONS_SINGLE_NODE,
 )
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import Action, Outcome
@@ -104,6 +106,10 @@ class Processor:
     ) -> None:
         self.partition = partition
         self.partition_count = partition_count
+        # Multiplies the delays of flushes, outbox trims and followers, which no caller waits for.
+        self.batch_delay_factor = min(
+            max(partition_count / PARTITIONS_SINGLE_NODE, 1), BATCH_DELAY_FACTOR_MAX
+        )
         self.store = store
         self.leader: LeaderDuties | None = None
         self.on_comparison: Callable[[int, Snapshot], None] | None = None
@@ -407,7 +413,7 @@ class Processor:
             self._flush_timer = self._loop.call_later(_FLUSH_DELAY_SECONDS, self._on_flush_timer)
         elif self._flush_timer is None and self.store.is_dirty():
             self._flush_timer = self._loop.call_later(
-                MEMTABLE_FLUSH_INTERVAL_MS / 1000, self._on_flush_timer
+                self.batch_delay_factor * MEMTABLE_FLUSH_INTERVAL_MS / 1000, self._on_flush_timer
             )
 
     def _on_flush_timer(self) -> None:

@@ -66,6 +66,7 @@ class LogTrimmer:
         self._plane = ports.plane
         self._cores: dict[tuple[int, int], TrimCore] = {}
         self._gone_since: dict[NodeId, int] = {}
+        self._lag_bytes = 0
 
     async def run(self, recycle: Callable[[], None]) -> None:
         """Checks all led partitions at intervals, until cancelled.
@@ -77,6 +78,9 @@ class LogTrimmer:
             self._update_gone_nodes()
             led = self._plane.leaderships.led()
             self._cores = {term: core for term, core in self._cores.items() if term in led}
+            # The size of this node's whole log stands for the lag: all partitions share the disk.
+            is_full = self._ports.is_disk_full()
+            self._lag_bytes = DEAD_REPLICA_LAG_BYTES_MAX + 1 if is_full else self._ports.log_bytes()
             for partition, epoch in led:
                 try:
                     await self._trim_partition(partition, epoch)
@@ -140,9 +144,6 @@ class LogTrimmer:
     def _durability(self, node: NodeId, partition: int, domain: str | None) -> ReplicaDurability:
         gone_since = self._gone_since.get(node)
         dead_ms = self._now() - gone_since if gone_since is not None else None
-        # The size of this node's whole log stands for the lag: all partitions share the disk.
-        is_full = self._ports.is_disk_full()
-        lag_bytes = DEAD_REPLICA_LAG_BYTES_MAX + 1 if is_full else self._ports.log_bytes()
         detector = self._plane.detector
         run = detector.writer(node)
         report = detector.replica_report(run, partition) if run is not None else None
@@ -150,7 +151,7 @@ class LogTrimmer:
             node=node,
             durable_lsn=report.durable_lsn if report is not None else 0,
             dead_ms=dead_ms,
-            lag_bytes=lag_bytes,
+            lag_bytes=self._lag_bytes,
             domain=domain,
         )
 

@@ -272,6 +272,7 @@ class PartitionReplica:
             metadata=ports.metadata,
             server=ports.log_server,
             transport=ports.transport,
+            delay_factor=self._processor.batch_delay_factor,
             has_only_tables=partial(ports.has_only_tables, self._partition),
         )
         # Records that are committed here already must be applied first, or they are read twice.

@@ -2,11 +2,14 @@
 
 import asyncio
 import errno
+import random
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
 import pytest
+from tests.sim.loop import SimLoop, run
+from tests.sim.ports import SimExecutor
 
 from perdure.core.errors import DataDirectoryTooNew, DiskFull, PartitionUnavailable
 from perdure.core.hashing import key_partition_key
@@ -27,6 +30,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor
 from perdure.proto.frames import MessageType
 from perdure.storage.kv_store import LmdbStore
+from perdure.storage.memory import MemoryStore
 from perdure.storage.wal_format import Record
 
 T = TypeVar("T")
@@ -138,6 +142,24 @@ def test_record_of_later_release_stops_node(tmp_path: Path) -> None:
         env.close()
 
     asyncio.run(work())
+
+
+@pytest.mark.parametrize(("partition_count", "seconds"), [(1, 1), (8, 1), (24, 3), (4096, 3)])
+def test_more_partitions_flush_less_often(partition_count: int, seconds: int) -> None:
+    async def work(loop: SimLoop) -> None:
+        store = PartitionStore(MemoryStore(), b"f" * 16, 0)
+        thread = SimExecutor(random.Random(0), delay_ms_max=1)
+        processor = Processor(
+            PartitionId(0), partition_count, store, thread, lambda *_: None, pytest.fail
+        )
+        processor.replay([_announcement()])
+        processor._schedule_flush()
+        await asyncio.sleep(seconds - 0.1)
+        assert store.durable_lsn == 0
+        await asyncio.sleep(0.2)
+        assert store.durable_lsn == 1
+
+    run(0, work)
 
 
 def _processor(
