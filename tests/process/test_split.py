@@ -9,15 +9,17 @@ import json
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from tests.process.calls import request
 from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
-from tests.process.processes import ServerProcess
+from tests.process.processes import ServerProcess, watch
 from tests.process.programs import CELL
 from tests.process.test_restore import perdure
+from tests.process.test_stream_subscriptions import Client, work, write
 
 pytestmark = pytest.mark.long
 
@@ -147,3 +149,45 @@ def test_cluster(tmp_path: Path) -> None:
     finally:
         run.close()
     assert not run.violations
+
+
+def test_stream_subscription_from_a_node_into_a_cluster(tmp_path: Path) -> None:
+    old, split = f"file://{tmp_path}/old", f"file://{tmp_path}/split"
+    server = ServerProcess(tmp_path, flags=("--set", f"snapshots.destination={old}"))
+    cluster = ClusterServers(tmp_path, {"PERDURE_CLUSTER__RESTORE_FROM": split})
+    cluster.partition_count = _PARTITIONS
+
+    async def subscribe() -> None:
+        await server.wait_healthy(_DEADLINE_SECONDS)
+        client = Client(SimpleNamespace(nodes=[server]))
+        await client.send("PUT", "/perdure/streams/wakes", [])
+        wanted = {"type": "pull-wake", "pattern": "log/*", "wake_stream": "wakes"}
+        made = await client.send("PUT", "/perdure/streams/__ds/subscriptions/all", wanted)
+        assert made.status == 201, made
+        await asyncio.gather(*(write(client, number) for number in range(3)))
+
+    async def consume() -> None:
+        await cluster.wait_healthy(_DEADLINE_SECONDS)
+        client, seen = Client(cluster), set[str]()
+
+        async def count() -> int:
+            return len(seen)
+
+        async with asyncio.timeout(_DEADLINE_SECONDS), asyncio.TaskGroup() as group:
+            group.create_task(work(client, seen))  # ends when it has read all six streams
+            await watch(count, lambda found: found == 90, _DEADLINE_SECONDS, str)
+            for number in range(3, 6):
+                group.create_task(write(client, number))
+
+    try:
+        server.start()
+        asyncio.run(subscribe())
+        perdure("snapshots", "create", "--admin-url", f"http://127.0.0.1:{server.admin_port}")
+        server.kill()
+        where = ("--destination", old, "--to", split, "--work-dir", str(tmp_path))
+        perdure("snapshots", "split", *where, "--partitions", str(_PARTITIONS))
+        cluster.start()
+        asyncio.run(consume())
+    finally:
+        server.close()
+        cluster.close()

@@ -1,20 +1,31 @@
 """Tests when a leader's term begins and ends."""
 
 import asyncio
+from functools import partial
 
 import pytest
+from tests.sim import simulated_node
 from tests.sim.loop import SimLoop, run
 from tests.sim.simulated_node import HEALED, NodeLife, SimulatedNode
 
-from perdure.core.errors import PerdureError
+from perdure.core.errors import PerdureError, ReadOnly
 from perdure.core.ids import make_invocation_id, partition_of
 from perdure.engine.actions import Existing, LeaderAnnounced, Outcome
 from perdure.engine.commands import AdoptRules, Invoke, Kill, TrimOutbox
 from perdure.engine.endings import KILLED
-from perdure.engine.tables.invocations import Flow, HandlerKind, Source, SourceKind, Target
+from perdure.engine.notifications import input_entry
+from perdure.engine.tables.invocations import (
+    Completed,
+    Flow,
+    HandlerKind,
+    Source,
+    SourceKind,
+    Target,
+)
 from perdure.engine.tables.pools import home_key
 from perdure.engine.tables.ruleset import Rule, rule_key
 from perdure.node.partition.leader import Leader
+from perdure.node.runtime.interfaces import RuntimeOptions
 
 _end_term = Leader._end_term
 
@@ -50,6 +61,49 @@ def test_old_announcement_does_not_restart_leadership(
         return is_leading
 
     assert run(1, work) is is_broken
+
+
+def test_read_only_leader_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One invocation is ready to run, and another one becomes due. Both wait for the next start."""
+    ids = [make_invocation_id(0, number) for number in (1, 2)]
+    target, source = Target("Worker", "go", None, HandlerKind.SERVICE), Source(SourceKind.INGRESS)
+    entry = input_entry([], b'[["run"]]')
+
+    async def work(loop: SimLoop) -> None:
+        node = SimulatedNode(1)
+        life = NodeLife(node, HEALED, loop)
+        await life.boot()
+        leader, accepted = life.host.partitions[0].leader, asyncio.Event()
+        leader.invoker.stop()
+        for id, at_ms in zip(ids, (0, life.clock.now_ms() + 5_000), strict=True):
+            call = Invoke(id, target, source, None, at_ms, None, 3_600_000, 0, entry)
+            leader.propose(call, 0, lambda _: accepted.set())
+        await accepted.wait()
+        await life.host.close()
+
+        with monkeypatch.context() as patched:
+            read_only = partial(RuntimeOptions, is_read_only=True)
+            patched.setattr(simulated_node, "RuntimeOptions", read_only)
+            life = NodeLife(node, HEALED, loop)
+            await life.boot()
+        local = life.host.partitions[0]
+        lsn = local.processor.store.applied_lsn
+        life.host.on_catalogue_change()
+        await asyncio.sleep(10)
+        assert local.leader.is_leading and local.processor.store.applied_lsn == lsn
+        assert local.leader.invoker.load == (0, 0)
+        with pytest.raises(ReadOnly):
+            local.leader.propose(Kill(ids[0]), 0, lambda _: None)
+        await life.host.close()
+
+        life = NodeLife(node, HEALED, loop)
+        await life.boot()
+        await asyncio.sleep(10)
+        invocations = life.host.partitions[0].processor.store.invocations
+        assert [type(invocations.get(id)) for id in ids] == [Completed, Completed]
+        await life.host.close()
+
+    run(1, work)
 
 
 def test_client_learns_that_its_undecided_call_was_killed() -> None:
