@@ -60,8 +60,8 @@ def continue_on_node(config: Config, zone: str, clock: Clock, entropy: Entropy) 
         raise InvalidConfiguration(
             "the metadata is in etcd: make etcd available, then run this command without --offline"
         )
-    metadata_restore.check_metadata_location(config)
     stored = _read_own_copy(config, entropy)
+    metadata_restore.check_metadata_location(config)
     continued = continue_registers(stored.registers, zone)
     if config.node_name in continued.removed:
         raise MembershipRefused(
