@@ -123,13 +123,15 @@ def _down_domains(status: ClusterStatus) -> list[Domain]:
 
 
 def _of_cut_off(status: ClusterStatus, own: Domain) -> Problem:
-    zones = [str(zone) for zone in find_zones(status) if not zone.nodes & own.nodes]
-    others = list_names(zones) if own.level == "zone" else "all other hosts"
+    zones = [zone.name for zone in find_zones(status) if zone != own]
+    others = f"zones {list_names(zones)} are" if len(zones) > 1 else f"zone {''.join(zones)} is"
+    if own.level == "host":
+        others = "all other hosts are"
     left = last_zone(status)
     return Problem(
         Severity.CRITICAL,
         f"{status.name_of(status.seen_by)}, which reports this, can't reach any node outside "
-        f"{own}: either {own} is cut off, or there is an outage in {others}",
+        f"{own}: either {own} is cut off, or {others} down",
         f"run `perdure cluster status` on a node outside {own}. If that works, repair the network "
         "and change nothing here. Otherwise start the nodes that are down"
         + (f". {_continue_in(left)}" if left is not None else ""),
@@ -145,7 +147,16 @@ def _continue_in(zone: Domain) -> str:
 
 def _of_zone_quorum(status: ClusterStatus, risks: dict[Domain, Risks]) -> Iterator[Problem]:
     zones = find_zones(status)
-    if not zones and status.cluster.continued_in:
+    left = {node.value.zone for node in nodes_in_use(status)} - {""}
+    if len(left) == 1 and status.cluster.zone_quorum is ZoneQuorum.ON:
+        (zone,) = left
+        yield Problem(
+            Severity.CRITICAL,
+            f"only zone {zone} has usable disks. Writes wait, because each record must be stored "
+            "in two zones",
+            f"add nodes in another zone, or run: perdure cluster continue-in-zone {zone}",
+        )
+    elif not zones and status.cluster.continued_in:
         yield Problem(
             Severity.WARNING,
             f"the cluster continues in zone {status.cluster.continued_in} alone: losing that zone "
@@ -210,6 +221,9 @@ def _reduce_risks(status: ClusterStatus, domain: Domain, risks: Risks) -> str:
     nodes = [node.value for node in nodes_in_use(status)]
     hosts = {value.host_name for value in nodes}
     count = len(find_zones(status) if domain.level == "zone" else hosts)
+    down = [each for each in _down_domains(status) if each.level == domain.level]
+    if down and count - len(down) <= 2 < count:
+        return f"start the nodes of {list_names(map(str, down))}: copies then move back to them"
     steps: list[str] = []
     if Impact.RECORDS_LOST in risks and status.zone_quorum in _WITHOUT_ZONE_QUORUM:
         steps += ["see the advice about the zone quorum"] * (domain.level == "zone")

@@ -32,8 +32,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         MEMBERS,
         "Names and addresses of the first nodes. List an odd number, and the same on every node. "
         "An address is the node's `cluster.bind-address` as the other nodes reach it. These nodes "
-        "store the cluster's metadata, and use the next port after it for that, until `perdure "
-        "cluster voters` chooses others.",
+        "store the cluster's metadata, and use the next port after it for that, until the "
+        "cluster or `perdure cluster voters` chooses others.",
     )
     bind_address: Address = setting(
         Address("127.0.0.1", 5123), ADDRESS, "Address on which the node listens for other nodes."

@@ -204,6 +204,19 @@ def test_zone_whose_disks_are_marked_lost_is_no_longer_reported_as_down() -> Non
     assert not any("zone c" in problem.what for problem in found)
 
 
+def test_last_zone_is_told_how_to_continue_after_the_other_is_marked_lost() -> None:
+    seen = spread("a1 a2 b1", dead=(3,))
+    lost = replace(seen.nodes[2], value=mark_lost(seen.nodes[2].value))
+    found = find(replace(seen, nodes=(*seen.nodes[:2], lost)), "only zone a has usable disks")
+    assert found.severity is Severity.CRITICAL
+    assert found.advice.endswith("continue-in-zone a")
+
+
+def test_voters_crowded_by_an_outage_need_the_missing_zone() -> None:
+    seen = spread(SIX, voters=(1, 2, 4), dead=(3, 6))
+    assert find(seen, "losing zone a would leave").advice.startswith("start the nodes of zone c")
+
+
 def test_cluster_that_continues_in_one_zone_is_reported() -> None:
     seen = with_cluster(spread("a1 a2 a3", state=ZoneQuorumState.SINGLE_ZONE), continued_in="a")
     assert find(seen, "continues in zone a alone").severity is Severity.WARNING
