@@ -75,8 +75,11 @@ COMPACTION_BUSY_INTERVAL_MS = 600_000
 COMPACTION_URGENT_INTERVAL_MS = 5_000
 
 # --- Partition tables ---------------------------------------------------------------------------
-# Number of partitions: the default of a single node, and the most that can be configured.
+# Number of partitions: the defaults of a single node and of a cluster, and the most that can be
+# configured. The default of a cluster divides evenly among 3, 4, 6 or 12 nodes. With 24, calls with
+# a key would cost three nodes about 5 % more, because each batch in the log has fewer records.
 PARTITIONS_SINGLE_NODE = 8
+PARTITIONS_CLUSTER = 12
 PARTITIONS_MAX = 4096
 # With more partitions than a single node's default, each waits longer to batch its background
 # work, up to this factor. A node then does about as much of that work as with the default.
@@ -1358,7 +1361,7 @@ assert DISK_RESERVE_BYTES <= DISK_FREE_BYTES_MIN
 assert 3 * KEY_BYTES_MAX < HEADER_LIST_BYTES_MAX
 # Partition tables
 assert MEMTABLE_FLUSH_BYTES < MEMTABLE_BYTES_MAX
-assert PARTITIONS_SINGLE_NODE <= PARTITIONS_MAX
+assert PARTITIONS_SINGLE_NODE <= PARTITIONS_CLUSTER <= PARTITIONS_MAX
 # Replication
 assert DEFERRED_BYTES_MAX <= REPLICA_BACKLOG_BYTES_MAX
 assert DEFERRED_BYTES_MAX <= FABRIC_CHUNK_BYTES_MAX

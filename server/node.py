@@ -226,7 +226,7 @@ class Node:
         if not config.is_clustered:
             metadata = self._metadata = open_metadata(self._storage, disk)
             names = (config.cluster_name, config.node_name)
-            count = config.worker.partition_count
+            count = config.initial_partition_count
             return metadata, await establish_identity(disk, metadata, self._entropy, names, count)
         from perdure.node.bootstrap.cluster_bootstrap import ClusterBootstrap
 

@@ -451,7 +451,7 @@ class ClusterBootstrap:
             format=CLUSTER_FORMAT_VERSION,
             name=self._config.cluster_name,
             fingerprint=fingerprint,
-            partition_count=self._config.worker.partition_count,
+            partition_count=self._config.initial_partition_count,
             replication=cluster.replication,
             partition_replicas=cluster.partition_replicas,
         )
@@ -475,6 +475,12 @@ class ClusterBootstrap:
             thread.close()
         await registers.import_registers(restored_registers(source, document, wanted))
         failpoint("restore.filled")
+        if (self._config.worker.partition_count or 0) > len(document.members):
+            log.warning(
+                "cluster.restored.partitions",
+                partitions=len(document.members),
+                next_step="to get more, restore the result of `perdure snapshots split`",
+            )
         log.info("cluster.restored", fingerprint=wanted.fingerprint, set=document.name)
 
     # --- Transport ------------------------------------------------------------------------------

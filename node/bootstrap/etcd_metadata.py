@@ -83,7 +83,7 @@ async def provision_cluster(config: Config, clock: Clock, entropy: Entropy) -> C
         format=CLUSTER_FORMAT_VERSION,
         name=config.cluster_name,
         fingerprint=f"{entropy.bits(128):032x}",
-        partition_count=config.worker.partition_count,
+        partition_count=config.initial_partition_count,
         replication=cluster.replication,
         partition_replicas=cluster.partition_replicas,
     )

@@ -16,6 +16,7 @@ from perdure.cluster.protocol.trim_policy import DurabilityMode
 from perdure.core.limits import (
     KIB,
     MESSAGE_BYTES_MAX,
+    PARTITIONS_CLUSTER,
     PARTITIONS_MAX,
     PARTITIONS_SINGLE_NODE,
     QUERY_MEMORY_BYTES,
@@ -175,11 +176,13 @@ class AdminConfig(msgspec.Struct, frozen=True, kw_only=True):
 class WorkerConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Partitions and their logs."""
 
-    partition_count: int = setting(
-        PARTITIONS_SINGLE_NODE,
-        count(1, PARTITIONS_MAX),
-        "Number of partitions. It is read only when a node or cluster is created without a "
-        "snapshot. To increase it later, use `perdure snapshots split`.",
+    partition_count: int | None = setting(
+        None,
+        optional(count(1, PARTITIONS_MAX), "auto"),
+        f"Number of partitions. `auto`: {PARTITIONS_CLUSTER} for a cluster, and "
+        f"{PARTITIONS_SINGLE_NODE} for a single machine. It is read only when a node or cluster is "
+        "created: existing, restored and promoted data keeps its number. To increase it later, use "
+        "`perdure snapshots split`.",
     )
     durability_mode: DurabilityMode | None = setting(
         None,
@@ -521,6 +524,12 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     def is_clustered(self) -> bool:
         """True if a cluster is configured, rather than a single node."""
         return bool(self.cluster.members or self.etcd.endpoints)
+
+    @property
+    def initial_partition_count(self) -> int:
+        """The number of partitions if this configuration creates a node or cluster."""
+        default = PARTITIONS_CLUSTER if self.is_clustered else PARTITIONS_SINGLE_NODE
+        return self.worker.partition_count or default
 
     @property
     def has_tls(self) -> bool:

@@ -136,9 +136,9 @@ def worker_configs(config: Config, count: int) -> list[Config]:
 
 
 def _check(config: Config, count: int) -> None:
-    if config.worker.partition_count < count:
+    if config.initial_partition_count < count:
         raise InvalidConfiguration(
-            f"worker.partition-count is {config.worker.partition_count}, but {count} workers need "
+            f"worker.partition-count is {config.initial_partition_count}, but {count} workers need "
             "at least one partition each: use fewer workers, or set more partitions"
         )
     ahead = (count - 1) * WORKER_PORTS_EACH
@@ -192,6 +192,7 @@ def _worker_config(config: Config, number: int) -> Config:
     return replace(
         config,
         node_name=worker_name(number),
+        worker=replace(config.worker, partition_count=config.initial_partition_count),
         bind_address=Address(own.host, own.port + ahead if own.port else 0),
         cluster=replace(
             config.cluster,

@@ -155,7 +155,7 @@ def test_stream_subscription_from_a_node_into_a_cluster(tmp_path: Path) -> None:
     old, split = f"file://{tmp_path}/old", f"file://{tmp_path}/split"
     server = ServerProcess(tmp_path, flags=("--set", f"snapshots.destination={old}"))
     cluster = ClusterServers(tmp_path, {"PERDURE_CLUSTER__RESTORE_FROM": split})
-    cluster.partition_count = _PARTITIONS
+    cluster.partition_count = _PARTITIONS  # the set decides, not the settings
 
     async def subscribe() -> None:
         await server.wait_healthy(_DEADLINE_SECONDS)

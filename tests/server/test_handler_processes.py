@@ -134,6 +134,7 @@ def test_replicas_of_a_program_are_a_cluster_that_is_updated_one_by_one(tmp_path
     program = write_program(tmp_path)
     cards = [f"card-{number}" for number in range(20)]
     with _replicas(tmp_path, program) as nodes:
+        assert len(nodes[0].admin("GET", "perdure/partitions")["partitions"]) == 12  # the default
         sent = [nodes[0].call("Shop/buy/send", {"card": card, "seconds": 20}) for card in cards]
         write_program(tmp_path, "v2")
         for node in nodes:

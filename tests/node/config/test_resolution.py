@@ -499,3 +499,10 @@ def test_invalid_etcd_endpoint_is_rejected(endpoints: str) -> None:
     assert "etcd.endpoints" in error_message(None, {"PERDURE_ETCD__ENDPOINTS": endpoints}) or (
         "PERDURE_ETCD__ENDPOINTS" in error_message(None, {"PERDURE_ETCD__ENDPOINTS": endpoints})
     )
+
+
+def test_clusters_get_more_partitions_by_default() -> None:
+    cluster = {"PERDURE_ETCD__ENDPOINTS": "a:2379"}
+    assert load().config.initial_partition_count == 8
+    assert load(None, cluster).config.initial_partition_count == 12
+    assert load("[worker]\npartition-count = 8", cluster).config.initial_partition_count == 8

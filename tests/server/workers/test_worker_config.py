@@ -45,6 +45,7 @@ def test_workers_have_own_names_ports_and_directories(tmp_path: Path) -> None:
     for each in (one, two, three):
         assert each.cluster.members == (("worker-1", "127.0.0.1:5123"),)
         assert (each.cluster.replication, each.cluster.partition_replicas) == (1, 1)
+        assert each.initial_partition_count == 8  # as on any single machine
         assert each.cluster.secret_file == (tmp_path / SECRET).absolute()
         assert (tmp_path / each.node_name).is_dir()
     assert worker_count(tmp_path) == 3
