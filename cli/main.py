@@ -85,7 +85,7 @@ VERBS = {
     "state": ("perdure.cli.state:state", "Show and change the state of virtual objects."),
     "snapshots": (
         "perdure.cli.snapshots:snapshots",
-        "Take, check and restore snapshots.",
+        "Take, check, split and restore snapshots.",
     ),
     "cluster": (
         "perdure.cli.cluster:cluster",
