@@ -221,6 +221,7 @@ def _in_zone(first: Service, name: str, zone: str) -> Service:
         "PERDURE_INGRESS__ADVERTISED_ADDRESS": f"http://{name}:{INGRESS}",
         "PERDURE_CLUSTER__ADVERTISED_ADDRESS": f"{name}:{_FABRIC_PORT}",
         "PERDURE_CLUSTER__ZONE": zone,
+        "PERDURE_WORKER__TRIM_DELAY": "10s",
     }
     mounts = tuple(replace(item, source=name) if item.is_volume else item for item in first.mounts)
     return replace(first, name=name, environment=environment, mounts=mounts)

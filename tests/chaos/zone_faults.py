@@ -21,6 +21,7 @@ _TWO_ZONES = ("abab",)
 LAYOUTS = ("abc", "abcabc", *_TWO_ZONES)
 """The zone of each node."""
 _PLACED_SECONDS = 240.0
+_SNAPSHOT_SETS_RETAINED = 2
 
 
 async def kill_zone(context: FaultContext) -> None:
@@ -171,6 +172,23 @@ async def _rejoin_empty(context: FaultContext, zone: list[Container]) -> None:
     run.removed.clear()
     await run.wait_healed()
     await move_voters(run, zone[0], run.nodes[:3])
+    await _take_snapshots(run)
+
+
+async def _take_snapshots(run: ChaosRun) -> None:
+    """Replaces all retained snapshot sets, so that records that lost a copy are trimmed.
+
+    Until then, the status warns about these records.
+    """
+    for _ in range(_SNAPSHOT_SETS_RETAINED):
+        await watch(
+            lambda: run.request_until_done(
+                lambda: request(run.admin_port(), "POST", "/perdure/snapshots")
+            ),
+            lambda response: response.status == 200,
+            _PLACED_SECONDS,
+            lambda response: f"taking snapshots gave {response}",
+        )
 
 
 async def _patch(run: ChaosRun, lost: Container, path: str) -> None:
