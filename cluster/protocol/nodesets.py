@@ -3,6 +3,7 @@
 A nodeset normally has 2R - 1 members, of which R commit a record. With the zone quorum that may not
 be enough: in zones (a, a, b), nothing commits without the one node in b. The nodeset then gets one
 or two more members and one more copy, as in (a, a, b, b) with three copies, which keeps I-20.
+The same applies to two hosts that run several nodes each.
 
 The leader chooses, and the controller renews a segment only if the same choice rates higher than
 the present nodeset. A renewal therefore removes its own cause.
@@ -67,6 +68,7 @@ class Rating(NamedTuple):
     """The merits of a nodeset, most important first. In each field, higher is better."""
 
     has_distinct_hosts: bool
+    commits_span_hosts: bool
     tolerance_now: Tolerance
     tolerance_when_all_are_up: Tolerance
     minus_dead: int
@@ -102,8 +104,10 @@ def choose_nodeset(
     copies = request.replication
     shapes = [(2 * copies - 1, copies)]
     orders = [_order(request, candidates, prefers_zones=False)]
-    if request.spans_zones:
+    has_few_hosts = 1 < len({each.host_key for each in candidates}) < 2 * copies - 1
+    if request.spans_zones or has_few_hosts:
         shapes += [(2 * copies, copies + 1), (2 * copies + 1, copies + 1)]
+    if request.spans_zones:
         orders.append(_order(request, candidates, prefers_zones=True))
     usable: list[QuorumRule] = []
     for size, replication in shapes:
@@ -111,6 +115,8 @@ def choose_nodeset(
             chosen = order[:size]
             zones = tuple(each.zone for each in chosen) if request.spans_zones else ()
             rule = QuorumRule(tuple(each.member for each in chosen), replication, zones)
+            if has_few_hosts and not _commits_span_hosts(rule, chosen):
+                continue
             if rule.is_write_quorum([each.member.node for each in chosen if each.is_alive]):
                 usable.append(rule)
     return max(usable, key=lambda rule: rate(rule, candidates, request.tables), default=None)
@@ -124,12 +130,20 @@ def rate(
     alive = [each for each in members if each.is_alive]
     return Rating(
         len({each.host_key for each in members}) == len(members),
+        _commits_span_hosts(rule, members),
         _tolerance(rule, alive),
         _tolerance(rule, members),
         len(alive) - len(rule.nodeset),
         -len(rule.nodeset),
         -max(Counter(each.zone for each in members).values(), default=0),
         sum(each.member.node in tables for each in members),
+    )
+
+
+def _commits_span_hosts(rule: QuorumRule, members: Sequence[LogCandidate]) -> bool:
+    return not any(
+        rule.is_write_quorum([each.member.node for each in members if each.host_key == host])
+        for host in {each.host_key for each in members}
     )
 
 

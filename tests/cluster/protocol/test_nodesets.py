@@ -169,6 +169,18 @@ def test_nodeset_contains_the_table_replicas_unless_they_share_a_zone() -> None:
     assert rule is not None and sorted(rule.zones) == ["a", "b", "c"] and 4 in rule.nodes
 
 
+@pytest.mark.parametrize("hosts", ["aab", "aabb", "aaabbb", "abbb"])
+def test_commits_need_both_of_two_hosts(hosts: str) -> None:
+    logs = [replace(each, host=host) for each, host in zip(_logs(len(hosts)), hosts, strict=True)]
+    request = NodesetRequest(partition=0, leader=NodeId(1), replication=2)
+    rule = choose_nodeset(request, logs)
+    assert rule is not None
+    for host in "ab":
+        assert not rule.is_write_quorum([node for node in rule.nodes if hosts[node - 1] == host])
+    without_b = [replace(each, is_alive=each.host == "a") for each in logs]
+    assert choose_nodeset(request, without_b) is None
+
+
 def test_members_never_share_a_host_while_enough_hosts_exist() -> None:
     def on_three_hosts(*dead: str) -> list[LogCandidate]:
         hosts = [f"h{n % 3}" for n in range(1, 10)]
