@@ -107,6 +107,8 @@ def choose_nodeset(
     has_few_hosts = 1 < len({each.host_key for each in candidates}) < 2 * copies - 1
     if request.spans_zones or has_few_hosts:
         shapes += [(2 * copies, copies + 1), (2 * copies + 1, copies + 1)]
+    if has_few_hosts:
+        shapes.append((copies + 1, copies + 1))  # spans hosts, however uneven they are
     if request.spans_zones:
         orders.append(_order(request, candidates, prefers_zones=True))
     usable: list[QuorumRule] = []
