@@ -621,6 +621,8 @@ SEGMENT_RENEWALS_MAX = 32
 # If a new segment didn't get the better nodeset that the controller expected, the leader sees the
 # cluster differently. The controller then waits this long, because each attempt pauses calls.
 NODESET_RETRY_MS = 5 * 60 * 1000
+# Nodesets that the controller rates in one round. Each takes up to half a millisecond.
+NODESET_RATINGS_MAX = 64
 # Leaderships are not balanced until a new controller has run for this long, nor for the pause after
 # a failover.
 BALANCE_SETTLE_MS = 10_000

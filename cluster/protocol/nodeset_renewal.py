@@ -15,7 +15,7 @@ from perdure.cluster.protocol.nodesets import (
 )
 from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
-from perdure.core.limits import NODESET_RETRY_MS
+from perdure.core.limits import NODESET_RATINGS_MAX, NODESET_RETRY_MS
 
 
 class _Servers(msgspec.Struct, frozen=True):
@@ -62,6 +62,7 @@ class NodesetRenewal:
     def __init__(self) -> None:
         self._servers: _Servers | None = None
         self._verdicts: dict[int, _Verdict] = {}
+        self._ratings_left = 0  # in this round
 
     def update(
         self,
@@ -73,6 +74,7 @@ class NodesetRenewal:
         """Begins a round. The ``lost`` nodes have been dead for so long that they are replaced."""
         lasting = log_candidates(nodes, lambda node: node not in lost)
         servers = _Servers(cluster, log_candidates(nodes, is_alive), lasting)
+        self._ratings_left = NODESET_RATINGS_MAX
         if servers != self._servers:
             self._servers = servers
             self._verdicts.clear()
@@ -86,6 +88,9 @@ class NodesetRenewal:
         opened, known = meta.chain[-1], self._verdicts.get(partition)
         request = msgspec.structs.replace(self._request(partition, meta), previous=())
         if known is None or (known.request, known.epoch) != (request, opened.epoch):
+            if not self._ratings_left:
+                return False
+            self._ratings_left -= 1
             has_failed = known is not None and known.is_improvable and known.request == request
             known = self._verdicts[partition] = _Verdict(
                 request,
@@ -100,8 +105,8 @@ class NodesetRenewal:
         wanted = self._choose(request)
         if wanted is None:
             return False
-        extra_copies = opened.replication - request.replication
-        if extra_copies not in ((0, 1) if request.spans_zones else (0,)):
+        copies_max = request.replication + 1 if request.spans_zones else wanted.replication
+        if not request.replication <= opened.replication <= copies_max:
             return True
         lasting, tables = self._servers.lasting, request.tables
         return rate(wanted, lasting, tables) > rate(opened.rule, lasting, tables)
