@@ -7,7 +7,7 @@ replays see the same value.
 import os
 import random
 from collections.abc import Iterator
-from typing import Protocol
+from typing import ClassVar, Protocol
 
 
 class Entropy(Protocol):
@@ -25,14 +25,15 @@ class Entropy(Protocol):
 class SystemEntropy:
     """The operating system's generator for ids, and Python's cheaper one for jitter.
 
-    Bytes are read from the kernel in bulk: one call serves a few hundred numbers. Threads may share
-    an instance, and never get the same bytes, because a list's iterator returns each item once.
+    Bytes are read from the kernel in bulk: one call serves a few hundred numbers. Threads never get
+    the same bytes, because a list's iterator returns each item once. A forked process discards the
+    bytes that it has inherited.
     """
 
     _POOL_COUNT = 256
+    _pool: ClassVar[Iterator[int]] = iter([])  # numbers of 128 bits
 
     def __init__(self) -> None:
-        self._pool: Iterator[int] = iter([])  # numbers of 128 bits
         self._random = random.Random(os.urandom(16))
 
     def bits(self, count: int) -> int:
@@ -42,7 +43,7 @@ class SystemEntropy:
         drawn = next(self._pool, None)
         if drawn is None:
             drawn, *others = self._draw()
-            self._pool = iter(others)
+            SystemEntropy._pool = iter(others)
         return drawn >> (128 - count)
 
     def jitter(self, upper: float) -> float:
@@ -51,6 +52,14 @@ class SystemEntropy:
     def _draw(self) -> list[int]:
         drawn = os.urandom(16 * self._POOL_COUNT)
         return [int.from_bytes(drawn[at : at + 16]) for at in range(0, len(drawn), 16)]
+
+
+def _discard_pool() -> None:
+    SystemEntropy._pool = iter([])
+
+
+if hasattr(os, "register_at_fork"):  # clients also run on Windows
+    os.register_at_fork(after_in_child=_discard_pool)
 
 
 def ulid(now_ms: int, entropy: Entropy) -> int:
