@@ -134,7 +134,7 @@ def _parse() -> argparse.Namespace:
     add("--repeats", type=int, default=3, help="calls per client when counting round trips")
     add("--loss-seconds", type=float, default=30.0, help="workers: duration of the packet loss")
     add("--trials", type=int, default=20, help="pause: how often a zone is cut off")
-    sizes = ["3", "7", "12", "7x96"]
+    sizes = ["3", "7", "12", "7x28"]
     add("--sizes", nargs="+", default=sizes, help="capacity: NODES or NODESxPARTITIONS")
     add("--turns", type=int, default=3, help="capacity and overhead: turns per kind of call")
     add("--commit", default="369d2893", help="overhead: the commit to compare with (0.5.0)")

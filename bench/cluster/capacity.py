@@ -20,6 +20,7 @@ from bench.loadgen import Load, drive_together
 from bench.paired_turns import summarize
 from bench.processes import ROOT, BenchFailed
 from bench.systems.restate_sdk import write_bytecode
+from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
 
 _CAPACITY_MIN = {3: 1.5, 7: 3.2, 12: 5.0}
 _OVERHEAD_PERCENT_MAX = 3
@@ -95,10 +96,9 @@ def overhead(work: Path, options: argparse.Namespace) -> Iterator[Row]:
 def _compare(single: Perdure, cluster: Perdure, turns: int) -> Iterator[Row]:
     size = len(cluster.nodes)
     title = f"{size} nodes, {cluster.count_partitions()} partitions"
-    leaders = {row["leader"] for row in cluster.read_partitions()}
-    moved = sum(cluster.call(node, "/Bench/steps", 0).body != node for node in leaders)
     _take_turn(cluster, _CALLS_PER_NODE // 2, has_key=True)
     single_idle, idle = _rest(single), _rest(cluster)
+    moved = _count_forwarding(cluster)
     taken: list[_Turn] = []
     for has_key in (False, True):
         alone, busiest = list[float](), list[float]()
@@ -113,10 +113,22 @@ def _compare(single: Perdure, cluster: Perdure, turns: int) -> Iterator[Row]:
             note=f"{median(busiest):.3f} ms per call; single node {median(alone):.3f} ms",
         )
     rate = sum(turn.connections for turn in taken) / sum(turn.seconds for turn in taken)
-    yield Row(f"{title}: new connections per second", rate, 0)
+    note = f"by turn: {' '.join(str(turn.connections) for turn in taken)}"
+    yield Row(f"{title}: new connections per second", rate, 0, note=note)
     yield Row(f"{title}: nodes that forwarded a call without a key", moved, 0)
     percent = max(idle.cpu_ms) / idle.seconds / 10
     yield Row(f"{title}: idle CPU of the busiest node, % of a core", percent)
+
+
+def _count_forwarding(cluster: Perdure) -> int:
+    """Returns how many leaders place a call without a key in another node's partition."""
+    leaders = [row["leader"] for row in cluster.read_partitions()]
+
+    def is_forwarded(node: str) -> bool:
+        sent = parse_invocation_id(cluster.call(node, "/Bench/steps/send", 0).body["invocationId"])
+        return leaders[partition_of(partition_key_of(sent), len(leaders))] != node
+
+    return sum(map(is_forwarded, set(leaders)))
 
 
 def _take_turn(cluster: Perdure, calls_per_node: int, has_key: bool = False) -> _Turn:
