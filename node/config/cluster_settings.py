@@ -113,7 +113,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         None,
         optional(NAME, "none"),
         "Failure zone of the node, such as its data centre. Copies are spread over zones, and a "
-        "record is acknowledged only when it is in two of them ([Zones](cluster.md#zones)).",
+        "record is acknowledged only when it is in two of them ([details](high-availability.md)).",
     )
     zone_file: Path | None = setting(
         None,
