@@ -64,6 +64,8 @@ class CallPlacement:
         ``others_percent``: the mean ``busy_percent`` of the other nodes.
         """
         self._advice.clear()
+        if self._partition is None:
+            self._left = 0  # the node may lead a partition by now
         before_s, used_s = self._measured
         self._measured = at_s, cpu_s
         percent = 100 * (cpu_s - used_s) / max(at_s - before_s, 0.001)

@@ -54,6 +54,15 @@ def test_a_node_without_partitions_takes_random_ones() -> None:
     assert {*Node(set()).place(2_000)} == ALL
 
 
+def test_calls_stay_soon_after_a_node_gets_its_first_partition() -> None:
+    own = set[int]()
+    node = Node(own)
+    node.place(1)
+    own.add(5)
+    node.run(1, 0.0)
+    assert node.place(3) == [5, 5, 5]
+
+
 def test_the_busier_a_node_is_the_more_calls_spread_over_all() -> None:
     node = Node(OWN)
 
