@@ -32,7 +32,12 @@ def _replica(observer: _Observer) -> PartitionReplica:
 
     store = SimpleNamespace(applied_epoch=0, applied_lsn=0)
     processor = SimpleNamespace(
-        partition=0, halted=None, next_lsn=1, store=store, when_applied=when_applied
+        partition=0,
+        halted=None,
+        next_lsn=1,
+        store=store,
+        when_applied=when_applied,
+        batch_delay_factor=1,
     )
     ports = SimpleNamespace(
         metadata=None,
