@@ -92,7 +92,7 @@ def test_leadership_survives_random_faults(seeds: range) -> None:
 @pytest.mark.long
 def test_all_faults_occur() -> None:
     happened = Counter[str]()
-    for seed in range(2021, 2031):
+    for seed in range(2031, 2041):
         happened += play(_history, seed, size=3, partitions=3).happened
     for what in (
         "killed",
