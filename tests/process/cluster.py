@@ -94,8 +94,9 @@ class ClusterNode(ServerProcess):
 class ClusterServers:
     """The three servers of the cluster."""
 
+    partition_count = PARTITIONS
+
     def __init__(self, folder: Path, settings: Mapping[str, str] | None = None) -> None:
-        self.partition_count = PARTITIONS
         base = free_ports(NODES * _PORTS_EACH)
         numbers = range(1, NODES + 1)
         bases = {number: base + (number - 1) * _PORTS_EACH for number in numbers}

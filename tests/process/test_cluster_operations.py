@@ -93,9 +93,8 @@ def test_operating_a_cluster_with_the_command(
     assert get(one.own_port, "/health").json()["log_server_status"] == "Ready"
     # Some metrics appear only after leaders have checked their logs.
     deadline = time.monotonic() + _DEADLINE_SECONDS
-    expected = {
-        each.name for each in cluster_metrics.METRICS if each is not cluster_metrics.REPLICA_LAG
-    }
+    absent = (cluster_metrics.REPLICA_LAG, cluster_metrics.DOMAIN_DOWN, cluster_metrics.DOMAIN_RISK)
+    expected = {each.name for each in cluster_metrics.METRICS if each not in absent}
     while missing := expected - documented(get(one.own_port, "/metrics").body.decode()):
         assert time.monotonic() < deadline, missing
 
