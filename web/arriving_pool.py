@@ -14,6 +14,7 @@ from perdure.core.limits import (
     CONNECTED_PING_MS,
     OVERDUE_PING_MS,
     RELAY_ARRIVAL_MS_MAX,
+    STREAMS_PER_CONNECTION_MAX,
     WORKERS_COMPARED_MAX,
 )
 from perdure.web.client_connection import ClientConnection
@@ -152,8 +153,11 @@ class ArrivingPool(Pool):
             free, streams = None, 0
             for connection in connections:
                 if connection in self._ready:
-                    streams += connection.stream_count
-                    if free is None and not connection.is_draining and connection.can_open():
+                    streams += (count := connection.stream_count)
+                    # Thousands of long steps fill dozens of connections, so skip those cheaply.
+                    if free is not None or count >= STREAMS_PER_CONNECTION_MAX:
+                        continue
+                    if not connection.is_draining and connection.can_open():
                         free = connection
             if free is not None:
                 rank = free.is_reserve, free.is_distant
