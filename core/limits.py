@@ -468,7 +468,7 @@ FABRIC_CHUNK_BYTES_MAX = 512 * KIB
 # Size up to which waiting messages are put into one frame. A few such frames keep a connection
 # busy.
 FABRIC_FRAME_BYTES_TARGET = 256 * KIB
-# Frames to other zones are compressed from this size on, and up to so many bytes per tick and node.
+# Frames to other zones are compressed from this size on, within a byte budget per tick and node.
 # At 12 to 22 ms per MB, that takes less than a tenth of the event loop's time.
 FABRIC_COMPRESSED_BYTES_MIN = 4 * KIB
 FABRIC_COMPRESSED_BYTES_PER_TICK = 4 * MIB

@@ -116,7 +116,7 @@ class SocketApplication:
         self._connect = connect
         self._gate = gate
         self.scrape: Callable[[Exchange], None] | None = None
-        """Serves ``/metrics`` to the engine process that combines those of the machine."""
+        """Serves ``/metrics`` to the engine process that combines the machine's metrics."""
 
     def on_head(self, exchange: Exchange) -> None:
         """Identifies the caller. The socket has done so already, unless there is a key."""

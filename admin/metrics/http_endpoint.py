@@ -89,7 +89,7 @@ class MetricsEndpoint:
                 self._scrape(exchange, self.statistics())
 
     def scrape_alone(self, exchange: Exchange) -> None:
-        """Responds with the metrics of this process, without those of the machine's others."""
+        """Responds with this process's metrics only."""
         if self.statistics is None:
             exchange.respond(503, [_JSON], msgspec.json.encode(self._starting))
         elif self._may_scrape(exchange):

@@ -42,7 +42,7 @@ def place_replicas(
 ) -> dict[int, tuple[NodeId, ...]]:
     """Returns replica sets of ``copies`` nodes, or of all nodes if there are fewer.
 
-    Each set covers as many zones and hosts as possible, also if it was crowded before. If there are
+    Each set covers as many zones and hosts as possible, even if it was crowded before. If there are
     more zones than copies, it covers the ``leader_zones`` first. Nodes that are lost or no longer
     candidates are replaced, and the others keep their order. A partition's ``pinned`` node isn't
     replaced for balance.
