@@ -19,6 +19,7 @@ _DISTANT_SECONDS = 70
 """Longer than the inactivity timeout, so that even the last sleeper is suspended."""
 _DRAIN_SECONDS = 60
 _CALLS = 2_000
+_ROUNDS = 5
 
 
 def measure_starts(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
@@ -108,10 +109,12 @@ def measure_burst(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
 
 
 def call_cpu_ms(node: Node, path: str = "/Other/ping") -> float:
-    """Returns the CPU time that server and worker need for a trivial call."""
-    before = node.idle_usage()
-    node.load(path, range(_CALLS), clients=32)
-    return (node.usage().cpu_s - before.cpu_s) / _CALLS * 1e3
+    """Returns the CPU time that server and worker need for a trivial call: a median of rounds."""
+    used = [node.idle_usage().cpu_s]
+    for _ in range(_ROUNDS):
+        node.load(path, range(_CALLS), clients=32)
+        used.append(node.usage().cpu_s)
+    return median(after - before for before, after in pairwise(used)) / _CALLS * 1e3
 
 
 def _estimate_due_in_s(nodes: Nodes, size: int) -> float:
