@@ -14,7 +14,7 @@ import msgspec
 from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.partition_register import decode_meta, partition_key
 from perdure.cluster.log.takeover import check_history
-from perdure.cluster.metadata.register_store import MetadataStore
+from perdure.cluster.metadata.register_store import MetadataStore, Versioned
 from perdure.cluster.protocol.log_messages import (
     GetSegmentStates,
     ReadSegment,
@@ -79,13 +79,10 @@ class _News:
         self._waiting: asyncio.Future[None] | None = None
         self._gathering: asyncio.TimerHandle | None = None
         self._has_news = False
-        self.is_urgent = False  # a caller waits for new records
 
     def add(self) -> None:
         """Notes that there are new records."""
-        if self.is_urgent:
-            self.wake()
-        elif self._gathering is None:
+        if self._gathering is None:
             self._gathering = self._loop.call_later(self._delay_s, self.wake)
 
     def wake(self) -> None:
@@ -118,6 +115,14 @@ def _finish(waiting: "asyncio.Future[None] | None") -> None:
         waiting.set_result(None)
 
 
+async def _next_chunk(chunks: AsyncIterator[Records]) -> Records | None:
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            return await anext(chunks, None)
+    except (PerdureError, TimeoutError):
+        return None
+
+
 class Follower:
     """Reads one partition from ``next_lsn`` on. ``epoch``: of the record before it, if known."""
 
@@ -133,15 +138,12 @@ class Follower:
         self._polled = 0
         # The local replica hears nothing of records that it missed long ago, unless more follow.
         self._early_polls = _EARLY_POLLS if ports.transport is not None else 0
-        self._chunk_timeout: asyncio.Timeout | None = None  # while a stream's next chunk is awaited
 
-    def disable_batching(self) -> None:
-        """Delivers each new record at once from now on, because callers wait for them."""
-        self._news.is_urgent = True
-        self._news.wake()
-        # The source of a stream may be the leader that this node replaces because it hangs.
-        if self._chunk_timeout is not None and not self._chunk_timeout.expired():
-            self._chunk_timeout.reschedule(asyncio.get_running_loop().time() + _SOURCE_S)
+    def use_chain(self, register: Versioned) -> None:
+        """Continues with this version of the partition's register, without reading it."""
+        self._meta = decode_meta(register)
+        self._ports.server.on_chain(self._partition, self._meta, register.version)
+        self._core.on_chain(self._meta, register.version)
 
     async def run(self, deliver: Deliver, until: int | None = None) -> None:
         """Delivers records, and returns once all records below ``until`` were delivered.
@@ -224,11 +226,8 @@ class Follower:
         if found is None:
             await self._news.wait(READER_RETRY_MS)
             return
-        meta = decode_meta(found)
-        self._ports.server.on_chain(self._partition, meta, found.version)
         has_changed = found.version != self._core.version
-        self._core.on_chain(meta, found.version)
-        self._meta = meta
+        self.use_chain(found)
         if not has_changed and isinstance(self._core.step(), ReadChain | WaitTail):
             await self._news.wait(READER_RETRY_MS)  # sealed, not taken over yet
 
@@ -277,18 +276,9 @@ class Follower:
             yield chunk
             return
         async with aclosing(transport.stream(node, request)) as chunks:
-            while (chunk := await self._next_chunk(chunks)) is not None:
+            while (chunk := await _next_chunk(chunks)) is not None:
                 yield chunk
         yield None
-
-    async def _next_chunk(self, chunks: AsyncIterator[Records]) -> Records | None:
-        try:
-            async with asyncio.timeout(_TIMEOUT_S) as self._chunk_timeout:
-                return await anext(chunks, None)
-        except (PerdureError, TimeoutError):
-            return None
-        finally:
-            self._chunk_timeout = None
 
     # --- Tails ----------------------------------------------------------------------------------
 

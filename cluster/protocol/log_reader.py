@@ -228,15 +228,17 @@ class ReaderCore:
     def _ordered(self, segment: SegmentMeta) -> list[Member]:
         """Returns the segment's replicas: the local one, then the writer's, then by id.
 
-        The writer of a closed segment comes last, because it may have lost its leadership by
-        hanging.
+        Replicas that may hang come last: the writer of a closed segment, and those that the newest
+        segment no longer uses.
         """
-        is_closed = segment.tail_lsn is not None
+        if self._order[0] is segment:
+            return self._order[1]
+        assert self._meta is not None
+        is_closed, in_use = segment.tail_lsn is not None, self._meta.chain[-1].nodeset
 
-        def rank(member: Member) -> tuple[bool, bool, int]:
-            is_writer = member.node == segment.writer.node
-            return member != self._local_member, is_writer == is_closed, member.node
+        def rank(member: Member) -> tuple[bool, bool, bool, int]:
+            is_remote, is_writer = member != self._local_member, member.node == segment.writer.node
+            return is_remote, member not in in_use, is_writer == is_closed, member.node
 
-        if self._order[0] is not segment:
-            self._order = segment, sorted(segment.nodeset, key=rank)
+        self._order = segment, sorted(segment.nodeset, key=rank)
         return self._order[1]

@@ -105,7 +105,6 @@ class PartitionReplica:
         self._partition = parts.processor.partition
         self._ports = ports
         self._loop = asyncio.get_running_loop()
-        self._follower: Follower | None = None
         self._following: asyncio.Task[None] | None = None
         self._awaited_lsn: int | None = None  # a takeover waits until the log is applied up to here
         self._has_reached = asyncio.Event()
@@ -142,10 +141,10 @@ class PartitionReplica:
             self._download_tables(), name=f"partition.{self._partition}.tables"
         )
 
-    def follow(self) -> None:
+    def follow(self, register: Versioned | None = None) -> None:
         self._stop_following()
         self._following = self._loop.create_task(
-            self._follow(), name=f"partition.{self._partition}.follow"
+            self._follow(register), name=f"partition.{self._partition}.follow"
         )
 
     def retire(self) -> None:
@@ -184,7 +183,7 @@ class PartitionReplica:
         self._has_unfinished_claim = False
         ports.on_opened(self._partition, takeover)
         # The new segment continues the log, so all closed segments must be applied first.
-        await self._read_until(takeover.opened.base_lsn)
+        await self._catch_up(takeover)
         self._opened = takeover.opened
         self._lost_epoch = last_unsafe_epoch(takeover.meta)
         return takeover.opened.epoch
@@ -266,7 +265,7 @@ class PartitionReplica:
 
     # --- Following ------------------------------------------------------------------------------
 
-    async def _follow(self) -> None:
+    async def _follow(self, register: Versioned | None) -> None:
         ports = self._ports
         source = FollowerPorts(
             metadata=ports.metadata,
@@ -280,9 +279,12 @@ class PartitionReplica:
         self._processor.when_applied(applied.set)
         await applied.wait()
         epoch = self._processor.store.applied_epoch
-        self._follower = Follower(self._partition, self._processor.next_lsn, source, epoch)
+        follower = Follower(self._partition, self._processor.next_lsn, source, epoch)
         try:
-            await self._follower.run(self._deliver)
+            if register is not None:
+                follower.use_chain(register)
+                self._check_progress()
+            await follower.run(self._deliver)
         except LogTrimmed as gap:
             self._download.require(gap.lsn)
             self._notify(self._ports.observer().on_gap)
@@ -323,24 +325,27 @@ class PartitionReplica:
             applied = asyncio.Event()
             self._processor.when_applied(applied.set)
             await applied.wait()
+        self._check_progress()
+
+    def _check_progress(self) -> None:
         if self._processor.halted is not None:
             self._report_broken(str(self._processor.halted))
         elif self._awaited_lsn is not None and self._processor.next_lsn >= self._awaited_lsn:
             self._has_reached.set()
 
-    async def _read_until(self, lsn: int) -> None:
-        """Waits until everything below ``lsn`` is applied, then stops following.
+    async def _catch_up(self, takeover: Takeover) -> None:
+        """Waits until all records before the opened segment are applied, then stops following.
 
         Raises:
-            MetadataConflict: the log has records beyond ``lsn``. Another node has led since, while
-                this process was paused.
+            MetadataConflict: the log has further records. Another node has led since, while this
+                process was paused.
         """
-        self._awaited_lsn = lsn
+        lsn = self._awaited_lsn = takeover.opened.base_lsn
         self._has_reached.clear()
-        if self._follower is not None:
-            self._follower.disable_batching()
         try:
             if self._processor.next_lsn < lsn:
+                # The running follower may be waiting for a node that failed with the old leader.
+                self.follow(takeover.register)
                 await self._has_reached.wait()
         finally:
             self._awaited_lsn = None

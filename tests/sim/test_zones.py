@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
+from itertools import count, product
 
 import pytest
 from tests.sim.cluster_machine import ClusterLife
@@ -20,6 +21,7 @@ from perdure.cluster.protocol import controller
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.core.invariant import InvariantViolation
+from perdure.core.limits import READER_SOURCE_MS
 from perdure.engine.actions import Accepted
 from perdure.engine.tables.invocations import HandlerKind, Target
 
@@ -154,3 +156,48 @@ def test_near_leader_does_not_wait_for_the_far_zone(zones: str) -> None:
         await world.end_all(world.machines, "kill")
 
     run(1, main)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_takeover_does_not_wait_for_nodes_in_the_lost_zone(seed: int) -> None:
+    """The next leader lacks the last records, and two replicas that have them are cut off."""
+
+    async def keep_writing(world: ZonedCluster, life: ClusterLife, partition: int) -> None:
+        key = ((1 << 64) // PARTITIONS) * partition + 7
+        target = Target("Worker", "go", None, HandlerKind.SERVICE)
+        for number in count(1):
+            await SimulatedDataLoss.propose(world, life, key, number, target, [])
+
+    def one_way(zone_of: dict[str, str], source: str, target: str) -> float:
+        return 0.0 if zone_of[source] == zone_of[target] else 0.020
+
+    async def main(loop: SimLoop) -> None:
+        world = ZonedCluster(loop, seed, Shape(nodes=6, replication=3, zones="aabbcc"))
+        world.is_flaky = False
+        world.network.distance = partial(one_way, {each.host: each.zone for each in world.machines})
+        await world.start()
+        await world.wait_spread()
+        lost = world.in_zone("abc"[seed % 3])
+        left = [life for life in world.lives() if life.machine not in lost]
+        writers = [
+            asyncio.ensure_future(keep_writing(world, life, partition))
+            for life in world.lives()
+            for partition, _ in life.host.plane.leaderships.led()
+        ]
+        await asyncio.sleep(1 + seed / 7)
+        for one, other in product(lost, left):
+            world.network.cut(one.host, other.machine.host)
+            world.network.cut(other.machine.host, one.host)
+        epochs = [meta.epoch for meta in world.metas()]
+        await world.until(lambda: [meta.epoch for meta in world.metas()] != epochs, "a claim")
+        began = loop.time()
+        await world.until(
+            lambda: sum(len(life.host.plane.leaderships.led()) for life in left) == PARTITIONS,
+            "the other zones lead",
+        )
+        assert loop.time() - began < READER_SOURCE_MS / 1000
+        for writer in writers:
+            writer.cancel()
+        await world.end_all(world.machines, "kill")
+
+    run(seed, main)

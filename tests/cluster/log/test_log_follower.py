@@ -14,7 +14,6 @@ from perdure.core.limits import (
     DEFERRED_BYTES_MAX,
     READER_GATHER_MS,
     RECOVERY_REQUEST_MS,
-    RELEASE_DELAY_MS,
     REPLICA_BACKLOG_MS_MAX,
     REPLICATION_ROUND_MS,
     REPLICATION_TICK_MS,
@@ -65,27 +64,6 @@ def test_followers_get_records_soon_after_commit(
         for found in followers:
             assert [r.lsn for r in found] == list(range(1, 30))
             assert [r.payload for r in found] == _payloads(29)
-
-    simulate(body)
-
-
-def test_follower_delivers_at_once_while_callers_wait() -> None:
-    async def body(world: SimulatedNodes) -> None:
-        one = world.nodes[0].running
-        await one.lead()
-        found: list[Record] = []
-
-        async def deliver(records: list[Record]) -> None:
-            found.extend(records)
-
-        follower = one.follower()
-        one.start(follower.run(deliver))
-        follower.disable_batching()
-        for number in range(1, 10):
-            await one.write(b"%d" % number)
-            began = world.loop.time()
-            await world.until(lambda: len(found) == number)  # noqa: B023
-            assert world.loop.time() - began < (RELEASE_DELAY_MS + READER_GATHER_MS / 2) / 1000
 
     simulate(body)
 
@@ -182,30 +160,6 @@ def test_distant_follower_catches_up_over_one_connection(monkeypatch: pytest.Mon
         assert [payload for _, payload in await world.nodes[3].running.read(until=41)] == payloads
         assert world.loop.time() - began > RECOVERY_REQUEST_MS / 1000  # the timeout of one chunk
         assert len(reads) == 1
-
-    simulate(body, nodes=4)
-
-
-def test_next_leader_leaves_a_stream_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
-    _use_small_chunks(monkeypatch)
-
-    async def body(world: SimulatedNodes) -> None:
-        await _write_backlog(world)
-        found: list[Record] = []
-
-        async def deliver(records: list[Record]) -> None:
-            found.extend(records)
-
-        follower = world.nodes[3].running.follower()
-        world.nodes[3].running.start(follower.run(deliver))
-        await world.until(lambda: len(found) > 3)
-        world.network.isolate(world.nodes[0].host)
-        world.network.faults.latency_min = world.network.faults.latency_max = 0.001
-        await asyncio.sleep(0.3)
-        began = world.loop.time()
-        follower.disable_batching()
-        await world.until(lambda: len(found) == 40)
-        assert world.loop.time() - began < 1
 
     simulate(body, nodes=4)
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -221,3 +222,11 @@ def test_records_are_delivered_without_gaps_or_reported_missing(
     end = lost[0] if lost else base
     assert delivered == list(range(1, end))
     assert isinstance(core.step(), Missing if lost else WaitTail)
+
+
+def test_reader_prefers_replicas_that_the_newest_segment_uses() -> None:
+    """A takeover leaves out the nodes that it found dead."""
+    closed = _segment(0, 1, 4)
+    newest = msgspec.structs.replace(_segment(1, 4, None), nodeset=MEMBERS[2:], replication=1)
+    core = _core(_meta(closed, newest), home=None)
+    assert core.step() == Fetch(closed, MEMBERS[2], 0, 3)
