@@ -89,7 +89,11 @@ function mark(ctx, number, progress) {
 const work = restate.service({
   name: "Work",
   handlers: {
-    once: async (ctx, number) => mark(ctx, number, FINISHED),
+    // With the default policy, retrying a backlog of 200,000 takes more than a core.
+    once: restate.handlers.handler(
+      { retryPolicy: { initialInterval: { hours: 1 }, maxInterval: { hours: 1 } } },
+      async (ctx, number) => mark(ctx, number, FINISHED),
+    ),
     // With the default timeout, each sleeper would stay in the service for a minute.
     sleep: restate.handlers.handler({ inactivityTimeout: 100 }, async (ctx, { number, due }) => {
       await mark(ctx, number, STARTED);

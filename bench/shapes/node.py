@@ -149,7 +149,11 @@ class Nodes:
         node = Node(system, self._generator)
         node.marks.touch()
         outer = os.environ.copy()  # another node may be running, and may be restarted later
-        os.environ.update(BENCH_MARKS=str(node.marks), BENCH_EXTRA_SERVICES=str(extra_services))
+        os.environ.update(
+            BENCH_MARKS=str(node.marks),
+            BENCH_EXTRA_SERVICES=str(extra_services),
+            RESTATE_LOGGING="ERROR",  # or the TypeScript SDK logs every attempt
+        )
         try:
             system.launch()
             system.prepare()

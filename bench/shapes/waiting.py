@@ -18,6 +18,8 @@ _PILOT_MARGIN = 1.3
 _DISTANT_SECONDS = 70
 """Longer than the inactivity timeout, so that even the last sleeper is suspended."""
 _DRAIN_SECONDS = 60
+_FILL_CLIENTS = 2_000
+"""Many clients let a server commit large batches, which shortens the largest runs."""
 _CALLS = 2_000
 _ROUNDS = 5
 
@@ -52,7 +54,7 @@ def measure_sleepers(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
         )
         seconds = 0.0
         for first, size in pairwise((0, *sizes)):
-            seconds += _start_sleepers(node, range(first, size), due)
+            seconds += _start_sleepers(node, range(first, size), due, _FILL_CLIENTS)
             figures = {"starts per second": size / seconds} | _held(node, size, empty, empty_mb)
             if size == sizes[-1]:
                 figures |= _restart(nodes, node)
@@ -70,7 +72,7 @@ def measure_backlog(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
         seconds = 0.0
         for first, size in pairwise((0, *sizes)):
             started = time.perf_counter()
-            node.load("/Work/once/send", range(first, size))
+            node.load("/Work/once/send", range(first, size), clients=_FILL_CLIENTS)
             seconds += time.perf_counter() - started
             figures = {"sends per second": size / seconds} | _held(node, size, empty, empty_mb)
             if size == sizes[-1]:
@@ -125,10 +127,10 @@ def _estimate_due_in_s(nodes: Nodes, size: int) -> float:
     return seconds / count * size * _PILOT_MARGIN + _DISTANT_SECONDS
 
 
-def _start_sleepers(node: Node, numbers: range, due: float) -> float:
+def _start_sleepers(node: Node, numbers: range, due: float, clients: int = 100) -> float:
     """Returns the seconds until all have taken their first step."""
     started = time.perf_counter()
-    node.load("/Work/sleep/send", numbers, f'{{"number": {{n}}, "due": {due}}}')
+    node.load("/Work/sleep/send", numbers, f'{{"number": {{n}}, "due": {due}}}', clients)
     if node.wait_marked(STARTED, numbers.stop, due - time.time()) < numbers.stop:
         raise BenchFailed("the first sleepers were due before the last had started: set --due-in")
     return time.perf_counter() - started
