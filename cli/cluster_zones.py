@@ -1,5 +1,6 @@
 """``perdure cluster zone-quorum`` and ``perdure cluster continue-in-zone``."""
 
+from contextlib import closing
 from pathlib import Path
 from typing import cast
 
@@ -8,12 +9,10 @@ import click
 from perdure.cli.admin_client import Document
 from perdure.cli.config_options import settings_options
 from perdure.cli.options import (
-    ADMIN_VARIABLES,
     CliContext,
     CommandGroup,
     admin_options,
-    ca_file_option,
-    check_url,
+    client_options,
     confirm,
     confirm_option,
     confirmed,
@@ -63,14 +62,7 @@ def disable(context: CliContext) -> None:
     is_flag=True,
     help="Also restore the metadata, from the data directory of this stopped node.",
 )
-@click.option(
-    "--admin-url",
-    envvar=ADMIN_VARIABLES,
-    callback=check_url,
-    help="Address of the node's admin API; also PERDURE_ADMIN_URL.",
-)
-@ca_file_option
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@client_options
 @settings_options
 @confirm_option
 def continue_in_zone(
@@ -96,12 +88,9 @@ def continue_in_zone(
     if offline:
         document = _continue_offline(loaded.config, zone)
     else:
-        client = open_client(admin_url, ca_file)
-        try:
+        with closing(open_client(admin_url, ca_file)) as client:
             path = "/perdure/cluster/continue-in-zone"
             document = client.request("PATCH", path, query={"zone": zone}).document
-        finally:
-            client.close()
     if as_json:
         emit_json(document)
     removed = ", ".join(cast(list[str], document.get("removed") or ())) or "none"

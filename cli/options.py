@@ -78,21 +78,23 @@ def ca_file_option(command: Callable[..., T]) -> Callable[..., T]:
     )(command)
 
 
-def admin_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Adds ``--admin-url``, ``--ca-file`` and ``--json``.
-
-    The command gets a ``CliContext`` as first argument.
-    """
-
-    @click.option(
+def client_options(command: Callable[..., T]) -> Callable[..., T]:
+    """Adds ``--admin-url``, ``--ca-file`` and ``--json`` to a command that opens its own client."""
+    json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+    url_option = click.option(
         "--admin-url",
         envvar=ADMIN_VARIABLES,
         show_default=f"the node of this directory, or {DEFAULT_ADMIN_URL}",
         callback=check_url,
         help="Address of the node's admin API; also PERDURE_ADMIN_URL.",
     )
-    @ca_file_option
-    @click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+    return url_option(ca_file_option(json_option(command)))
+
+
+def admin_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Adds the ``client_options``, and passes a ``CliContext`` as the command's first argument."""
+
+    @client_options
     @functools.wraps(command)
     def wrapped(
         admin_url: str | None, ca_file: Path | None, as_json: bool, **arguments: object

@@ -9,7 +9,7 @@ from perdure.cli.admin_client import Document
 from perdure.cli.errors import AdminApiError
 from perdure.cli.exit_codes import FAILED
 from perdure.cli.local_node import find_socket
-from perdure.cli.options import ADMIN_VARIABLES, ca_file_option, check_url, open_client
+from perdure.cli.options import client_options, open_client
 from perdure.cli.output import plain, print_error, print_message
 from perdure.core.errors import NotFound, NoWorkers, ReloadFailed
 from perdure.core.limits import HANDLER_READY_MS, HANDLER_READY_MS_MAX, WORKERS_MAX
@@ -25,14 +25,7 @@ from perdure.core.limits import HANDLER_READY_MS, HANDLER_READY_MS_MAX, WORKERS_
     show_default=True,
     help="How long the new workers may take to get ready.",
 )
-@click.option(
-    "--admin-url",
-    envvar=ADMIN_VARIABLES,
-    callback=check_url,
-    help="Address of the node's admin API; also PERDURE_ADMIN_URL.",
-)
-@ca_file_option
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@client_options
 def reload(
     pid: int | None, timeout: int, admin_url: str | None, ca_file: Path | None, as_json: bool
 ) -> int:

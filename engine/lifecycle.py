@@ -171,10 +171,8 @@ def cancel(context: ApplyContext, target: InvocationId) -> OperatorResult:
     """Sends the cancel signal to an invocation, or removes it if it has not started."""
     row = context.store.invocations.get(target)
     match row:
-        case None:
-            return OperatorResult.NOT_FOUND
-        case Completed():
-            return OperatorResult.COMPLETED
+        case None | Completed():
+            return _refusal_for(row)
         case Scheduled() | Inboxed():
             _remove_unstarted(context, target, row, CANCELED)
             return OperatorResult.DONE
@@ -209,10 +207,8 @@ def kill(context: ApplyContext, target: InvocationId) -> OperatorResult:
     """Ends an invocation immediately, and all invocations that it called."""
     row = context.store.invocations.get(target)
     match row:
-        case None:
-            return OperatorResult.NOT_FOUND
-        case Completed():
-            return OperatorResult.COMPLETED
+        case None | Completed():
+            return _refusal_for(row)
         case Scheduled() | Inboxed():
             _remove_unstarted(context, target, row, KILLED)
         case _:
@@ -396,14 +392,17 @@ def _find_started(context: ApplyContext, target: InvocationId) -> Started | Oper
     """Returns an invocation that has started but not completed, or the reason there is none."""
     row = context.store.invocations.get(target)
     match row:
-        case None:
-            return OperatorResult.NOT_FOUND
-        case Completed():
-            return OperatorResult.COMPLETED
+        case None | Completed():
+            return _refusal_for(row)
         case Scheduled() | Inboxed():
             return OperatorResult.NOT_STARTED
         case _:
             return row
+
+
+def _refusal_for(row: Completed | None) -> OperatorResult:
+    """Returns the reason why an unknown or completed invocation can't be changed."""
+    return OperatorResult.NOT_FOUND if row is None else OperatorResult.COMPLETED
 
 
 def _joined_runs(context: ApplyContext, target: InvocationId) -> list[InvocationId]:
