@@ -74,7 +74,7 @@ def resume(context: CliContext, name: str) -> None:
 @nodes.command("mark-lost")
 @click.argument("name", metavar="NODE", type=identifier)
 @admin_options
-@confirmed("Declare the disk of {name} lost for good?")
+@confirmed("Mark the disk of {name} as permanently lost?")
 def mark_lost(context: CliContext, name: str) -> None:
     """Declare the disk of a dead node or host permanently lost.
 

@@ -98,8 +98,8 @@ LMDB_MAP_BYTES_INITIAL = 256 * MIB
 LMDB_READERS_MAX = 1024
 # Mapped pages are released after this many commits. They would count as memory of the process.
 LMDB_COMMITS_PER_RELEASE = 4
-# A store is reopened after a commit of this many rows, to free LMDB's page buffers. Those of a
-# smaller commit take at most about 5 MB.
+# A store is reopened after a commit of this many rows, to free LMDB's page buffers. A smaller
+# commit leaves at most about 5 MB of them.
 LMDB_REOPEN_ROWS = 1024
 
 # --- Timers and retention -----------------------------------------------------------------------

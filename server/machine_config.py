@@ -2,7 +2,7 @@
 
 The first process is the node that the settings describe, so it keeps its name, its data and its
 place in ``cluster.members``. The others join like any new node. They are named ``<node>-p2``,
-``<node>-p3`` and so on, and use the ports ten, twenty and so on above those of the first.
+``<node>-p3`` and so on, and each adds ten to the previous process's port numbers.
 """
 
 from pathlib import Path
@@ -78,8 +78,8 @@ def _derive(first: Config, advertised: Address, number: int) -> Config:
 def _shift(address: Address, offset: int, key: str) -> Address:
     if address.port + offset > PORT_MAX:
         raise InvalidConfiguration(
-            f"{key} {address} is too high: each engine process uses the port {WORKER_PORTS_EACH} "
-            "above that of the previous one. Choose a lower port"
+            f"{key} {address} is too high: each additional engine process adds "
+            f"{WORKER_PORTS_EACH} to the port number. Choose a lower port"
         )
     return Address(address.host, address.port + offset if address.port else 0)
 

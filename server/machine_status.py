@@ -1,7 +1,7 @@
 """The status of the engine processes of one machine in a cluster, in memory that they share.
 
 A health check reaches an arbitrary process, but load balancers and rolling updates act on the whole
-machine. So each process publishes its status here, and reads that of the others before it responds.
+machine. Each process therefore publishes its status here, and checks the others before it responds.
 """
 
 import mmap

@@ -15,8 +15,8 @@ from perdure.cluster.protocol.segment_chain import PartitionMeta
 def leader_zones(nodes: Nodes) -> tuple[str, ...]:
     """Returns the preferred zones in effect, best first.
 
-    If nodes disagree, the most common setting wins, and in a tie that of the node with the lowest
-    id. Nodes without the setting don't count.
+    If nodes disagree, the most common setting wins. The lowest node id breaks a tie. Nodes without
+    the setting don't count.
     """
     values = (nodes[node] for node in sorted(nodes) if not nodes[node].is_removed)
     votes = Counter(value.leader_zones for value in values if value.leader_zones)

@@ -279,7 +279,7 @@ def begin_drain(node: NodeMeta) -> NodeMeta:
 def check_remaining(
     nodes: Nodes, node: NodeId, replication: int, along_with: Collection[NodeId] = ()
 ) -> None:
-    """Checks that the cluster can work without a node, and those of its host in ``along_with``.
+    """Checks that the cluster can work without a node and the nodes in ``along_with``.
 
     Raises:
         MembershipRefused: no other node accepts partitions, or the others can't keep
