@@ -11,6 +11,7 @@ await plane.stop(timeout_s)  # hands over its partitions, and announces its end
 import asyncio
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
@@ -226,11 +227,11 @@ class ControlPlane:
         self._on_nodes()
         for partition, meta in sorted(self.membership.partitions.items()):
             self._on_partition(partition, meta)
-        await retry_until_available(self._serve_storage, "this node's register", clock, entropy)
+        await retry_until_available(self._update_register, "this node's register", clock, entropy)
         supervisor = self._ports.supervisor
         self._tasks.append(supervisor.start("membership", self.membership.run()))
         self._tasks.append(supervisor.start("gossip", self.gossiper.run()))
-        self._tasks.append(supervisor.start("storage", self._keep_serving_storage()))
+        self._tasks.append(supervisor.start("storage", self._watch_register()))
         if NodeRole.ADMIN in self.joined.value.roles:
             self._tasks.append(supervisor.start("controller", self.controller.run()))
             self._tasks.append(supervisor.start("voters", self._voter_mover.run()))
@@ -267,14 +268,24 @@ class ControlPlane:
         except TimeoutError:
             pass
 
-    async def _keep_serving_storage(self) -> None:
-        """Offers this node's log again after a drain was cancelled."""
+    async def _watch_register(self) -> None:
+        """Reacts when another node edits this node's register, for example to cancel a drain."""
         while True:
             await self._node_changed.wait()
             self._node_changed.clear()
             await retry_until_available(
-                self._serve_storage, "this node's register", self._ports.clock, self._ports.entropy
+                self._update_register,
+                "this node's register",
+                self._ports.clock,
+                self._ports.entropy,
             )
+
+    async def _update_register(self) -> None:
+        node = self.membership.me.node
+        restore = partial(edits.restore_dropped, published=self.joined.value)
+        if restore(self.membership.nodes[node]) is not None:
+            await self.membership.edit_node(node, restore)
+        await self._serve_storage()
 
     async def _serve_storage(self) -> None:
         """Offers this node's log for new segments. It is open on the disk that the marker names.

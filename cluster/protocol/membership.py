@@ -231,6 +231,20 @@ def serve_storage(node: NodeMeta) -> NodeMeta:
     return _to_storage(node, StorageState.READ_WRITE)
 
 
+def restore_dropped(node: NodeMeta, published: NodeMeta) -> NodeMeta | None:
+    """Restores the host and leader zones of a process. Returns None if none is missing.
+
+    Release 0.5.0 doesn't know these fields, so it drops them when it edits another node's register.
+    """
+    is_same_run = node.incarnation == published.incarnation
+    if not is_same_run or node.is_removed or node.host or node.leader_zones:
+        return None
+    restored = msgspec.structs.replace(
+        node, host=published.host, leader_zones=published.leader_zones
+    )
+    return restored if restored != node else None
+
+
 def resume(node: NodeMeta) -> NodeMeta:
     """Lets a node offer storage again after its disk was lost or its storage disabled.
 

@@ -160,7 +160,7 @@ class FrameDecoder:
         self._parts_bytes = 0
 
     def messages(self, data: bytes, may_inflate: bool = False) -> Iterator[Received]:
-        """Yields the messages of a frame, and with ``may_inflate`` those of a compressed one.
+        """Yields the messages of a frame. Compressed frames require ``may_inflate``.
 
         Raises:
             BadFrame: the connection must be closed.

@@ -287,6 +287,8 @@ class SimNode:
         self.world = world
         self.name = f"n{number}"
         self.host = f"node-{number}:5122"
+        self.machine = ""  # cluster.host
+        self.leader_zones: tuple[str, ...] = ()
         self.disk = SimDisk(random.Random(world.dice.getrandbits(64)))
         self.life: Life | None = None
         self.gate = Gate()
@@ -313,6 +315,8 @@ class SimNode:
             software="1",
             incarnation=world.dice.getrandbits(62),
             new_disk_uuid=f"{world.dice.getrandbits(128):032x}",
+            leader_zones=self.leader_zones,
+            host=self.machine,
         )
 
         store = NodeRegisters(self)
