@@ -72,6 +72,17 @@ INCREMENTAL_SNAPSHOTS = 6
 """All nodes read and prune snapshots that share packs of rows."""
 
 
+def version_of_release(release: str) -> int:
+    """Returns the latest version that a release such as "0.5.1" knows, or 1 if that is unclear."""
+    numbers = _minor_release(release)
+    return max((v for v, first in VERSIONS.items() if _minor_release(first) <= numbers), default=1)
+
+
+def _minor_release(release: str) -> list[int]:
+    numbers = release.split(".")[:2]
+    return list(map(int, numbers)) if all(map(str.isdecimal, numbers)) else []
+
+
 def check_known(partition: int, version: int, release: str, known: int) -> None:
     """Checks that this release can apply what follows.
 

@@ -192,10 +192,12 @@ def read_cluster_status(
             runtime.identity, own, runtime.metas, addresses, runtime.is_disk_unfit
         )
     else:
+        # Leaders raise the version only after reports. A node without tables can't see if they did.
+        older_nodes = runtime.plane.older_nodes if own else runtime.older_nodes
         seen = replace(
             clustered_status(runtime.plane, own, runtime.blocked_takeovers()),
             tables_replaced=runtime.table_comparer.replaced_count,
-            held_back=find_held_back(_apply_version(runtime), runtime.older_nodes),
+            held_back=find_held_back(_apply_version(runtime), older_nodes),
         )
     return replace(
         seen,

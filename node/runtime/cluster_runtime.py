@@ -23,7 +23,7 @@ from perdure.cluster.log.takeover import Takeover
 from perdure.cluster.metadata.register_store import Registers
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.disk_generation import StartDecision
-from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.cluster.protocol.failure_detector import NodeState, Report
 from perdure.cluster.protocol.log_replica import ReplicaCore
 from perdure.cluster.protocol.log_types import Member, NodeId, Writer
 from perdure.cluster.protocol.message_codec import Peer
@@ -37,6 +37,7 @@ from perdure.core.ids import PartitionId
 from perdure.core.limits import HAND_OVER_MS, OWN_DISK_LAG_MS_MAX
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
+from perdure.engine.apply_version import version_of_release
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing
 from perdure.node.partition.gateway import LocalPartition
@@ -329,7 +330,19 @@ class ClusterRuntime:
         return self.plane.detector.state(NodeId(node)) is NodeState.DEAD
 
     def older_nodes(self, version: int) -> list[str]:
-        return self.plane.older_nodes(version)
+        """Returns the names of the members that don't know an apply version.
+
+        A node that has just started has no reports yet, and never gets one from a node that is
+        down. Until a member reports, the release in its register counts.
+        """
+        nodes, report_of = self.plane.membership.nodes, self.plane.detector.report_of
+
+        def latest(node: NodeId) -> int:
+            if (report := report_of(node)) == Report():
+                return version_of_release(nodes[node].software)
+            return report.apply_version
+
+        return [nodes[n].name for n in self.plane.membership.members() if latest(n) < version]
 
     def blocked_takeovers(self) -> dict[int, Wait]:
         """Returns what each blocked takeover waits for, by partition."""

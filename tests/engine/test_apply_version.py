@@ -14,6 +14,7 @@ from perdure.engine.apply_version import (
     RESULTS_HAVE_TYPES,
     SHARED_POOLS,
     VERSIONS,
+    version_of_release,
 )
 from perdure.engine.attempt_effects import End, Fail
 from perdure.engine.command_versions import needed_version
@@ -92,3 +93,8 @@ def test_results_have_the_content_type_of_their_handler(version: int) -> None:
         results.append(harness.result(invocation))
     types = ("a/b", "", "a/b", None) if version >= RESULTS_HAVE_TYPES else (None,) * 4
     assert results == [Success(end[0], type_) for end, type_ in zip(ends, types, strict=True)]
+
+
+def test_release_determines_the_latest_version() -> None:
+    releases = ("0.4.0", "0.5.2", "0.6.0.dev1", "0.100.0", "", "sim")
+    assert list(map(version_of_release, releases)) == [4, 5, 6, APPLY_VERSION, 1, 1]

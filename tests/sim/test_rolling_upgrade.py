@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+from functools import partial
 
 import pytest
+from msgspec.structs import replace
 from tests.sim.cluster_machine import Machine, NodeClient
 from tests.sim.cluster_upgrade import UpgradedCluster, old_releases_keep_workflows
 from tests.sim.loop import SimLoop, run
@@ -66,6 +68,26 @@ def test_zone_quorum_waits_for_the_last_upgrade(zones: str, switches: bool) -> N
         assert all(bool(meta.chain[-1].zones) == switches for meta in cluster.metas())
         assert cluster.cluster_meta().format == (2 if switches else 1)
         await cluster.end_all(cluster.machines, "kill")
+
+    run(1, main)
+
+
+def test_release_in_the_register_counts_until_a_node_reports() -> None:
+    async def main(loop: SimLoop) -> None:
+        cluster = SimulatedCluster(loop, 1)
+        await cluster.start()
+        one, two, _ = cluster.machines
+        assert one.life is not None and two.life is not None
+        down, name = two.life.host.plane.joined.node, two.life.host.plane.joined.value.name
+        await two.end("stop")
+        await one.life.host.plane.membership.edit_node(down, partial(replace, software="0.5.0"))
+        await one.end("stop")
+        await one.start()
+        host = one.life.host
+        await cluster.until(lambda: host.plane.older_nodes(5) == [name], "the others have reported")
+        assert (host.older_nodes(5), host.older_nodes(6)) == ([], [name])
+        for life in cluster.lives():
+            await life.machine.end("kill")
 
     run(1, main)
 
