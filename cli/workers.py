@@ -32,7 +32,7 @@ def list_(context: CliContext) -> None:
             {
                 "HOST": "host",
                 "PID": "pid",
-                "ZONE": "zone",
+                "ZONE": lambda row: row.get("zone") or "-",
                 "PROGRAM": lambda row: (
                     "(in the server)" if row.get("is_in_server") else row["program"]
                 ),

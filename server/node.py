@@ -444,7 +444,12 @@ class Node:
                 processes=processes,
                 crash_loops=crash_loops,
                 workers=WorkerWatch(
-                    processes, unresponsive, self.registry, self._outbound.client, self._clock
+                    processes,
+                    unresponsive,
+                    self.registry,
+                    self._outbound.client,
+                    self._clock,
+                    self.config.cluster.zone or "",
                 ),
                 unresponsive_processes=unresponsive,
                 worker_group=lambda: self.worker_group,

@@ -48,6 +48,7 @@ class ListedWorker(msgspec.Struct, kw_only=True):
     if only its threads are limited. `oldest_step` and `services` need the right to see all
     services. `last_ping_at`: when it last answered a status request, which a node sends every five
     seconds. `is_in_server`: the handlers run in the server's own process, as under `perdure dev`.
+    `zone` defaults to the zone of the node that the worker connected to.
     """
 
     id: str
@@ -126,7 +127,7 @@ async def _describe(
     worker = ListedWorker(
         id=process.id,
         host=process.machine,
-        zone=process.zone or UNSET,
+        zone=process.effective_zone(context.workers.zone) or UNSET,
         pid=process.pid,
         deployment=process.deployment,
         program=deployment.metadata.get(PROGRAM, ""),

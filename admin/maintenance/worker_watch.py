@@ -37,6 +37,7 @@ class WorkerWatch:
     """Has the last answer of each worker.
 
     ``connected`` returns the workers in other processes, and ``unresponsive`` those missing pings.
+    ``zone`` is this node's zone, or empty.
     """
 
     def __init__(
@@ -46,7 +47,9 @@ class WorkerWatch:
         registry: RegistryStore,
         client: HttpClient,
         clock: Clock,
+        zone: str = "",
     ) -> None:
+        self.zone = zone
         self.answers: dict[str, Answer] = {}
         self._connected = connected
         self._unresponsive = unresponsive

@@ -53,6 +53,10 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
     relay_node: int = 0  # the node that passes its connections on
     relay_zone: str = ""  # of that node
 
+    def effective_zone(self, node_zone: str) -> str:
+        """Returns its zone, or else the zone of the node that it connected to."""
+        return self.zone or (self.relay_zone if self.is_relayed else node_zone)
+
 
 class ConnectedProcesses:
     """Takes the connections of processes, and closes those that may no longer connect.

@@ -3,6 +3,7 @@
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 from tests.web.loopback import Echo, http_client, run, until
 from tests.web.tcp_pair import tcp_pair
 from tests.web.test_arriving_pool import ORIGIN
@@ -90,3 +91,10 @@ def test_worker_is_distant_if_it_or_its_relay_is_in_another_zone(
         relay_zone=relay_zone,
     )
     assert ConnectedProcesses(None, list, print, node_zone).is_distant(process) is is_distant
+
+
+def test_worker_without_a_zone_is_in_the_zone_of_its_node() -> None:
+    process = Process(id="p", machine="m", pid=1, deployment="d", caller="", since_ms=0)
+    assert process.effective_zone("a") == "a"
+    assert replace(process, is_relayed=True, relay_zone="b").effective_zone("a") == "b"
+    assert replace(process, zone="c").effective_zone("a") == "c"
