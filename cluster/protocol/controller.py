@@ -337,12 +337,15 @@ class ControllerCore:
         )
         moving = {d.partition for d in decisions if not isinstance(d, SetNode | SetCluster)}
         for partition, leader in sorted(leaders.items()):
-            opened = view.partitions[partition].chain[-1]
+            meta = view.partitions[partition]
+            opened = meta.chain[-1]
             usable = sum(_is_writable(view, member) for member in opened.nodeset)
-            is_short = usable < max(min(2 * copies - 1, available), len(opened.nodeset))
-            is_due = has_outdated_zones(view.cluster, view.nodes, opened) or (
-                is_short and self._renewal.can_open(partition, view.partitions[partition])
-            )
+            if usable < len(opened.nodeset):
+                is_short = self._renewal.next_size(partition, meta) > 0
+            else:  # With few hosts, the leader may leave out nodes on purpose.
+                may_grow = usable < min(2 * copies - 1, available)
+                is_short = may_grow and self._renewal.next_size(partition, meta) > usable
+            is_due = is_short or has_outdated_zones(view.cluster, view.nodes, opened)
             if is_due and partition not in moving and moves_left[leader]:
                 moves_left[leader] -= 1
                 decisions.append(MoveLeader(partition, leader, leader, opened.epoch))

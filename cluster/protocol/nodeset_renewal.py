@@ -62,6 +62,7 @@ class NodesetRenewal:
     def __init__(self) -> None:
         self._servers: _Servers | None = None
         self._verdicts: dict[int, _Verdict] = {}
+        self._choices: dict[int, tuple[NodesetRequest, QuorumRule | None]] = {}
         self._ratings_left = 0  # in this round
 
     def update(
@@ -78,15 +79,17 @@ class NodesetRenewal:
         if servers != self._servers:
             self._servers = servers
             self._verdicts.clear()
+            self._choices.clear()
 
-    def can_open(self, partition: int, meta: PartitionMeta) -> bool:
-        """True if the partition's leader could open a segment that commits."""
-        return self._choose(self._request(partition, meta)) is not None
+    def next_size(self, partition: int, meta: PartitionMeta) -> int:
+        """Returns the size of the nodeset that the leader would choose now, or 0 if it has none."""
+        wanted = self._choose(self._request(partition, meta))
+        return len(wanted.nodeset) if wanted is not None else 0
 
     def is_due(self, now: int, partition: int, meta: PartitionMeta) -> bool:
         """True if a new segment would have a better nodeset, or the configured number of copies."""
         opened, known = meta.chain[-1], self._verdicts.get(partition)
-        request = msgspec.structs.replace(self._request(partition, meta), previous=())
+        request = self._request(partition, meta)
         if known is None or (known.request, known.epoch) != (request, opened.epoch):
             if not self._ratings_left:
                 return False
@@ -113,8 +116,14 @@ class NodesetRenewal:
 
     def _request(self, partition: int, meta: PartitionMeta) -> NodesetRequest:
         assert self._servers is not None
-        return nodeset_request(self._servers.cluster, partition, meta, meta.chain[-1].writer.node)
+        leader = meta.chain[-1].writer.node
+        request = nodeset_request(self._servers.cluster, partition, meta, leader)
+        return msgspec.structs.replace(request, previous=())
 
     def _choose(self, request: NodesetRequest) -> QuorumRule | None:
         assert self._servers is not None
-        return choose_nodeset(request, self._servers.now)
+        known = self._choices.get(request.partition)
+        if known is None or known[0] != request:
+            known = request, choose_nodeset(request, self._servers.now)
+            self._choices[request.partition] = known
+        return known[1]

@@ -108,6 +108,7 @@ def choose_nodeset(
     if request.spans_zones or has_few_hosts:
         shapes += [(2 * copies, copies + 1), (2 * copies + 1, copies + 1)]
     if has_few_hosts:
+        shapes += [(size, copies) for size in range(copies + 1, 2 * copies - 1)]  # one per host
         shapes.append((copies + 1, copies + 1))  # spans hosts, however uneven they are
     if request.spans_zones:
         orders.append(_order(request, candidates, prefers_zones=True))

@@ -196,3 +196,10 @@ def test_members_never_share_a_host_while_enough_hosts_exist() -> None:
             2,
         }
     assert _choose(0, NodeId(1), on_three_hosts("h2", "h0"), (), 2) is None
+
+
+def test_three_copies_on_four_hosts_survive_the_loss_of_one() -> None:
+    logs = [replace(each, host=host) for each, host in zip(_logs(6), "abcdab", strict=True)]
+    rule = choose_nodeset(NodesetRequest(partition=0, leader=NodeId(1), replication=3), logs)
+    assert rule is not None
+    assert (len(rule.nodeset), rule.replication) == (4, 3)

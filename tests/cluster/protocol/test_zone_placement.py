@@ -182,6 +182,17 @@ def test_controller_spreads_a_crowded_replica_set() -> None:
     assert _changes(harness) == [{1, 3, 4}]
 
 
+def test_nodeset_with_one_node_of_each_host_is_not_renewed() -> None:
+    harness = ControllerHarness(5, 1)
+    harness.cluster = replace(harness.cluster, replication=3)
+    harness.edit_node(5, host="n1")
+    harness.place(0, 1, 2, 3)
+    harness.lead(0, 1, nodeset=(1, 2, 3, 4))
+    assert harness.decide() == harness.decide(BALANCE_SETTLE_MS) == []
+    harness.edit_node(5, host="")
+    assert [type(each) for each in harness.decide()] == [MoveLeader]
+
+
 def test_last_other_zone_is_replaced_only_once_it_is_marked_lost() -> None:
     harness = _cluster("aaab")
     harness.place(0, 1, 2, 4)
