@@ -1,20 +1,34 @@
 """The zones and hosts of a cluster: which are down, and what the loss of each would cause. Pure."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from enum import Enum
 from typing import Literal
 
 import msgspec
 
-from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus, PartitionStatus
+from perdure.admin.maintenance.cluster_status import (
+    ClusterStatus,
+    NodeStatus,
+    PartitionStatus,
+    ReplicaStatus,
+)
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.membership import MemberState, StorageState, ZoneQuorum
+from perdure.cluster.protocol.membership import (
+    ClusterMeta,
+    MemberState,
+    Nodes,
+    StorageState,
+    ZoneQuorum,
+)
+from perdure.cluster.protocol.unsafe_close import is_lost_for_good
+
+Level = Literal["zone", "host"]
 
 
 class Domain(msgspec.Struct, frozen=True):
     """A zone, or a host with several nodes."""
 
-    level: Literal["zone", "host"]
+    level: Level
     name: str
     nodes: frozenset[NodeId]
 
@@ -64,6 +78,11 @@ def find_domains(status: ClusterStatus) -> list[Domain]:
     return zones + shared if len(hosts) > 1 else zones
 
 
+def count_domains(nodes: Iterable[NodeStatus], level: Level) -> int:
+    """Returns the number of zones or hosts that these nodes are in."""
+    return len({n.value.zone if level == "zone" else n.value.host_name for n in nodes} - {""})
+
+
 def up_nodes(status: ClusterStatus) -> frozenset[NodeId]:
     """Returns the nodes in use that this node can reach."""
     return frozenset(node.node for node in nodes_in_use(status) if status.is_up(node))
@@ -72,13 +91,17 @@ def up_nodes(status: ClusterStatus) -> frozenset[NodeId]:
 def cut_off_domain(status: ClusterStatus) -> Domain | None:
     """Returns this node's zone or host if it reaches nothing beyond that, and is in a minority.
 
-    The node can't tell then whether the other nodes are down or have continued without it.
+    The minority may be one of nodes, of voters, or of zones or hosts. The node can't tell then
+    whether the other nodes are down or have continued without it.
     """
-    up = up_nodes(status)
-    if 2 * len(up) >= len(nodes_in_use(status)) and _has_majority(status, up):
-        return None
+    up, nodes = up_nodes(status), nodes_in_use(status)
     around = (each for each in find_domains(status) if status.seen_by in up and up <= each.nodes)
-    return min(around, key=lambda domain: len(domain.nodes), default=None)
+    own = min(around, key=lambda domain: len(domain.nodes), default=None)
+    if own is None:
+        return None
+    is_one_of_many = count_domains(nodes, own.level) > 2
+    is_minority = is_one_of_many or 2 * len(up) < len(nodes) or not _has_majority(status, up)
+    return own if is_minority else None
 
 
 def last_zone(status: ClusterStatus) -> Domain | None:
@@ -92,59 +115,61 @@ def last_zone(status: ClusterStatus) -> Domain | None:
 def risks_of(status: ClusterStatus, domain: Domain, up: frozenset[NodeId]) -> Risks:
     """Returns what the loss of a domain would cause while the nodes in ``up`` are running.
 
-    Whatever has stopped already is left out, and so is data that is configured to have one copy.
+    Whatever has stopped already is left out, and so is a cluster without replication.
     """
+    loss = _Loss(status.cluster, {node.node: node.value for node in status.nodes}, domain.nodes, up)
     found: Risks = {}
-    disks = frozenset(node.node for node in status.nodes if not node.value.is_disk_lost)
     for part in status.partitions:
-        impacts = set(_of_tables(status, part, domain, up, disks))
-        for impact in impacts.union(_of_log(status, part, domain, up, disks)):
+        for impact in {*loss.of_tables(part), *loss.of_log(part)}:
             found.setdefault(impact, []).append(part.partition)
     if _has_majority(status, up) and not _has_majority(status, up - domain.nodes):
         found[Impact.METADATA_STOPS] = []
     return {impact: found[impact] for impact in Impact if impact in found}
 
 
-def _of_tables(
-    status: ClusterStatus,
-    part: PartitionStatus,
-    domain: Domain,
-    up: frozenset[NodeId],
-    disks: frozenset[NodeId],
-) -> Iterator[Impact]:
-    held = disks.intersection(part.meta.replicas.current)
-    if status.cluster.partition_replicas == 1 or not held & domain.nodes:
-        return
-    if held <= domain.nodes:
-        yield Impact.TABLES_LOST
-    elif held & up and held & up <= domain.nodes:
-        yield Impact.PARTITIONS_STOP
+class _Loss(msgspec.Struct, frozen=True):
+    """The loss of the ``lost`` nodes and their disks, while the nodes in ``up`` are running."""
 
+    cluster: ClusterMeta
+    nodes: Nodes
+    lost: frozenset[NodeId]
+    up: frozenset[NodeId]
 
-def _of_log(
-    status: ClusterStatus,
-    part: PartitionStatus,
-    domain: Domain,
-    up: frozenset[NodeId],
-    disks: frozenset[NodeId],
-) -> Iterator[Impact]:
-    if status.cluster.replication == 1:
-        return
-    outside = disks - domain.nodes
-    saved_lsn = max((each.durable_lsn for each in part.replicas if each.node in outside), default=0)
-    for segment in part.meta.chain:
-        if segment.tail_lsn is not None and segment.tail_lsn - 1 <= saved_lsn:
-            continue  # tables elsewhere have all of its records
-        rule = segment.rule
-        running = up.intersection(rule.nodes)
-        if rule.is_write_quorum(domain.nodes.intersection(rule.nodes)):
-            yield Impact.RECORDS_LOST
-        elif (
-            segment.tail_lsn is None
-            and rule.is_write_quorum(running)
-            and not rule.is_write_quorum(running - domain.nodes)
-        ):
+    def of_tables(self, part: PartitionStatus) -> Iterator[Impact]:
+        held = {each.node for each in self._with_tables(part) if not each.is_coming}
+        if self.cluster.partition_replicas == self.cluster.replication == 1 or not held:
+            return
+        if held <= self.lost:
+            yield Impact.TABLES_LOST
+        elif held & self.up and held & self.up <= self.lost:
             yield Impact.PARTITIONS_STOP
+
+    def of_log(self, part: PartitionStatus) -> Iterator[Impact]:
+        if self.cluster.replication == 1:
+            return
+        outside = (each for each in self._with_tables(part) if each.node not in self.lost)
+        saved_lsn = max((each.durable_lsn for each in outside), default=0)
+        for segment in part.meta.chain:
+            if segment.tail_lsn is not None and segment.tail_lsn - 1 <= saved_lsn:
+                continue  # tables elsewhere have all of its records
+            rule = segment.rule
+            disks = {m.node for m in segment.nodeset if not is_lost_for_good(self.nodes, m)}
+            running = disks & self.up
+            # A record that was committed with a disk that is now lost has fewer copies left.
+            if disks & self.lost and not rule.is_seal_quorum(disks - self.lost):
+                yield Impact.RECORDS_LOST
+            elif (
+                segment.tail_lsn is None
+                and rule.is_write_quorum(running)
+                and not rule.is_write_quorum(running - self.lost)
+            ):
+                yield Impact.PARTITIONS_STOP
+
+    def _with_tables(self, part: PartitionStatus) -> Iterator[ReplicaStatus]:
+        for replica in part.replicas:
+            known = self.nodes.get(replica.node)
+            if known is not None and not known.is_disk_lost and replica.role != "absent":
+                yield replica
 
 
 def _has_majority(status: ClusterStatus, up: frozenset[NodeId]) -> bool:
@@ -157,7 +182,7 @@ def _is_voter(node: NodeStatus) -> bool:
     return node.value.metadata is MemberState.VOTER
 
 
-def _group(level: Literal["zone", "host"], names: dict[NodeId, str]) -> list[Domain]:
+def _group(level: Level, names: dict[NodeId, str]) -> list[Domain]:
     return [
         Domain(level, name, frozenset(node for node in names if names[node] == name))
         for name in sorted(set(names.values()) - {""})

@@ -7,6 +7,7 @@ from perdure.admin.maintenance.failure_domains import (
     Domain,
     Impact,
     Risks,
+    count_domains,
     cut_off_domain,
     find_domains,
     find_zones,
@@ -15,6 +16,7 @@ from perdure.admin.maintenance.failure_domains import (
     risks_of,
     up_nodes,
 )
+from perdure.admin.maintenance.node_shortage import regain_nodes
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names, list_partitions
 from perdure.cluster.protocol.leader_zones import leader_zones
 from perdure.cluster.protocol.log_types import NodeId
@@ -156,6 +158,13 @@ def _of_zone_quorum(status: ClusterStatus, risks: dict[Domain, Risks]) -> Iterat
             "in two zones",
             f"add nodes in another zone, or run: perdure cluster continue-in-zone {zone}",
         )
+    elif _lacks_second_zone(status):
+        yield Problem(
+            Severity.CRITICAL,
+            "fewer than two zones have a running node that stores the log. Writes wait, because "
+            "each record must be stored in two zones",
+            regain_nodes(status),
+        )
     elif not zones and status.cluster.continued_in:
         yield Problem(
             Severity.WARNING,
@@ -173,6 +182,16 @@ def _of_zone_quorum(status: ClusterStatus, risks: dict[Domain, Risks]) -> Iterat
         f"the cluster spans zones {list_names(zone.name for zone in zones)}, but doesn't wait for "
         f"two of them to store a record: the zone quorum is off, because {reason}",
         advice,
+    )
+
+
+def _lacks_second_zone(status: ClusterStatus) -> bool:
+    """True if writes wait for a second zone, and ``outage_problems`` doesn't report that."""
+    storing = (node for node in status.nodes if node.value.may_store and status.is_up(node))
+    return (
+        status.cluster.zone_quorum is ZoneQuorum.ON
+        and count_domains(storing, "zone") < 2
+        and not (last_zone(status) or cut_off_domain(status))
     )
 
 
@@ -218,20 +237,12 @@ def _is_unavoidable(status: ClusterStatus, domain: Domain, risks: Risks) -> bool
 
 def _reduce_risks(status: ClusterStatus, domain: Domain, risks: Risks) -> str:
     """Returns the next steps for a zone or host that is a single point of failure."""
-    nodes = [node.value for node in nodes_in_use(status)]
-    hosts = {value.host_name for value in nodes}
-    count = len(find_zones(status) if domain.level == "zone" else hosts)
+    nodes = nodes_in_use(status)
+    count = count_domains(nodes, domain.level)
     down = [each for each in _down_domains(status) if each.level == domain.level]
     if down and count - len(down) <= 2 < count:
         return f"start the nodes of {list_names(map(str, down))}: copies then move back to them"
-    steps: list[str] = []
-    if Impact.RECORDS_LOST in risks and status.zone_quorum in _WITHOUT_ZONE_QUORUM:
-        steps += ["see the advice about the zone quorum"] * (domain.level == "zone")
-    if risks.keys() - {Impact.METADATA_STOPS} and (count > 2 or Impact.TABLES_LOST in risks):
-        steps.append(
-            f"keep all nodes up while the cluster moves copies to other {domain.level}s, which "
-            "starts within a minute"
-        )
+    steps = list(_spread_copies(status, domain, risks))
     if Impact.METADATA_STOPS in risks and (better := _better_voters(status)):
         steps.append(
             "the cluster moves the metadata within minutes, unless an operator chose the voters. "
@@ -239,9 +250,33 @@ def _reduce_risks(status: ClusterStatus, domain: Domain, risks: Risks) -> str:
         )
     elif Impact.METADATA_STOPS in risks and count > 2:
         steps.append(f"choose voters in three {domain.level}s with `perdure cluster voters`")
-    if count <= 2:
+    if count_domains((node for node in nodes if node.value.may_work), domain.level) <= 2:
         steps.append(f"add nodes {'in' if domain.level == 'zone' else 'on'} a third {domain.level}")
     return "; ".join(steps)
+
+
+def _spread_copies(status: ClusterStatus, domain: Domain, risks: Risks) -> Iterator[str]:
+    """Yields the steps that protect logs and tables. Waiting helps only if copies can move."""
+    cluster = status.cluster
+    needs_zone_quorum = domain.level == "zone" and status.zone_quorum in _WITHOUT_ZONE_QUORUM
+    if Impact.RECORDS_LOST in risks and needs_zone_quorum:
+        yield "see the advice about the zone quorum"
+    if Impact.TABLES_LOST in risks and cluster.partition_replicas == 1:
+        yield "restore a snapshot into a new cluster with a higher cluster.partition-replicas"
+        return
+    others = [n for n in nodes_in_use(status) if n.node not in domain.nodes and n.value.may_work]
+    has_third = count_domains(others, domain.level) > 1
+    if has_third and count_domains(others, "host") < cluster.replication:
+        yield f"add machines until there are {cluster.replication} outside {domain}"
+        return
+    is_temporary = Impact.TABLES_LOST in risks or (
+        Impact.RECORDS_LOST in risks and status.zone_quorum is ZoneQuorumState.ON
+    )
+    if is_temporary or (has_third and risks.keys() - {Impact.METADATA_STOPS}):
+        yield (
+            f"keep all nodes up while the cluster moves copies to other {domain.level}s, which "
+            "starts within a minute"
+        )
 
 
 def _better_voters(status: ClusterStatus) -> str:

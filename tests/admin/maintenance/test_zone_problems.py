@@ -13,7 +13,13 @@ from perdure.admin.maintenance.problems import problems
 from perdure.admin.metrics.cluster_metrics import collect_domains
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.membership import MemberState, ZoneQuorum, mark_lost
+from perdure.cluster.protocol.membership import (
+    MemberState,
+    StorageState,
+    WorkerState,
+    ZoneQuorum,
+    mark_lost,
+)
 from perdure.cluster.protocol.segment_chain import Replicas
 from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.zone_quorum import ZoneQuorumState
@@ -74,7 +80,7 @@ def find(seen: ClusterStatus, words: str) -> Problem:
 
 
 def raised(seen: ClusterStatus) -> set[tuple[str, ...]]:
-    """Returns the labels of the metrics that are 1. Those of domains that are down are pairs."""
+    """Returns the labels of the metrics that are 1. A domain that is down has two labels."""
     return {tuple(sample.labels) for sample in collect_domains(seen) if sample.value}
 
 
@@ -242,3 +248,51 @@ def test_more_nodes_than_partitions_is_a_note() -> None:
     assert found.severity is Severity.NOTE
     assert "at least 2 of the nodes can't lead any" in found.what
     assert problems(with_nodes(seen, range(1, 7), leader_zones=("a",))) == []
+
+
+@pytest.mark.parametrize(
+    ("places", "own"), [("a1 b1 c1 a2 a3 a4", "zone a"), ("-1 -2 -3 -1 -1 -1", "host 1")]
+)
+def test_largest_domain_may_be_the_one_that_is_cut_off(places: str, own: str) -> None:
+    """With etcd, there is no majority of voters to reveal it."""
+    found = problems(spread(places, voters=(), dead=(2, 3)))
+    assert found[0].severity is Severity.CRITICAL
+    assert f"either {own} is cut off" in found[0].what
+    assert not any("mark-lost" in each.advice for each in found)
+
+
+def test_zone_that_only_votes_does_not_count_as_storage() -> None:
+    def drain_c(seen: ClusterStatus) -> ClusterStatus:
+        return with_nodes(seen, [3], storage=StorageState.DISABLED, worker=WorkerState.DISABLED)
+
+    layout: Any = {"places": "a1 b1 c1 a2 b2 a3", "log": (1, 2, 4, 5), "tables": (1, 2, 4)}
+    assert find(drain_c(spread(**layout)), "losing zone a").advice == "add nodes in a third zone"
+    found = find(drain_c(spread(**layout, dead=(2, 5))), "Writes wait")
+    assert (found.severity, found.advice) == (Severity.CRITICAL, "start node-2, node-5")
+
+
+def test_records_that_were_committed_with_a_lost_disk_depend_on_one_zone() -> None:
+    seen = with_nodes(spread(SIX), [3], storage_uuid="ff" * 16)
+    assert "moves copies" in find(seen, "losing zone a could lose acknowledged records").advice
+    assert {each[1] for each in raised(seen) if "data_loss" in each} == {"a", "b"}
+
+
+def test_replica_without_tables_is_not_a_copy() -> None:
+    seen = spread(SIX)
+    (part,) = seen.partitions
+    replicas = (part.replicas[0], *(replace(each, role="absent") for each in part.replicas[1:]))
+    seen = replace(seen, partitions=(replace(part, replicas=replicas),))
+    assert find(seen, "losing zone a would lose the only tables").severity is Severity.WARNING
+
+
+def test_single_copy_of_tables_is_reported_if_the_log_is_replicated() -> None:
+    seen = with_cluster(spread(SIX), partition_replicas=1)
+    (part,) = seen.partitions
+    seen = replace(seen, partitions=(replace(part, replicas=part.replicas[:1]),))
+    assert "partition-replicas" in find(seen, "losing zone a would lose the only tables").advice
+
+
+def test_three_copies_need_three_machines_outside_each_zone() -> None:
+    seen = with_cluster(spread("a1 b1 c1 a2 a3", log=(1, 2, 3, 4, 5)), replication=3)
+    found = find(seen, "losing zone a would stop")
+    assert found.advice == "add machines until there are 3 outside zone a"
