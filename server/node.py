@@ -430,7 +430,8 @@ class Node:
                 self.programs.processes.crash_loops.find(now_ms) if "programs" in vars(self) else {}
             )
 
-        engine = self._engine_process
+        engine, client = self._engine_process, self._outbound.client
+        zone = self.config.cluster.zone or ""
         self._administration = Administration(
             StartedNode(
                 config=self.config,
@@ -444,12 +445,7 @@ class Node:
                 processes=processes,
                 crash_loops=crash_loops,
                 workers=WorkerWatch(
-                    processes,
-                    unresponsive,
-                    self.registry,
-                    self._outbound.client,
-                    self._clock,
-                    self.config.cluster.zone or "",
+                    processes, unresponsive, self.registry, client, self._clock, zone
                 ),
                 unresponsive_processes=unresponsive,
                 worker_group=lambda: self.worker_group,
@@ -458,7 +454,7 @@ class Node:
                 rule_store=self.rule_store,
                 transport=self._transport,
                 webhooks=self._webhooks,
-                client=self._outbound.client,
+                client=client,
                 discovery=self.discovery,
                 doors=self.doors,
                 ingress=self.ingress,
