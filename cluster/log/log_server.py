@@ -118,8 +118,8 @@ class LogServer:
         """Answers a request for the state of segments, or to seal or repair one."""
         match request:
             case GetSegmentStates(refs):
-                keys = [ref.key for ref in refs] or self.replicas.segment_keys()
-                states = tuple(map(self.replicas.state, keys))
+                states = tuple(map(self.replicas.state_for, refs))
+                states = states or tuple(map(self.replicas.state, self.replicas.segment_keys()))
                 respond(SegmentStates(self.member, self.replicas.is_authoritative, states))
             case ConfirmWriter(refs):
                 respond(WriterConfirmed(tuple(map(self.probe, refs))))

@@ -224,6 +224,16 @@ class ReplicaCore:
             segment.closed_tail,
         )
 
+    def state_for(self, ref: SegmentRef) -> SegmentState | None:
+        """Like ``state``, but reports a segment that the chain has dropped as sealed and empty.
+
+        Its writer may not know yet that it was replaced, and must not take this for lost records.
+        """
+        state = self.state(ref.key)
+        if state is None and ref.segment < self._floors.get(ref.partition, 0):
+            return SegmentState(ref, 0, 0, 0, 0, 0, None)
+        return state
+
     # --- Requests of recoverers -----------------------------------------------------------------
 
     def seal(self, ref: SegmentRef, by_epoch: int) -> Frame | StoreRefused:
@@ -327,8 +337,9 @@ class ReplicaCore:
         if segment is None:
             return None
         if segment.closed_tail is not None:
+            # After a restore of the metadata, an unsafe close may hit a segment that had an end.
             invariant(
-                tail == segment.closed_tail,
+                tail == segment.closed_tail or is_unsafe,
                 "a closed segment keeps its tail (I-11)",
                 key=key,
                 tail=tail,

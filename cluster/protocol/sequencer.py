@@ -395,10 +395,12 @@ class SequencerCore:
             return self._stop(REFUSED_WRONG_WRITER)
         tail = state.durable_tail if state is not None else 0
         invariant(tail <= self.next_offset, "only this sequencer writes (I-1)", state=state)
+        if state is not None and state.tail_at_seal is not None:
+            if tail < acked_before:  # the segment was trimmed since, so these acks no longer count
+                peer.acked = 0
+            return self._on_sealed(peer, REFUSED_SEALED)
         if tail < acked_before:
             return self._exclude(peer, "regressed")
-        if state is not None and state.tail_at_seal is not None:
-            return self._on_sealed(peer, REFUSED_SEALED)
         peer.state = PeerState.LIVE
         peer.acked = peer.sent = max(tail, peer.acked)  # an ack may have overtaken the answer
         peer.kgt = state.kgt if state is not None else 0

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from perdure.cluster.protocol.log_replica import ReplicaCore
 from perdure.cluster.protocol.log_types import (
     Member,
     NodeId,
@@ -485,3 +486,19 @@ def test_writer_without_local_replica_commits() -> None:
     assert sorted(node for node, *_ in _sends(core)) == [1, 2, 3]
     core.on_ack(NodeId(1), _ack(1))
     assert core.on_ack(THREE, _ack(1)) == Committed(101)
+
+
+def test_writer_stops_if_its_segment_was_dropped_while_it_was_frozen() -> None:
+    core = _sequencer_with_three_replicas()
+    _append(core, 2)
+    events: list[object] = []
+    for node, store in core.outgoing(0.0, to_deferred=True):
+        replica = ReplicaCore(Member(node, b""))
+        replica.store(store)
+        core.on_ack(node, replica.on_durable(core.params.key, 2))
+        core.on_down(node)
+        replica.drop(core.params.partition, core.params.index + 1, version=1)
+        assert core.begin_hello(node) == 2
+        state = replica.state_for(core.params.ref)
+        events.append(core.on_hello(replica.member, True, state, 2, 0.0))
+    assert events == [ReplicaSealed(TWO, "sealed"), Stopped("sealed")]
