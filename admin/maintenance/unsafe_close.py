@@ -55,6 +55,8 @@ class UnsafeCloser:
         given_up = {member for member in opened.nodeset if is_lost_for_good(nodes, member)}
         is_short = not opened.rule.is_seal_quorum([m.node for m in states.keys() - given_up])
         holes = await self._find_holes(partition, meta, nodes) if is_short else []
+        if is_short and meta.witnesses:  # completing the chain may have moved the log's start
+            holes.append((0, meta.trim_lsn))
         return examine(opened, states, given_up, tables, holes)
 
     async def allow(

@@ -52,7 +52,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     - ``known``: the last reading of the register, which saves a read if it is still current. None
       after a failed takeover: it may have written more than this process has read, and the same
       claim again would look like its own.
-    - ``on_claimed`` is called with the new epoch as soon as the register has the claim.
+    - ``on_claimed`` is called with the new epoch as soon as the register has the claim. It may
+      raise, which ends the takeover before anything is sealed.
     - ``on_waiting`` is called with what recovery waits for, and with None when it goes on.
     - ``lacks_disks`` returns True if so many disks of the old segment are lost for good that its
       last records can't have all copies. Disks may be marked lost while the takeover waits.
@@ -166,6 +167,7 @@ class _ChainRegister:
             self._found = plan.known
         self._unsafe: UnsafeClose | None = None  # permitted for the old segment
         self._sightings: list[stale_chain.Sighting] = []
+        self._lost_witnesses: list[Member] = []
 
     async def claim(self, writer: Writer, opens_at: int, above_epoch: int) -> Claim:
         """Claims the partition, and returns the claim.
@@ -200,13 +202,18 @@ class _ChainRegister:
         return self.meta.claim
 
     async def complete_chain(self, own_claim: Claim) -> PartitionMeta:
-        """Adds the segments that a restored register lacks. Waits for all of its witnesses."""
+        """Adds the segments that a restored register lacks.
+
+        Waits for all witnesses that aren't lost. Recovery then waits for the lost ones, until an
+        operator permits an unsafe close.
+        """
         plan = self._plan
         transport = plan.sender.transport if plan.sender is not None else None
         search = WitnessSearch(self._server, transport, own_claim.epoch)
         try:
             while True:
-                witnesses = [member for member in self.meta.witnesses if not plan.is_lost(member)]
+                lost = self._lost_witnesses = list(filter(plan.is_lost, self.meta.witnesses))
+                witnesses = [member for member in self.meta.witnesses if member not in lost]
                 self._sightings, silent = await search.list_segments(self._partition, witnesses)
                 if not silent:
                     break
@@ -223,7 +230,7 @@ class _ChainRegister:
             assert known is not None
             if known.claim != own_claim:
                 raise self._overtaken(known)
-            completed = stale_chain.complete(known, self._sightings, base_lsns)
+            completed = stale_chain.complete(known, self._sightings, base_lsns, lost)
             return completed if completed != known else None
 
         await self._edit(complete)
@@ -236,7 +243,8 @@ class _ChainRegister:
         """Seals the open segment, finds its tail and repairs it."""
         if last is None:
             return Recovered(0)
-        if (tail := stale_chain.known_tail(last, self._sightings)) is not None:
+        tail = stale_chain.known_tail(last, self._sightings)
+        if tail is not None and not self._lost_witnesses:
             return Recovered(tail)
         params, plan = last.params(self._partition), self._plan
         recoverer = Recoverer(params, own_claim.epoch, self._server, plan.sender, plan.on_waiting)
@@ -266,10 +274,13 @@ class _ChainRegister:
             if extended is None:
                 raise self._overtaken(known)
             if known.witnesses:
-                extended = stale_chain.finish(extended, self._sightings)
+                extended = stale_chain.finish(extended, self._sightings, self._lost_witnesses)
             if self._unsafe is None:
                 return extended
-            return segment_chain.record_unsafe_close(extended, self._unsafe, found.holes_below)
+            close = self._unsafe
+            if known.witnesses:  # it also removes any later segments that only lost disks had
+                close = msgspec.structs.replace(close, epoch=own_claim.epoch - 1)
+            return segment_chain.record_unsafe_close(extended, close, found.holes_below)
 
         register = await self._edit(extend)
         if self._unsafe is not None:

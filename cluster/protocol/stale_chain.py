@@ -3,6 +3,9 @@
 If a zone is lost together with the majority of the metadata, the remaining member may have missed
 the last takeovers. Their segments can hold acknowledged records. Each such record is also on a disk
 in the remaining zone (I-27), so these disks, the *witnesses*, know every segment that matters.
+
+If a witness is lost as well, it may have had the only remaining copy of a record or of a whole
+segment. Nothing can prove where the log ends then, so only an unsafe close lets it continue.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -14,7 +17,7 @@ from perdure.cluster.protocol.log_types import Member, SegmentRef, SegmentState,
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
 from perdure.core.errors import MetadataRegressed
 
-# More epochs than the lost metadata can have handed out since the copy.
+# More epochs, and so more segments, than the lost metadata can have handed out since the copy.
 _EPOCHS_SINCE = 1_000_000
 
 
@@ -64,44 +67,30 @@ def missing_segments(meta: PartitionMeta, sightings: Sequence[Sighting]) -> list
 
 
 def complete(
-    meta: PartitionMeta, sightings: Sequence[Sighting], base_lsns: Mapping[SegmentRef, int]
+    meta: PartitionMeta,
+    sightings: Sequence[Sighting],
+    base_lsns: Mapping[SegmentRef, int],
+    lost: Sequence[Member] = (),
 ) -> PartitionMeta:
     """Returns the register with the missing segments appended; the last one is open.
 
     ``base_lsns`` has the first LSN of those whose records could be read. Their original nodesets
     are unknown, so each gets the witnesses that have it, and a rule that needs all of them to seal.
 
+    If witnesses are ``lost``, the open segment needs them too, so it can only be closed unsafely.
+
     Raises:
-        MetadataRegressed: it is unknown where a missing segment begins.
+        MetadataRegressed: no witness is lost, but it is unknown where a missing segment begins.
     """
-    missing = missing_segments(meta, sightings)
-    if not missing:
-        return meta
-    sighted = {_ref_identity(each.ref): each for each in sightings}
-    chain = [segment for segment in meta.chain if segment.index < missing[0].ref.segment]
-    # These are empty, were trimmed, or come from a write that the metadata never committed.
-    while chain and _identity(chain[-1]) not in sighted:
-        chain.pop()
-    trim_lsn = meta.trim_lsn
-    for sighting in missing:
-        ref = sighting.ref
-        base_lsn = base_lsns.get(ref)
-        if base_lsn is None and chain and chain[-1].index == ref.segment - 1:
-            tail = sighted[_identity(chain[-1])].closed_tail
-            base_lsn = chain[-1].base_lsn + tail if tail is not None else None
-        if base_lsn is None:
-            raise MetadataRegressed(
-                f"the restored metadata lacks segment {ref.segment} of partition {ref.partition}, "
-                "and the log no longer has its records: restore the cluster from its snapshots"
-            )
-        if chain:
-            chain[-1] = replace(chain[-1], tail_lsn=base_lsn)
-        else:
-            trim_lsn = base_lsn
-        holders = tuple(sighting.states)
-        writer = Writer(holders[0].node, 0, ref.incarnation)  # no process has generation 0
-        chain.append(SegmentMeta(ref.segment, base_lsn, None, ref.epoch, writer, holders, 1))
-    return replace(meta, chain=tuple(chain), trim_lsn=trim_lsn, allowed=None)
+    completed = _append_missing(meta, sightings, base_lsns, is_witness_lost=bool(lost))
+    if not lost:
+        return completed
+    *closed, opened = completed.chain or (
+        SegmentMeta(0, meta.trim_lsn, None, 1, Writer(lost[0].node, 0, 0), (), 1),
+    )
+    holders = [m for s in sightings if _ref_identity(s.ref) == _identity(opened) for m in s.states]
+    opened = replace(opened, nodeset=(*holders, *lost), replication=1, zones=())
+    return replace(completed, chain=(*closed, opened))
 
 
 def known_tail(opened: SegmentMeta, sightings: Sequence[Sighting]) -> int | None:
@@ -114,11 +103,56 @@ def known_tail(opened: SegmentMeta, sightings: Sequence[Sighting]) -> int | None
     return None
 
 
-def finish(meta: PartitionMeta, sightings: Sequence[Sighting]) -> PartitionMeta:
+def finish(
+    meta: PartitionMeta, sightings: Sequence[Sighting], lost: Sequence[Member] = ()
+) -> PartitionMeta:
     """Gives the segment that was just opened an index that no witness has, and ends the search."""
     opened = meta.chain[-1]
     index = max([opened.index, *(each.ref.segment + 1 for each in sightings)])
+    if lost:
+        index += _EPOCHS_SINCE  # a lost disk may return with segments that no other witness has
     return replace(meta, chain=(*meta.chain[:-1], replace(opened, index=index)), witnesses=())
+
+
+def _append_missing(
+    meta: PartitionMeta,
+    sightings: Sequence[Sighting],
+    base_lsns: Mapping[SegmentRef, int],
+    *,
+    is_witness_lost: bool,
+) -> PartitionMeta:
+    missing = missing_segments(meta, sightings)
+    if not missing:
+        return meta
+    sighted = {_ref_identity(each.ref): each for each in sightings}
+    chain = [segment for segment in meta.chain if segment.index < missing[0].ref.segment]
+    # These are empty, were trimmed, or come from a write that the metadata never committed.
+    while chain and _identity(chain[-1]) not in sighted:
+        chain.pop()
+    completed = meta
+    for sighting in missing:
+        ref = sighting.ref
+        is_next = bool(chain) and chain[-1].index == ref.segment - 1
+        tail = sighted[_identity(chain[-1])].closed_tail if chain else None
+        end_lsn = chain[-1].base_lsn + tail if tail is not None else None
+        base_lsn = base_lsns.get(ref, end_lsn if is_next else None)
+        if base_lsn is None and is_witness_lost:
+            continue
+        if base_lsn is None:
+            raise MetadataRegressed(
+                f"the restored metadata lacks segment {ref.segment} of partition {ref.partition}, "
+                "and the log no longer has its records: restore the cluster from its snapshots"
+            )
+        may_have_gap = is_witness_lost and not is_next if end_lsn is None else end_lsn < base_lsn
+        if chain and not may_have_gap:
+            chain[-1] = replace(chain[-1], tail_lsn=base_lsn)
+        else:  # the log begins here, and replicas that need earlier records copy tables
+            chain, completed = [], replace(completed, trim_lsn=base_lsn)
+        holders = tuple(sighting.states)
+        writer = Writer(holders[0].node, 0, ref.incarnation)  # no process has generation 0
+        chain.append(SegmentMeta(ref.segment, base_lsn, None, ref.epoch, writer, holders, 1))
+        completed = replace(completed, chain=tuple(chain), allowed=None)
+    return completed
 
 
 def _identity(segment: SegmentMeta) -> tuple[int, int, int]:

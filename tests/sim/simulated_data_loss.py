@@ -46,8 +46,8 @@ PARTITION = partition_of(key_partition_key(KEY), PARTITIONS)
 class SimulatedDataLoss(SimulatedCluster):
     """A cluster with reliable registers and logs that may lose their last records."""
 
-    def __init__(self, loop: SimLoop, seed: int) -> None:
-        super().__init__(loop, seed, WIDE, faults=0)
+    def __init__(self, loop: SimLoop, seed: int, shape: Shape = WIDE, faults: int = 0) -> None:
+        super().__init__(loop, seed, shape, faults=faults)
         self.is_flaky = False
 
     async def eventually(self, condition: Callable[[], object]) -> None:

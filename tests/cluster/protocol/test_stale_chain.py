@@ -71,3 +71,31 @@ def test_empty_segment_keeps_its_index_and_the_end_of_the_previous_one() -> None
     assert stale_chain.known_tail(meta.chain[-1], seen) == 4
     finished = stale_chain.finish(_copy(1, 5), seen)
     assert (_spans(finished), finished.witnesses) == ([(0, 1, 5), (2, 5, None)], ())
+
+
+@pytest.mark.parametrize("bases", [(1,), (1, 6)])
+def test_lost_witness_prevents_a_regular_recovery(bases: tuple[int, ...]) -> None:
+    completed = stale_chain.complete(_copy(*bases), [_seen(_ref(0), closed=5)], {}, [ONE])
+    assert _spans(completed) == _spans(_copy(*bases))
+    assert not completed.chain[-1].rule.is_seal_quorum([TWO.node])
+
+
+def test_lost_witness_may_have_had_the_first_segment() -> None:
+    empty = stale_chain.mark_stale(PartitionMeta(0, None, 1, ()), (ONE, TWO))
+    completed = stale_chain.complete(empty, [], {}, [ONE])
+    assert (_spans(completed), completed.chain[-1].nodeset) == ([(0, 1, None)], (ONE,))
+
+
+@pytest.mark.parametrize(("closed", "lost"), [(5, [ONE]), (None, [ONE]), (5, [])])
+def test_log_begins_after_a_segment_that_no_witness_has(
+    closed: int | None, lost: list[Member]
+) -> None:
+    seen = [_seen(_ref(0), closed=closed), _seen(_ref(2))]
+    completed = stale_chain.complete(_copy(1), seen, {_ref(2): 20}, lost)
+    assert (_spans(completed), completed.trim_lsn) == ([(2, 20, None)], 20)
+    assert stale_chain.complete(completed, seen, {}, lost) == completed
+
+
+def test_segment_whose_records_only_a_lost_witness_had_is_left_out() -> None:
+    completed = stale_chain.complete(_copy(1), [_seen(_ref(0)), _seen(_ref(1))], {}, [ONE])
+    assert (_spans(completed), completed.chain[-1].nodeset) == ([(0, 1, None)], (TWO, ONE))
