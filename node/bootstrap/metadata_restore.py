@@ -305,7 +305,9 @@ def _create_quorum(
     )
     found = backup.registers.get(QUORUM_KEY)
     copied = decode_quorums(found.value) if found is not None else Quorums()
-    quorum = make_restored_quorum(wanted, (copied, read_quorums(disk)), clock.now_ms())
+    nodes = decode_nodes(_with_prefix(backup.registers, NODES_PREFIX)).values()
+    names = [value.name for value in nodes if not value.is_removed]
+    quorum = make_restored_quorum(wanted, (copied, read_quorums(disk)), clock.now_ms(), names)
     storage = folder_of(quorum.number)
     if disk.exists(storage):
         shutil.rmtree(folder / storage)  # an earlier attempt crashed before it switched

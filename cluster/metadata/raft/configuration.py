@@ -10,7 +10,7 @@ can't be stopped then. So before a node starts its member, it asks other nodes w
 use.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 
@@ -29,6 +29,7 @@ class Quorum(msgspec.Struct, frozen=True):
     storage. ``disks``: by member number, the only node disk on which that storage may be created.
     ``restored_at_ms``: when the registers were last restored from a copy, or 0.
     ``fenced``: names of nodes that a restore has removed, and that may still run an older quorum.
+    A later restore keeps only those that haven't joined again.
     """
 
     number: int
@@ -112,10 +113,13 @@ def finish_move(known: Quorums | None, number: int) -> Quorums | None:
 # --- Restoring a copy -----------------------------------------------------------------------------
 
 
-def make_restored_quorum(wanted: Quorum, seen: Iterable[Quorums], now_ms: int) -> Quorum:
+def make_restored_quorum(
+    wanted: Quorum, seen: Iterable[Quorums], now_ms: int, nodes: Collection[str] = ()
+) -> Quorum:
     """Returns ``wanted`` as a quorum that starts with a copy of the registers.
 
     Its number is higher than all in ``seen``, with room for moves that ``seen`` doesn't include.
+    ``nodes`` has the names of the cluster's nodes according to the copy, which are never fenced.
     """
     numbers, restored, fenced = [FIRST], [0], set(wanted.fenced)
     for known in seen:
@@ -126,7 +130,7 @@ def make_restored_quorum(wanted: Quorum, seen: Iterable[Quorums], now_ms: int) -
         wanted,
         number=(max(numbers) // _RESTORED_NUMBER_STEP + 1) * _RESTORED_NUMBER_STEP,
         restored_at_ms=max(now_ms, max(restored) + 1),
-        fenced=tuple(sorted(fenced)),
+        fenced=tuple(sorted(fenced.difference(nodes))),
     )
 
 

@@ -69,3 +69,12 @@ def test_fenced_nodes_with_the_old_quorum_do_not_block_a_start() -> None:
         find_restored_quorum(restored, {"b2": Quorums()})
     moving = begin_move(restored, replace(wanted, fenced=()))
     assert moving is not None and Quorums(moving.following).fenced == ("a1",)
+
+
+def test_next_restore_unfences_names_that_have_joined_again() -> None:
+    wanted = Quorum(0, "c", {"b1": "b1:1"}, {1: "s"}, {1: "d"})
+    first = Quorums(make_restored_quorum(replace(wanted, fenced=("a1", "a2")), [], 5, ["b1"]))
+    second = Quorums(make_restored_quorum(wanted, [first], 9, ["b1", "a1"]))
+    assert second.fenced == ("a2",)
+    with pytest.raises(MetadataForked, match="a1"):
+        find_restored_quorum(second, {"a1": first})
