@@ -20,7 +20,9 @@ others when they return. ``balanced`` needs no snapshot once the log is too long
 store must not fill the disk, because a full disk prevents further snapshots.
 
 In every mode, a record that no snapshot has stays in the log until the tables of ``domains_min``
-failure domains have it. Otherwise one zone or host could end up with its only copies.
+failure domains have it. Otherwise one zone or host could end up with its only copies. If the
+cluster commits without a domain that is down, that domain counts only as long as a dead replica
+does: it has none of the new records, and waiting for it would fill the disks that have them.
 """
 
 from collections import deque
@@ -120,6 +122,14 @@ def failure_domains(nodes: Nodes) -> dict[NodeId, str]:
     if len(set(zones.values())) > 1:
         return zones
     return {node: value.host_name for node, value in usable.items()}
+
+
+def required_domains(
+    policy: TrimPolicy, nodes: Sequence[ReplicaDurability], *, has_zone_quorum: bool
+) -> int:
+    """Returns ``Durability.domains_min``. ``nodes`` has every node, with or without tables."""
+    domains = {each.domain for each in nodes if has_zone_quorum or _is_required(each)} - {None}
+    return min(2, len(domains), policy.copies_min or 1)
 
 
 def _lsn_of_domains(durability: Durability) -> int:

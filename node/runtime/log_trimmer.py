@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from perdure.cluster.control.control_plane import ControlPlane
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import ZoneQuorum
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.cluster.protocol.trim_policy import (
     Durability,
@@ -26,6 +27,7 @@ from perdure.cluster.protocol.trim_policy import (
     TrimPolicy,
     TrimStatistics,
     failure_domains,
+    required_domains,
 )
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
@@ -107,11 +109,14 @@ class LogTrimmer:
         replica = self._ports.replicas[partition]
         domains = failure_domains(self._plane.membership.nodes)
         replicas = [self._durability(n, partition, domains.get(n)) for n in meta.replicas.all_nodes]
+        nodes = [self._durability(node, partition, domain) for node, domain in domains.items()]
+        cluster = self._plane.membership.cluster
+        has_zone_quorum = cluster is not None and cluster.zone_quorum is ZoneQuorum.ON
         durability = Durability(
             committed_lsn=replica.committed_lsn,
             archived_lsn=self._ports.archived_lsn(partition),
             replicas=replicas if len(meta.replicas.current) >= self._replicas_wanted() else [],
-            domains_min=min(2, len(set(domains.values())), self._policy().copies_min or 1),
+            domains_min=required_domains(self._policy(), nodes, has_zone_quorum=has_zone_quorum),
         )
         due = core.step(self._now(), durability)
         if due is None:

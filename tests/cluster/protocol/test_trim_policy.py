@@ -14,6 +14,7 @@ from perdure.cluster.protocol.trim_policy import (
     TrimCore,
     TrimPolicy,
     failure_domains,
+    required_domains,
     trim_floor,
 )
 from perdure.core.invariant import InvariantViolation
@@ -292,3 +293,25 @@ def test_zone_stops_counting_once_it_is_drained_or_marked_lost() -> None:
     assert failure_domains(nodes) == {one: "a", two: "a", three: "b"}
     for gone in (mark_lost(nodes[three]), replace(nodes[three], worker=WorkerState.DRAINING)):
         assert failure_domains({**nodes, three: gone}) == {one: "big", two: "n2"}
+
+
+@pytest.mark.parametrize(
+    ("away", "others", "has_zone_quorum", "floor"),
+    [
+        ({"dead_ms": 1}, "", False, 20),
+        ({"dead_ms": DEAD_REPLICA_LAG_MS_MAX + 1}, "", False, 90),
+        ({"dead_ms": 1, "lag_bytes": DEAD_REPLICA_LAG_BYTES_MAX + 1}, "", False, 90),
+        ({"dead_ms": DEAD_REPLICA_LAG_MS_MAX + 1}, "", True, 20),
+        ({"dead_ms": DEAD_REPLICA_LAG_MS_MAX + 1}, "c", False, 20),
+    ],
+)
+def test_zone_that_is_down_does_not_fill_the_disks_of_the_last_one(
+    away: dict[str, int], others: str, has_zone_quorum: bool, floor: int
+) -> None:
+    policy = TrimPolicy(mode=REPLICAS, copies_min=2)
+    replicas = [ReplicaDurability(node=node, durable_lsn=90, domain="a") for node in (1, 2)]
+    replicas.append(ReplicaDurability(node=3, durable_lsn=20, domain="b", **away))
+    nodes = replicas + [ReplicaDurability(node=4, durable_lsn=0, domain=zone) for zone in others]
+    domains = required_domains(policy, nodes, has_zone_quorum=has_zone_quorum)
+    found = Durability(committed_lsn=100, archived_lsn=None, replicas=replicas, domains_min=domains)
+    assert trim_floor(policy, found) == floor
