@@ -142,11 +142,14 @@ def _of_copies(status: ClusterStatus) -> Iterator[Problem]:
             "keep all nodes up until the next trim has removed these records. With snapshots this "
             "is worker.trim-delay after the next ones",
         )
-    narrow = [part.partition for part in status.partitions if _has_no_spare(status, part)]
-    if narrow:
+    narrow: dict[int, list[int]] = {}
+    for part in status.partitions:
+        if _has_no_spare(status, part):
+            narrow.setdefault(part.meta.chain[-1].replication, []).append(part.partition)
+    for copies, partitions in narrow.items():
         yield Problem(
             Severity.WARNING,
-            f"{list_partitions(narrow)}: new records go to {status.cluster.replication} nodes "
+            f"{list_partitions(partitions)}: new records go to {copies} nodes "
             "only: if one of them fails, nothing can be written",
             "wait until the log uses more nodes before you stop or replace a node. A node that is "
             f"down is replaced after {format_duration(REPLICA_REPAIR_MS)}",
@@ -185,11 +188,11 @@ def _is_under_replicated(status: ClusterStatus, part: PartitionStatus) -> bool:
 
 def _has_no_spare(status: ClusterStatus, part: PartitionStatus) -> bool:
     """True if the log needs all nodes that it uses, although more are available."""
-    opened, copies = open_segment(part.meta), status.cluster.replication
+    opened = open_segment(part.meta)
     storing = {node.node for node in status.nodes if node.value.may_store and status.is_up(node)}
-    if opened is None or copies == 1 or len(storing) <= copies:
+    if opened is None or opened.replication == 1 or len(storing) <= opened.replication:
         return False
-    return len(storing & {member.node for member in opened.nodeset}) <= copies
+    return len(storing.intersection(opened.rule.nodes)) <= opened.replication
 
 
 def _is_long(part: PartitionStatus) -> bool:

@@ -296,3 +296,11 @@ def test_three_copies_need_three_machines_outside_each_zone() -> None:
     seen = with_cluster(spread("a1 b1 c1 a2 a3", log=(1, 2, 3, 4, 5)), replication=3)
     found = find(seen, "losing zone a would stop")
     assert found.advice == "add machines until there are 3 outside zone a"
+
+
+def test_spare_log_servers_are_counted_by_the_rule_of_the_segment() -> None:
+    five = spread("a1 b1 a2 b2 b3", log=(1, 2, 3, 4), dead=(4,))
+    assert five.cluster.replication == 2
+    assert "go to 3 nodes only" in find(five, "new records go to").what
+    four = spread("a1 b1 a2 b2", log=(1, 2, 3, 4), dead=(4,))
+    assert not any("new records go to" in problem.what for problem in problems(four))
