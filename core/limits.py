@@ -570,6 +570,9 @@ CLAIM_RANK_WAIT_MS = 500
 # A claim that has led to no segment by then has failed. It is also how long a leader may fail to
 # report that it leads.
 CLAIM_TIMEOUT_MS = 10_000
+# How long a node that hears only a minority waits for the leader once it reaches the metadata. That
+# is enough to connect again after a network partition.
+CLAIM_RECHECK_MS = 6_000
 # Pauses after a failed claim.
 CLAIM_BACKOFF_MS_INITIAL = 500
 CLAIM_BACKOFF_MS_MAX = 10_000
@@ -686,6 +689,12 @@ VOTER_REPAIR_MS = 5 * 60 * 1000
 # The metadata moves automatically only after the same move has been the best one for this long,
 # with none of its nodes restarting. This is also the shortest time between two automatic moves.
 VOTER_SETTLE_MS = 2 * 60 * 1000
+# Before a move, each new voter has this long to connect to the member ports of the others, which
+# stay open for the second time.
+VOTER_DIAL_MS = 5_000
+VOTER_LISTEN_MS = 20_000
+# How long the controller prefers other nodes after a new voter has failed that check.
+VOTER_RETRY_MS = 30 * 60 * 1000
 # How often a node checks which members can be reached, and how often while one can't.
 METADATA_CHECK_MS = 10_000
 METADATA_RECHECK_MS = 1_000

@@ -13,6 +13,7 @@ from perdure.admin.api.routes import Success
 from perdure.admin.maintenance.cluster_status import NodeStatus
 from perdure.cluster.control.voter_moves import (
     VoterPolicy,
+    check_voters,
     is_automatic,
     plan_quorum,
     read_quorum_register,
@@ -75,6 +76,8 @@ async def set_voters(context: Context, request: Request) -> Response:
     is_move = set(wanted.members) != _voting(context) or not has_disks
     if is_move:
         begin_move(known, wanted)  # a request that is refused must not change the policy
+        if known.following is None:
+            await check_voters(store, [node.value for node in chosen])
     await set_policy(store, VoterPolicy(is_auto))
     if is_move:
         await edit_register(store, QUORUM_KEY, Quorums, lambda known: begin_move(known, wanted))
@@ -84,7 +87,10 @@ async def set_voters(context: Context, request: Request) -> Response:
 async def move_voters(context: Context, chosen: list[NodeStatus]) -> bool:
     """Moves the metadata to these nodes, and keeps the policy. False: the move is under way."""
     store, wanted = plane_of(context).membership.store, _plan(context, chosen)
-    is_auto = await is_automatic(store, await read_quorum_register(store))
+    known = await read_quorum_register(store)
+    if known.following is None:
+        await check_voters(store, [node.value for node in chosen])
+    is_auto = await is_automatic(store, known)
     await set_policy(store, VoterPolicy(is_auto))
     await edit_register(store, QUORUM_KEY, Quorums, lambda known: begin_move(known, wanted))
     return (await _wait(context, store, set(wanted.members), is_auto=is_auto)).status == 200

@@ -5,7 +5,7 @@ only while it has its first quorum: any later one was chosen by an operator of a
 """
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 
 import msgspec
 
@@ -23,11 +23,11 @@ from perdure.cluster.metadata.register_edits import edit_register
 from perdure.cluster.metadata.register_store import MetadataStore
 from perdure.cluster.protocol.failure_detector import FailureDetector
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.membership import Nodes
+from perdure.cluster.protocol.membership import NodeMeta, Nodes
 from perdure.cluster.protocol.voter_placement import VoterPlanner, VoterView, voters_of
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
-from perdure.core.errors import MetadataConflict, MetadataUnavailable
+from perdure.core.errors import MembershipRefused, MetadataConflict, MetadataUnavailable
 from perdure.core.limits import VOTER_CHECK_MS
 from perdure.core.structured_logging import logger
 
@@ -61,6 +61,16 @@ async def set_policy(store: MetadataStore, policy: VoterPolicy) -> None:
     await edit_register(
         store, VOTERS_KEY, VoterPolicy, lambda known: policy if known != policy else None
     )
+
+
+async def check_voters(store: MetadataStore, voters: Iterable[NodeMeta]) -> None:
+    """Checks that the members of these nodes will reach each other. Call it before each move.
+
+    Raises:
+        MembershipRefused: a port is blocked or in use, or a node doesn't respond.
+    """
+    if isinstance(store, RaftMetadata) and store.check_voters is not None:
+        await store.check_voters(voters)
 
 
 def plan_quorum(
@@ -115,8 +125,15 @@ class VoterMover:
             self._planner.pause()
             return
         seen, view = observed
-        voters = self._planner.decide(round(self._clock.monotonic() * 1000), view)
+        now = round(self._clock.monotonic() * 1000)
+        voters = self._planner.decide(now, view)
         if voters is None:
+            return
+        try:
+            await check_voters(store, [view.nodes[node] for node in sorted(voters)])
+        except MembershipRefused as refusal:
+            log.warning("controller.voters.unreachable", reason=refusal.message)
+            self._planner.postpone(now, voters - voters_of(view.nodes))
             return
         assert membership.cluster is not None
         wanted = plan_quorum(view.nodes, voters, membership.cluster.fingerprint, self._entropy)

@@ -21,7 +21,7 @@ from perdure.cluster.protocol.membership import (
 )
 from perdure.core.errors import DataDirectoryForeign, MembershipRefused, MetadataRegressed
 
-_RELEASES_WITHOUT_HOSTS = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
+RELEASES_BEFORE_0_6 = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
 
 
 class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
@@ -138,7 +138,7 @@ def _check_hosts_known(nodes: Nodes, profile: NodeProfile) -> None:
     older = [
         value.name
         for value in nodes.values()
-        if value.software.startswith(_RELEASES_WITHOUT_HOSTS)
+        if value.software.startswith(RELEASES_BEFORE_0_6)
         and not value.is_removed
         and value.host_name != profile.host  # it is restarting with this release
     ]

@@ -19,7 +19,7 @@ from perdure.cluster.protocol.membership import (
     Nodes,
     WorkerState,
 )
-from perdure.core.limits import VOTER_REPAIR_MS, VOTER_SETTLE_MS
+from perdure.core.limits import VOTER_REPAIR_MS, VOTER_RETRY_MS, VOTER_SETTLE_MS
 
 
 class VoterView(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,6 +48,7 @@ class VoterPlanner:
         # Processes that were alive but didn't vote, for example because a firewall blocks their
         # member's port. They aren't chosen again until they restart.
         self._unable: set[Writer] = set()
+        self._postponed_until: dict[NodeId, int] = {}
         self._proposal: tuple[int, frozenset[Writer]] | None = None
         self._proposed_at = 0
 
@@ -55,6 +56,10 @@ class VoterPlanner:
         """Restarts all delays, because this node can't observe the quorum or may not move it."""
         self._silent_since.clear()
         self._proposal = None
+
+    def postpone(self, now: int, newcomers: Iterable[NodeId]) -> None:
+        """Passes over these nodes for ``VOTER_RETRY_MS``, because their ports failed the check."""
+        self._postponed_until |= dict.fromkeys(newcomers, now + VOTER_RETRY_MS)
 
     def decide(self, now: int, view: VoterView) -> frozenset[NodeId] | None:
         """Returns the voters to which the metadata should move now, or None."""
@@ -81,6 +86,7 @@ class VoterPlanner:
             if node not in voters
             and can_vote(nodes[node])
             and nodes[node].writer(node) not in self._unable
+            and now >= self._postponed_until.get(node, now)
         ]
         if failed:
             return replace_voters(nodes, voters, failed, spare)

@@ -45,3 +45,16 @@ class CurrentQuorum(Message, frozen=True, tag=0x0323):
 
 class GetCurrentQuorum(Request[CurrentQuorum], frozen=True, tag=0x0322):
     """Asks a node which quorum it uses."""
+
+
+class MemberPortsChecked(Message, frozen=True, tag=0x0325):
+    """``is_listening`` is True if the node accepts connections at its member's port."""
+
+    is_listening: bool
+    failures: tuple[str, ...]
+
+
+class CheckMemberPorts(Request[MemberPortsChecked], frozen=True, tag=0x0324):
+    """Asks a node to listen at its member's port for a while, and to dial those of other nodes."""
+
+    addresses: tuple[str, ...]

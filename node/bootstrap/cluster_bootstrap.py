@@ -43,6 +43,7 @@ from perdure.cluster.protocol.message_codec import GUEST, Peer
 from perdure.cluster.protocol.node_start import NodeProfile
 from perdure.cluster.transport.fabric import Fabric
 from perdure.cluster.transport.interface import Respond
+from perdure.cluster.transport.network import Network
 from perdure.cluster.transport.port_security import ProtectedPort
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
@@ -63,6 +64,7 @@ from perdure.node.bootstrap.advertised_address import advertised_addresses, chec
 from perdure.node.bootstrap.bootstrap_messages import CreateStorage, StorageCreated
 from perdure.node.bootstrap.metadata_member_config import (
     listen_address,
+    member_listen_address,
     member_settings,
     port_security,
 )
@@ -175,6 +177,7 @@ class ClusterBootstrap:
             entropy,
             supervisor,
             lambda: self._fabric,
+            self._make_member_network,
         )
 
     async def run(self) -> BootstrapResult:
@@ -490,6 +493,11 @@ class ClusterBootstrap:
         guest = self._make_fabric(Peer(GUEST, 0, self._entropy.bits(60), b""), b"")
         guest.serve(Identify, lambda _, probe, respond: respond(guest.me), guests=True)
         return guest
+
+    def _make_member_network(self) -> Network:
+        address, name = member_listen_address(self._config), self._config.cluster_name
+        port = ProtectedPort(address, name, self._port.security, self._clock, self._entropy)
+        return port.network()
 
     def _make_fabric(self, me: Peer, fingerprint: bytes) -> Fabric:
         return Fabric(

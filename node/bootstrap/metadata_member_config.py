@@ -68,14 +68,24 @@ def member_settings(
     """
     return MemberSettings(
         folder=folder,
-        listen=listen_address(_next_port(config.cluster.bind_address)),
-        members={number: str(_next_port(parse_address(at))) for number, at in members.items()},
+        listen=member_listen_address(config),
+        members={number: member_address(at) for number, at in members.items()},
         cluster_name=config.cluster_name,
         security=security,
         allowed_names=list(config.cluster.tls_allowed_names),
         log_level=config.log_level.value,
         log_format=config.log_format.value,
     )
+
+
+def member_listen_address(config: Config) -> str:
+    """Returns the address at which this node's metadata member listens."""
+    return listen_address(_next_port(config.cluster.bind_address))
+
+
+def member_address(node_address: str) -> str:
+    """Returns the address of the metadata member of the node at ``node_address``."""
+    return str(_next_port(parse_address(node_address)))
 
 
 def listen_address(address: Address) -> str:

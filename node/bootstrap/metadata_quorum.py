@@ -45,6 +45,7 @@ from perdure.cluster.protocol.membership import NODES_PREFIX, MemberState, NodeM
 from perdure.cluster.protocol.message_codec import Message, Peer, Request
 from perdure.cluster.transport.fabric import Fabric
 from perdure.cluster.transport.interface import Respond, Transport
+from perdure.cluster.transport.network import Network
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import MetadataUnavailable, PerdureError
@@ -58,6 +59,7 @@ from perdure.node.bootstrap.bootstrap_messages import (
     GetInitialRegisters,
     InitialRegisters,
 )
+from perdure.node.bootstrap.member_ports import MemberPorts
 from perdure.node.bootstrap.quorum_file import read_quorums, write_quorums
 from perdure.storage.data_directory import MEMBER_FOLDER, read_marker
 from perdure.storage.disk import Disk, OsDisk
@@ -104,7 +106,8 @@ class MetadataMember:
     """Runs the metadata member of this node, and moves it to the next quorum when there is one.
 
     ``seeds`` are the members of the first quorum. ``get_fabric`` returns the transport in use: it
-    is replaced once, when the starting process has become a node.
+    is replaced once, when the starting process has become a node. ``make_network`` returns a
+    network that listens at the member's port.
     """
 
     def __init__(
@@ -118,6 +121,7 @@ class MetadataMember:
         entropy: Entropy,
         supervisor: Supervisor,
         get_fabric: Callable[[], Fabric],
+        make_network: Callable[[], Network],
     ) -> None:
         self._me = me
         self._disk = disk
@@ -130,6 +134,9 @@ class MetadataMember:
         self._get_fabric = get_fabric
         self.quorums = read_quorums(disk)
         self.own_member = _OwnMember()
+        self._ports = MemberPorts(
+            me, make_network, lambda: self.own_member.inner, get_fabric, supervisor
+        )
         self._registers: RaftMetadata
         self._process: asyncio.Task[None] | None = None
         self._wakeup = asyncio.Event()
@@ -159,6 +166,7 @@ class MetadataMember:
         """Opens the cluster's registers. ``run`` keeps them connected when the quorum changes."""
         self._registers = RaftMetadata([], self._clock, self._entropy)
         self._registers.on_redirect = self._on_redirect
+        self._registers.check_voters = self._ports.check
         self._connect_members()
         return self._registers
 
@@ -261,6 +269,7 @@ class MetadataMember:
             respond(CurrentQuorum(cluster, self.quorums, self._is_confirmed))
 
         serve_metadata_requests(transport, _MemberProxy(self))
+        self._ports.serve(transport)
         transport.serve(GetInitialRegisters, send_initial, guests=True)
         transport.serve(GetCurrentQuorum, send_current, guests=True)
 
@@ -355,8 +364,9 @@ class MetadataMember:
         if process is not None:
             process.cancel()
             await asyncio.gather(process, return_exceptions=True)
-        self.own_member.inner = None
-        self.start_member()
+        async with self._ports.closed():
+            self.own_member.inner = None
+            self.start_member()
         self._connect_members()
 
     async def _finish_change(self, seen: Quorums) -> None:

@@ -292,6 +292,20 @@ class InitialRegisters(_message.Message):
     content: bytes
     def __init__(self, is_here: _Optional[bool] = ..., content: _Optional[bytes] = ...) -> None: ...
 
+class CheckMemberPorts(_message.Message):
+    __slots__ = ("addresses",)
+    ADDRESSES_FIELD_NUMBER: _ClassVar[int]
+    addresses: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, addresses: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class MemberPortsChecked(_message.Message):
+    __slots__ = ("is_listening", "failures")
+    IS_LISTENING_FIELD_NUMBER: _ClassVar[int]
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    is_listening: bool
+    failures: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, is_listening: _Optional[bool] = ..., failures: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class GetCurrentQuorum(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

@@ -102,11 +102,39 @@ class HealingVoters(SimulatedVoters):
             await asyncio.sleep(0.5)
 
 
+class FirewalledVoters(HealingVoters):
+    """The member port of n4, the only node in zone c, is blocked at first."""
+
+    async def run(self) -> int:
+        self.seeds = ["n1", "n2", "n3"]
+        self.is_calm = True
+        self.network.cut("*", self.machines["n4"].member_address)
+        keeper = self.loop.create_task(self._keep_running())
+        await self._until_voters_are_in("aab")
+        await asyncio.sleep(12.0)
+        node = self._running_nodes()[0]
+        await node.start(node.name_voters(["n1", "n3", "n4"]))
+        assert self.happened["operator refused: MembershipRefused"] == 1
+        assert self._voters("n1") == {"n1", "n2", "n3"} and await self._has_converged()
+
+        self.network.heal()
+        await self._until_voters_are_in("abc")
+        self.is_over = True
+        keeper.cancel()
+        await self._read_all()
+        return len(self.created)
+
+
 @pytest.mark.slow
-def test_voters_heal_unless_an_operator_chose_them() -> None:
+@pytest.mark.parametrize("script", [HealingVoters, FirewalledVoters])
+def test_voters_heal_unless_chosen_by_an_operator_or_unreachable(
+    script: type[HealingVoters],
+) -> None:
     with (
-        patch.multiple(simulated_voters, SimulatedVoters=HealingVoters, VoterNode=HealingNode),
-        patch.multiple(voter_placement, VOTER_REPAIR_MS=4_000, VOTER_SETTLE_MS=2_000),
+        patch.multiple(simulated_voters, SimulatedVoters=script, VoterNode=HealingNode),
+        patch.multiple(
+            voter_placement, VOTER_REPAIR_MS=4_000, VOTER_SETTLE_MS=2_000, VOTER_RETRY_MS=8_000
+        ),
         patch.object(voter_moves, "VOTER_CHECK_MS", 1_000),
     ):
         assert run_seed(0).acknowledged > 0

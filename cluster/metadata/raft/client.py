@@ -11,7 +11,7 @@ So a member that was cut off delays a request only briefly, and a slow one can s
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -51,6 +51,7 @@ from perdure.cluster.metadata.register_store import (
     Versioned,
     check_size,
 )
+from perdure.cluster.protocol.membership import NodeMeta
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import (
@@ -108,6 +109,8 @@ class RaftMetadata:
         self._hints = Hints()
         self._watcher: asyncio.Task[None] | None = None
         self.on_redirect: Callable[[bytes], None] = lambda register: None
+        # Set on nodes: raises MembershipRefused if these nodes could not form a quorum.
+        self.check_voters: Callable[[Iterable[NodeMeta]], Awaitable[None]] | None = None
 
     def set_members(
         self,

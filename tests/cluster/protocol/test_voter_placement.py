@@ -11,7 +11,7 @@ from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import MemberState, NodeMeta, WorkerState, mark_lost
 from perdure.cluster.protocol.voter_placement import VoterPlanner, VoterView, voters_of
-from perdure.core.limits import VOTER_REPAIR_MS, VOTER_SETTLE_MS
+from perdure.core.limits import VOTER_REPAIR_MS, VOTER_RETRY_MS, VOTER_SETTLE_MS
 
 STEP_MS = 60_000
 HOUR_MS = 3_600_000
@@ -161,3 +161,13 @@ def test_moves_end_and_always_keep_a_working_majority(
         assert hosts(after) <= hosts(before)
         before = after
     assert cluster.run(VOTER_REPAIR_MS + 2 * VOTER_SETTLE_MS) == []
+
+
+def test_node_that_failed_the_port_check_is_passed_over_for_a_while() -> None:
+    cluster = Cluster("a1 a2 b1 c1 c2")
+    cluster.planner.postpone(cluster.now, [NodeId(4)])
+    assert cluster.run() == [{1, 3, 5}]
+    cluster = Cluster("a1 a2 b1 c1")
+    cluster.planner.postpone(cluster.now, [NodeId(4)])
+    assert cluster.run(VOTER_RETRY_MS) == []
+    assert cluster.run() == [{1, 3, 4}]

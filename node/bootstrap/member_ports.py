@@ -1,0 +1,171 @@
+"""Checks that the voters of the next quorum can reach each other, before the metadata moves.
+
+Members use a port of their own, at which nothing listens on other nodes. A firewall that blocks it
+would go unnoticed until the old quorum is stopped, and that can't be undone. So each chosen node
+first listens there for a while, and then dials the ports of the others.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from functools import cached_property
+
+from perdure.cluster.metadata.raft.client import MemberConnection, MemberUnreachable
+from perdure.cluster.metadata.raft.member_api import GetStatus
+from perdure.cluster.protocol.membership import NodeMeta
+from perdure.cluster.protocol.message_codec import Message, Peer
+from perdure.cluster.protocol.node_start import RELEASES_BEFORE_0_6
+from perdure.cluster.transport.fabric import Fabric
+from perdure.cluster.transport.interface import Respond, Transport
+from perdure.cluster.transport.network import ConnectionBroken, FrameStream, Network
+from perdure.core.errors import MembershipRefused, PerdureError, Unreachable
+from perdure.core.limits import METADATA_TRY_MS, VOTER_DIAL_MS, VOTER_LISTEN_MS
+from perdure.core.task_supervisor import Supervisor
+from perdure.node.bootstrap.bootstrap_messages import CheckMemberPorts, MemberPortsChecked
+from perdure.node.bootstrap.metadata_member_config import member_address
+
+
+class MemberPorts:
+    """Runs the check, and takes part in the checks of other nodes.
+
+    ``make_network`` returns a network that listens at this node's member port. ``get_member``
+    returns the connection to this node's member process, or None if it has none.
+    """
+
+    def __init__(
+        self,
+        me: str,
+        make_network: Callable[[], Network],
+        get_member: Callable[[], MemberConnection | None],
+        get_fabric: Callable[[], Fabric],
+        supervisor: Supervisor,
+    ) -> None:
+        self._me = me
+        self._make_network = make_network
+        self._get_member = get_member
+        self._get_fabric = get_fabric
+        self._supervisor = supervisor
+        self._lock = asyncio.Lock()  # held while the port is opened or closed
+        self._listens_until: float | None = None
+
+    async def check(self, voters: Iterable[NodeMeta]) -> None:
+        """Checks all connections between these nodes, except those of releases that can't tell.
+
+        Raises:
+            MembershipRefused: a node can't listen at its member's port, or reach that of another.
+        """
+        nodes = {
+            value.name: value.addresses.fabric
+            for value in voters
+            if not value.software.startswith(RELEASES_BEFORE_0_6)
+        }
+        opened = await self._ask_all(nodes, {})
+        ports = {name: member_address(nodes[name]) for name in nodes if opened[name].is_listening}
+        await self._ask_all(nodes, ports)
+
+    def serve(self, transport: Transport) -> None:
+        """Answers the requests of other nodes that run the check."""
+
+        def on_request(_: Peer, request: CheckMemberPorts, respond: Respond) -> None:
+            async def answer() -> None:
+                respond(await self._answer(request))
+
+            self._supervisor.start("metadata.ports.check", answer())
+
+        transport.serve(CheckMemberPorts, on_request)
+
+    @contextlib.asynccontextmanager
+    async def closed(self) -> AsyncGenerator[None]:
+        """Keeps the port free while the block runs, so that it can start a member process."""
+        async with self._lock:
+            if self._listens_until is not None:
+                self._listens_until = None
+                await self._network.aclose()
+            yield
+
+    @cached_property
+    def _network(self) -> Network:
+        return self._make_network()
+
+    async def _ask_all(
+        self, nodes: Mapping[str, str], ports: Mapping[str, str]
+    ) -> dict[str, MemberPortsChecked]:
+        asked = (self._ask(name, address, ports) for name, address in nodes.items())
+        found = dict(zip(nodes, await asyncio.gather(*asked), strict=True))
+        failures = [f"{name} {failure}" for name in found for failure in found[name].failures]
+        if failures:
+            raise MembershipRefused(
+                f"the metadata was not moved, because {'; '.join(failures)}. Voters use the port "
+                "after that of cluster.bind-address: keep it free, and open it between all nodes"
+            )
+        return found
+
+    async def _ask(self, name: str, address: str, ports: Mapping[str, str]) -> MemberPortsChecked:
+        request = CheckMemberPorts(tuple(at for other, at in ports.items() if other != name))
+        if name == self._me:
+            return await self._answer(request)
+        try:
+            return await self._get_fabric().request_at(address, request, 2 * VOTER_DIAL_MS / 1000)
+        except PerdureError as failure:
+            return MemberPortsChecked(False, (f"doesn't respond ({failure.message})",))
+
+    async def _answer(self, request: CheckMemberPorts) -> MemberPortsChecked:
+        try:
+            is_listening = await self._listen()
+        except PerdureError as failure:
+            return MemberPortsChecked(False, (f"can't listen ({failure.message})",))
+        failures = await asyncio.gather(*map(self._dial, request.addresses))
+        return MemberPortsChecked(is_listening, tuple(filter(None, failures)))
+
+    async def _listen(self) -> bool:
+        """Listens for a while, unless a member process needs the port. False: that one is down."""
+        async with self._lock:
+            if (member := self._get_member()) is None:
+                if self._listens_until is None:
+                    await self._network.listen(_Hangup())
+                    self._supervisor.start("metadata.ports.listen", self._close_later())
+                self._listens_until = asyncio.get_running_loop().time() + VOTER_LISTEN_MS / 1000
+                return True
+        try:
+            await member.request(GetStatus(), METADATA_TRY_MS / 1000)
+        except MemberUnreachable:
+            return False
+        return True
+
+    async def _close_later(self) -> None:
+        try:
+            awaited = None
+            while self._listens_until not in (None, awaited):  # another check may extend the time
+                awaited = self._listens_until or 0.0
+                await asyncio.sleep(awaited - asyncio.get_running_loop().time())
+        finally:
+            async with self.closed():
+                pass
+
+    async def _dial(self, address: str) -> str | None:
+        try:
+            async with asyncio.timeout(VOTER_DIAL_MS / 1000):
+                stream = await self._network.connect(address)
+        except (ConnectionBroken, PerdureError, TimeoutError) as failure:
+            reason = str(failure).removeprefix(f"{address}: ") or "no response in time"
+            return f"can't connect to {address} ({reason})"
+        stream.close()
+        return None
+
+
+class _Hangup:
+    """A ``Listener`` that accepts connections, and serves nothing."""
+
+    def accept(self, stream: FrameStream) -> None:
+        stream.close()
+
+    def answer(
+        self, request: Message, certificate_names: tuple[str, ...] | None, respond: Respond
+    ) -> None:
+        respond(Unreachable("this node holds no metadata"))
+
+    def refuse(self, address: str, error: PerdureError) -> None:
+        """The node that dials reports the failure."""
+
+    def redeem(self, ticket: str) -> None:
+        """No ticket is valid."""
