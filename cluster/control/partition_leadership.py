@@ -42,6 +42,7 @@ from perdure.core.errors import (
     HistoryForsaken,
     MetadataConflict,
     MetadataRegressed,
+    PartitionUnavailable,
     PerdureError,
     StoreAheadOfLog,
 )
@@ -86,8 +87,8 @@ class Replica(Protocol):
     ) -> int:
         """Claims the partition and takes its log over. Returns the epoch of the new segment.
 
-        Calls ``on_claimed(epoch)`` once the register has the claim. It is cancelled when the
-        takeover is obsolete.
+        Calls ``on_claimed(epoch)`` once the register has the claim, and ends if that raises. It is
+        cancelled when the takeover is obsolete.
 
         Raises:
             PerdureError: another node won, because ``seen_epoch`` or our claim is outdated, or the
@@ -348,6 +349,8 @@ class PartitionLeaderships:
 
     async def _take_over(self, slot: _Slot, seen_epoch: int, reason: str) -> None:
         def on_claimed(epoch: int) -> None:
+            if (objection := slot.core.check_claim(self._now())) is not None:
+                raise PartitionUnavailable(f"the claim of epoch {epoch} is given up: {objection}")
             self._perform(slot, slot.core.on_claimed(epoch))
 
         try:

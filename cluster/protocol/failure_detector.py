@@ -197,6 +197,12 @@ class FailureDetector:
         return max(self._ticks_without_gossip, self._count - self._echoed_count) > FD_ISOLATED_TICKS
 
     @property
+    def hears_majority(self) -> bool:
+        """True if this node and those that it doesn't consider dead are more than half of all."""
+        dead = sum(peer.state is NodeState.DEAD for peer in self._peers.values())
+        return 2 * dead <= len(self._peers)
+
+    @property
     def has_compared_clocks(self) -> bool:
         """True if this node knows the time well enough to lead.
 

@@ -9,6 +9,9 @@ is so if the writer of the open segment is gone, has stepped down, or hasn't bee
 long, and no other live node has made a recent claim. A takeover by nomination therefore needs the
 failure detectors of two nodes: the controller's and this one's.
 
+To a node that is cut off, all leaders seem gone, and its claims succeed when the network returns.
+So a node checks again between claiming and sealing (``check_claim``).
+
 Invariants: a node leads only after it has read its own announcement from the log (I-14), in the
 epoch of the segment that it opened. The epochs that it leads only grow.
 """
@@ -34,6 +37,7 @@ from perdure.core.limits import (
     CLAIM_BACKOFF_MS_INITIAL,
     CLAIM_BACKOFF_MS_MAX,
     CLAIM_RANK_WAIT_MS,
+    CLAIM_RECHECK_MS,
     CLAIM_TIMEOUT_MS,
     CUT_OFF_PAUSE_MS,
     CUT_OFF_RESIGN_MS,
@@ -187,6 +191,8 @@ class LeadershipCore:
         self._wait_ms = 0
         self._backoff_until = 0
         self._failed_claims = 0
+        self._recheck_at: int | None = None
+        self._is_claim_agreed = False  # with the last leader, which has sealed its segment
         self._nominated_epoch: int | None = None
         self._nominated_until = 0
         self._isolated_since: int | None = None
@@ -219,6 +225,7 @@ class LeadershipCore:
         opened = segment_chain.open_segment(meta)
         if opened != segment_chain.open_segment(before):
             self._leader_seen_at = now
+            self._recheck_at = None
         if meta.epoch != before.epoch:
             self._vacant_since = None
         if self.state in _WRITING and opened is not None and opened.epoch > self.epoch:
@@ -284,7 +291,25 @@ class LeadershipCore:
         is_stale = opened is not None and epoch < opened.epoch
         if self.state is not ReplicaState.FOLLOWING or is_stale:
             return []
-        return self._claim(max(epoch, self.meta.epoch), "hand-over")
+        return self._claim(max(epoch, self.meta.epoch), "hand-over", is_agreed=True)
+
+    def check_claim(self, now: int) -> str | None:
+        """Returns why the claim that has just succeeded must be given up, or None to go on.
+
+        A node that doesn't hear from a majority may have been cut off until this moment. It claims
+        again after ``CLAIM_RECHECK_MS``, unless the leader's heartbeats have arrived by then.
+        """
+        opened = segment_chain.open_segment(self.meta)
+        if self._is_claim_agreed or opened is None:
+            return None
+        if self._vacancy_reason(now) is None:
+            return "the partition has a leader again"
+        is_silent = self._detector.state(opened.writer.node) is NodeState.DEAD
+        if not is_silent or self._detector.hears_majority:
+            return None
+        if self._recheck_at is None:
+            self._recheck_at = now + CLAIM_RECHECK_MS
+        return "this node may have been cut off" if now < self._recheck_at else None
 
     def on_claimed(self, epoch: int) -> list[Effect]:
         """Notes that the register shows this node's claim of ``epoch``."""
@@ -324,8 +349,9 @@ class LeadershipCore:
         self._failed_claims += 1
         self._backoff_until = now + int(wait * (0.5 + draw))
 
-    def _claim(self, seen_epoch: int, reason: str) -> list[Effect]:
+    def _claim(self, seen_epoch: int, reason: str, *, is_agreed: bool = False) -> list[Effect]:
         self.state = ReplicaState.CLAIMING
+        self._is_claim_agreed = is_agreed
         self._nominated_epoch = None
         self._vacant_since = None
         return [TakeOver(seen_epoch, reason)]
@@ -334,7 +360,7 @@ class LeadershipCore:
         """Claims a partition without a leader, after a nomination or when its turn has come."""
         reason = self._vacancy_reason(now)
         if reason is None:
-            self._vacant_since = None
+            self._vacant_since = self._recheck_at = None
             return []
         if self._vacant_since is None:
             self._vacant_since = now
@@ -344,7 +370,7 @@ class LeadershipCore:
             and self._is_eligible()
             and self._detector.state(self._me.node) is NodeState.ALIVE
             and self._detector.has_compared_clocks
-            and now >= self._backoff_until
+            and now >= max(self._backoff_until, self._recheck_at or 0)
             and not self._is_offer_pending(now)
         )
         is_nominated = self._nominated_epoch == self.meta.epoch and now < self._nominated_until
@@ -423,7 +449,7 @@ class LeadershipCore:
         to, epoch = self._draining_to, self.epoch
         effects = self._step_down("handed over")
         if to == self._me.node:
-            return [*effects, *self._claim(self.meta.epoch, "new nodeset")]
+            return [*effects, *self._claim(self.meta.epoch, "new nodeset", is_agreed=True)]
         self._offered_until = now + HAND_OVER_MS
         return [*effects, Offer(to, epoch), *self._match_replica_sets()]
 
