@@ -18,6 +18,7 @@ from perdure.cluster.metadata.raft.state_machine import encode_registers
 from perdure.cluster.protocol.message_codec import GUEST, Peer
 from perdure.cluster.transport.fabric import Fabric
 from perdure.cluster.transport.interface import Respond
+from perdure.cluster.transport.network import Network
 from perdure.core.errors import MetadataForked
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.bootstrap.bootstrap_messages import CurrentQuorum, GetCurrentQuorum
@@ -38,6 +39,10 @@ MARKER = Marker(
     storage_uuid="33" * 16,
     generation=7,
 )
+
+
+def _no_network() -> Network:
+    raise AssertionError("only a port check needs the network of the member")
 
 
 def make_settings(folder: str, members: object) -> MemberSettings:
@@ -86,7 +91,16 @@ def start_with(folder: Path, *others: CurrentQuorum, has_run: bool = True) -> Qu
             fabrics.append(fabric)
         clock = SimClock(loop)
         member = MetadataMember(
-            "n3", disk, folder, SEEDS, make_settings, clock, entropy, supervisor, lambda: fabrics[0]
+            "n3",
+            disk,
+            folder,
+            SEEDS,
+            make_settings,
+            clock,
+            entropy,
+            supervisor,
+            lambda: fabrics[0],
+            _no_network,
         )
         try:
             await member.adopt_restored_quorum()
@@ -161,6 +175,7 @@ def test_members_are_found_at_new_addresses(tmp_path: Path) -> None:
             entropy,
             supervisor,
             lambda: fabrics[-1],
+            _no_network,
         )
         member.open_registers()
         try:
@@ -190,6 +205,7 @@ def test_node_without_member_redirects_to_current_quorum(tmp_path: Path) -> None
             entropy,
             supervisor,
             lambda: here,
+            _no_network,
         )
         member.serve(here)
         await here.listen()
@@ -219,7 +235,16 @@ def test_storage_is_created_only_on_named_disk(
         disk, clock, entropy = OsDisk(tmp_path), SimClock(loop), SimEntropy(random.Random(3))
         write_marker(disk, MARKER)
         member = MetadataMember(
-            "n3", disk, tmp_path, SEEDS, make_settings, clock, entropy, Supervisor(), no_fabric
+            "n3",
+            disk,
+            tmp_path,
+            SEEDS,
+            make_settings,
+            clock,
+            entropy,
+            Supervisor(),
+            no_fabric,
+            _no_network,
         )
         for uuid in ("44" * 16, MARKER.storage_uuid):
             following = Quorum(2, FINGERPRINT, {"n3": "n3:1"}, {1: "55" * 16}, {1: uuid})
