@@ -117,9 +117,13 @@ class Process:
         """Returns the CPU time of the child's threads, more exactly than ``cpu_seconds``."""
         return _cpu_ns(self.pid)
 
-    def children_cpu_ns(self) -> int:
-        """Returns the CPU time of the child's running descendants, measured like ``cpu_ns``."""
-        return sum(map(_cpu_ns, self.tree()[1:]))
+    def children_cpu_ns(self, without: str = "") -> int:
+        """Returns the CPU time of the child's running descendants, measured like ``cpu_ns``.
+
+        Args:
+            without: Leaves out processes that have this argument.
+        """
+        return sum(_cpu_ns(pid) for pid in self.tree()[1:] if without not in _arguments(pid))
 
     def memory_bytes(self) -> int:
         """Returns the proportional set size: a page that several processes share counts once."""
@@ -182,6 +186,10 @@ class Process:
 def _cpu_ns(pid: int) -> int:
     threads = Path(f"/proc/{pid}/task").iterdir()
     return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads)
+
+
+def _arguments(pid: int) -> list[str]:
+    return Path(f"/proc/{pid}/cmdline").read_text().rstrip("\0").split("\0")
 
 
 def _parents() -> Iterator[tuple[int, int]]:

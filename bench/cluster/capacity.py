@@ -20,6 +20,7 @@ from bench.loadgen import Load, drive_together
 from bench.paired_turns import summarize
 from bench.processes import ROOT, BenchFailed
 from bench.systems.restate_sdk import write_bytecode
+from perdure.cluster.metadata.raft.member_supervisor import MEMBER_COMMAND
 from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
 
 _CAPACITY_MIN = {3: 1.5, 7: 3.2, 12: 5.0}
@@ -35,9 +36,10 @@ _NS_PER_MS = 1e6
 
 
 class _Turn(NamedTuple):
-    """CPU time of each node's main process in ms, and the connections that nodes opened."""
+    """CPU time of each node's main process and of all workers, and the connections opened."""
 
     cpu_ms: list[float]
+    workers_ms: float
     calls: int
     seconds: float
     connections: int
@@ -47,6 +49,15 @@ class _Turn(NamedTuple):
         share = self.seconds / idle.seconds
         pairs = zip(self.cpu_ms, idle.cpu_ms, strict=True)
         return max(used - resting * share for used, resting in pairs) / self.calls
+
+    def busiest_per_worker_ms(self, idle: "_Turn") -> float:
+        """Returns ``busiest_ms`` relative to the workers' CPU time per call.
+
+        Workers do the same work in every cluster. So the ratio cancels out the slowdown of all
+        processes when many of them share a few cores.
+        """
+        workers_ms = self.workers_ms - idle.workers_ms * self.seconds / idle.seconds
+        return self.busiest_ms(idle) / (workers_ms / self.calls)
 
 
 def capacity(work: Path, options: argparse.Namespace) -> Iterator[Row]:
@@ -101,16 +112,20 @@ def _compare(single: Perdure, cluster: Perdure, turns: int) -> Iterator[Row]:
     moved = _count_forwarding(cluster)
     taken: list[_Turn] = []
     for has_key in (False, True):
-        alone, busiest = list[float](), list[float]()
+        corrected, plain = list[float](), list[float]()
         for _ in range(turns):
-            alone.append(_take_turn(single, _SINGLE_NODE_CALLS, has_key).busiest_ms(single_idle))
-            taken.append(_take_turn(cluster, _CALLS_PER_NODE, has_key))
-            busiest.append(taken[-1].busiest_ms(idle))
+            one = _take_turn(single, _SINGLE_NODE_CALLS, has_key)
+            many = _take_turn(cluster, _CALLS_PER_NODE, has_key)
+            taken.append(many)
+            corrected.append(
+                one.busiest_per_worker_ms(single_idle) / many.busiest_per_worker_ms(idle)
+            )
+            plain.append(one.busiest_ms(single_idle) / many.busiest_ms(idle))
         yield Row(
             f"{title}: capacity {_kind(has_key)}, single nodes",
-            median(one / many for one, many in zip(alone, busiest, strict=True)),
+            median(corrected),
             at_least=None if has_key else _CAPACITY_MIN.get(size),
-            note=f"{median(busiest):.3f} ms per call; single node {median(alone):.3f} ms",
+            note=f"{median(plain):.2f} without the correction for shared cores",
         )
     rate = sum(turn.connections for turn in taken) / sum(turn.seconds for turn in taken)
     note = f"by turn: {' '.join(str(turn.connections) for turn in taken)}"
@@ -147,13 +162,15 @@ def _take_turn(cluster: Perdure, calls_per_node: int, has_key: bool = False) -> 
         )
         for address in cluster.site.addresses.values()
     ]
-    before, opened, began = _cpu_ms(cluster), _count_connections(), time.monotonic()
+    before, workers_ms = _cpu_ms(cluster), _workers_ms(cluster)
+    opened, began = _count_connections(), time.monotonic()
     for outcome in drive_together(loads):
         if outcome.failures:
             raise BenchFailed(f"{outcome.failures} requests failed: {outcome.statuses}")
     time.sleep(_DRAIN_SECONDS)
     return _Turn(
         _cpu_ms_since(cluster, before),
+        _workers_ms(cluster) - workers_ms,
         calls_per_node * len(loads),
         time.monotonic() - began,
         _count_connections() - opened - len(loads),
@@ -162,13 +179,19 @@ def _take_turn(cluster: Perdure, calls_per_node: int, has_key: bool = False) -> 
 
 def _rest(cluster: Perdure) -> _Turn:
     time.sleep(_IDLE_SECONDS)
-    before = _cpu_ms(cluster)
+    before, workers_ms = _cpu_ms(cluster), _workers_ms(cluster)
     time.sleep(_IDLE_SECONDS)
-    return _Turn(_cpu_ms_since(cluster, before), 0, _IDLE_SECONDS, 0)
+    used = _cpu_ms_since(cluster, before)
+    return _Turn(used, _workers_ms(cluster) - workers_ms, 0, _IDLE_SECONDS, 0)
 
 
 def _cpu_ms(cluster: Perdure) -> list[float]:
     return [cluster.processes[node].cpu_ns() / _NS_PER_MS for node in cluster.nodes]
+
+
+def _workers_ms(cluster: Perdure) -> float:
+    nodes = (cluster.processes[node] for node in cluster.nodes)
+    return sum(node.children_cpu_ns(without=MEMBER_COMMAND[-1]) for node in nodes) / _NS_PER_MS
 
 
 def _cpu_ms_since(cluster: Perdure, before: list[float]) -> list[float]:
