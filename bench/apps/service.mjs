@@ -1,5 +1,4 @@
 // The service of bench/service.py with the TypeScript SDK: node service.mjs PORT
-import { openSync, writeSync } from "node:fs";
 import * as restate from "@restatedev/restate-sdk";
 
 const failedOnce = new Set();
@@ -77,32 +76,4 @@ const counter = restate.object({
   },
 });
 
-// The handlers of shapes_app.py that the reference server runs.
-const [STARTED, FINISHED] = [1, 2];
-let marks;
-
-function mark(ctx, number, progress) {
-  marks ??= openSync(process.env.BENCH_MARKS, "r+");
-  return ctx.run("mark", () => void writeSync(marks, Uint8Array.of(progress), 0, 1, number));
-}
-
-const work = restate.service({
-  name: "Work",
-  handlers: {
-    // With the default policy, retrying a backlog of 200,000 takes more than a core.
-    once: restate.handlers.handler(
-      { retryPolicy: { initialInterval: { hours: 1 }, maxInterval: { hours: 1 } } },
-      async (ctx, number) => mark(ctx, number, FINISHED),
-    ),
-    // With the default timeout, each sleeper would stay in the service for a minute.
-    sleep: restate.handlers.handler({ inactivityTimeout: 100 }, async (ctx, { number, due }) => {
-      await mark(ctx, number, STARTED);
-      await ctx.sleep(Math.max(0, due * 1e3 - Date.now()));
-      await mark(ctx, number, FINISHED);
-    }),
-  },
-});
-
-const other = restate.service({ name: "Other", handlers: { ping: async (_ctx, number) => number } });
-
-restate.serve({ services: [bench, counter, work, other], port: Number(process.argv[2]) });
+restate.serve({ services: [bench, counter], port: Number(process.argv[2]) });

@@ -1,4 +1,4 @@
-"""The program of ``bench/shapes``. ``service.mjs`` has the handlers that the reference server runs.
+"""The program of ``bench/shapes``, for perdure and for the reference server.
 
 Each numbered invocation reports its progress in one byte of the file ``BENCH_MARKS``. The benchmark
 reads that file, so it needs no request to a server that may be overloaded.

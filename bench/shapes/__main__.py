@@ -16,8 +16,7 @@ from bench.processes import BenchFailed
 from bench.shapes import many, stored, waiting
 from bench.shapes.node import Nodes
 from bench.shapes.shape import report
-from bench.systems.program import Program
-from bench.systems.restate_sdk import ReferenceTs
+from bench.systems.program import Program, ReferenceProgram
 
 SHAPES = waiting.SHAPES | stored.SHAPES | many.SHAPES
 _WITH_REFERENCE = ("starts", "sleepers", "backlog")
@@ -27,7 +26,7 @@ def main() -> int:
     options = _parse()
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each start compiles modules again
     if not sandbox.is_inside():
-        (ReferenceTs if options.reference else Program).install()
+        (ReferenceProgram if options.reference else Program).install()
     return sandbox.run("bench.shapes", partial(_run, options))
 
 
@@ -39,7 +38,7 @@ def _parse() -> argparse.Namespace:
     parser.add_argument(
         "--reference",
         action="store_true",
-        help=f"measure the reference server with the TypeScript SDK: {', '.join(_WITH_REFERENCE)}",
+        help=f"measure the reference server: {', '.join(_WITH_REFERENCE)}",
     )
     options = parser.parse_args()
     available = _WITH_REFERENCE if options.reference else tuple(SHAPES)

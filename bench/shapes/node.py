@@ -14,9 +14,9 @@ from typing import Any
 
 from bench.footprint import Usage, disk_mb, read_usage
 from bench.loadgen import Generator, Load
-from bench.processes import ROOT, BenchFailed, Process
-from bench.systems.program import Program
-from bench.systems.restate_sdk import ReferenceTs, SdkServer, service_command
+from bench.processes import ROOT, BenchFailed
+from bench.systems.program import Program, ReferenceProgram
+from bench.systems.restate_sdk import SdkServer
 from bench.workloads import wait_idle
 
 PROGRAM = ROOT / "bench" / "apps" / "shapes_app.py"
@@ -114,13 +114,8 @@ class Node:
     def crash(self) -> float:
         """Kills the server and restarts it with a worker. Returns the seconds to the first result,
         which is infinite if there is none within ten minutes."""
-        system = self.system
-        system.kill()
-        if isinstance(system, ReferenceTs) and not system.services:
-            command = service_command(system.language, system.service_port)
-            system.services.append(Process(command, {}, system.folder / "service.log"))
-            system.services[0].wait_listening(system.service_port)
-        started = system.spawn().started_at
+        self.system.kill()
+        started = self.system.spawn().started_at
         while time.perf_counter() - started < _STALL_SECONDS:
             with suppress(OSError):  # not ready yet
                 self.call("/Other/ping", 0)
@@ -145,15 +140,15 @@ class Nodes:
     def start(self, *settings: str, extra_services: int = 0) -> Iterator[Node]:
         """Starts a warmed-up node, and removes it afterwards. The arguments apply to perdure."""
         folder = Path(tempfile.mkdtemp(dir=self.folder))
-        system = ReferenceTs(folder) if self._is_reference else Program(folder, PROGRAM, settings)
+        system: SdkServer
+        if self._is_reference:
+            system = ReferenceProgram(folder, PROGRAM)
+        else:
+            system = Program(folder, PROGRAM, settings)
         node = Node(system, self._generator)
         node.marks.touch()
         outer = os.environ.copy()  # another node may be running, and may be restarted later
-        os.environ.update(
-            BENCH_MARKS=str(node.marks),
-            BENCH_EXTRA_SERVICES=str(extra_services),
-            RESTATE_LOGGING="ERROR",  # or the TypeScript SDK logs every attempt
-        )
+        os.environ.update(BENCH_MARKS=str(node.marks), BENCH_EXTRA_SERVICES=str(extra_services))
         try:
             system.launch()
             system.prepare()

@@ -54,7 +54,10 @@ def measure_sleepers(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
         )
         seconds = 0.0
         for first, size in pairwise((0, *sizes)):
-            seconds += _start_sleepers(node, range(first, size), due, _FILL_CLIENTS)
+            # In batches, because the reference server would overload its worker with a backlog.
+            for start in range(first, size, _FILL_CLIENTS):
+                batch = range(start, min(start + _FILL_CLIENTS, size))
+                seconds += _start_sleepers(node, batch, due, _FILL_CLIENTS)
             figures = {"starts per second": size / seconds} | _held(node, size, empty, empty_mb)
             if size == sizes[-1]:
                 figures |= _restart(nodes, node)
