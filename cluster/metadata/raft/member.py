@@ -11,7 +11,7 @@ import importlib
 import importlib.util
 import logging
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -55,6 +55,7 @@ AUDITED = {
 }
 _SUCCESS = 0
 _NEVER = 10**9
+_ELECTION_JITTER = 0.25  # of a member's part of the range of timeouts
 # Each append message carries all entries up to the log's end. A repeated shorter one would delete
 # entries that its receiver has acknowledged.
 _BATCH_BYTES = 2**30
@@ -267,6 +268,7 @@ class RaftMember:
             transport=self._transport,
         )
         core._SyncObj__doApplyCommand = self._apply
+        core._SyncObj__generateRaftTimeout = partial(self._election_timeout, timing)
         core._SyncObj__needLoadDumpFile = False
         return core
 
@@ -318,6 +320,16 @@ class RaftMember:
     def _barrier(self) -> None:
         self._serializer.check()
         self._journal.barrier()
+
+    def _election_timeout(self, timing: Timing) -> float:
+        """Returns a timeout from this member's own part of the range, which rotates by term.
+
+        Random timeouts are often less than a one-way trip apart, which splits the vote.
+        """
+        members = sorted(self.identity.storages)
+        part = (members.index(self.identity.node) + self.term()) % len(members)
+        share = (part + self._ports.entropy.jitter(_ELECTION_JITTER)) / len(members)
+        return timing.election_min + share * (timing.election_max - timing.election_min)
 
     def _apply(self, entry: bytes) -> Applied | None:
         index = self.applied_index() + 1
