@@ -18,7 +18,8 @@ from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
 from perdure.core.errors import MetadataRegressed
 
 # More epochs, and so more segments, than the lost metadata can have handed out since the copy.
-_EPOCHS_SINCE = 1_000_000
+# Epochs must stay below 2^24 (see OUTBOX_ERA_COUNT), which leaves room for 300 restores.
+_EPOCHS_SINCE = 50_000
 
 
 class Sighting(msgspec.Struct, frozen=True):
