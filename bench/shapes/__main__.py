@@ -16,7 +16,7 @@ from bench.processes import BenchFailed
 from bench.shapes import many, stored, waiting
 from bench.shapes.node import Nodes
 from bench.shapes.shape import report
-from bench.systems.program import Program, ReferenceProgram
+from bench.systems.program import Program, ProgramInCluster, ReferenceProgram
 
 SHAPES = waiting.SHAPES | stored.SHAPES | many.SHAPES
 _WITH_REFERENCE = ("starts", "sleepers", "backlog")
@@ -26,7 +26,7 @@ def main() -> int:
     options = _parse()
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each start compiles modules again
     if not sandbox.is_inside():
-        (ReferenceProgram if options.reference else Program).install()
+        options.system.install()
     return sandbox.run("bench.shapes", partial(_run, options))
 
 
@@ -35,12 +35,16 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("shapes", nargs="*", metavar="SHAPE", help=f"of {', '.join(SHAPES)}")
     parser.add_argument("--sizes", nargs="+", type=int, help="replaces each shape's own sizes")
     parser.add_argument("--due-in", type=float, metavar="SECONDS", help="when the sleepers wake")
-    parser.add_argument(
+    systems = parser.add_mutually_exclusive_group()
+    choose = partial(systems.add_argument, action="store_const", dest="system", default=Program)
+    choose("--cluster", const=ProgramInCluster, help="measure one node of a cluster of three")
+    choose(
         "--reference",
-        action="store_true",
+        const=ReferenceProgram,
         help=f"measure the reference server: {', '.join(_WITH_REFERENCE)}",
     )
     options = parser.parse_args()
+    options.reference = options.system is ReferenceProgram
     available = _WITH_REFERENCE if options.reference else tuple(SHAPES)
     options.shapes = options.shapes or available
     if not set(options.shapes) <= set(available):
@@ -52,7 +56,7 @@ def _parse() -> argparse.Namespace:
 
 def _run(options: argparse.Namespace, folder: Path) -> int:
     generator = Generator()
-    nodes = Nodes(folder, generator, options.reference, options.due_in)
+    nodes = Nodes(folder, generator, options.system, options.due_in)
     missed = []
     try:
         for name in options.shapes:

@@ -7,7 +7,7 @@ import shutil
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -15,7 +15,7 @@ from typing import Any
 from bench.footprint import Usage, disk_mb, read_usage
 from bench.loadgen import Generator, Load
 from bench.processes import ROOT, BenchFailed
-from bench.systems.program import Program, ReferenceProgram
+from bench.systems.program import Program
 from bench.systems.restate_sdk import SdkServer
 from bench.workloads import wait_idle
 
@@ -25,6 +25,9 @@ STARTED, FINISHED = 1, 2
 _BATCH = 10_000
 _PROGRESS_SECONDS = 15
 _STALL_SECONDS = 600
+
+MakeSystem = Callable[[Path, Path, Sequence[str]], SdkServer]
+"""Takes a folder, the program and perdure's settings."""
 
 
 class Node:
@@ -129,22 +132,18 @@ class Nodes:
     """Starts nodes of one system. ``due_in_s`` overrides the estimated due time of sleepers."""
 
     def __init__(
-        self, folder: Path, generator: Generator, is_reference: bool, due_in_s: float | None
+        self, folder: Path, generator: Generator, system: MakeSystem, due_in_s: float | None
     ) -> None:
         self.folder = folder
         self.due_in_s = due_in_s
         self._generator = generator
-        self._is_reference = is_reference
+        self._make_system = system
 
     @contextmanager
     def start(self, *settings: str, extra_services: int = 0) -> Iterator[Node]:
-        """Starts a warmed-up node, and removes it afterwards. The arguments apply to perdure."""
+        """Starts a warmed-up node, and removes it afterwards."""
         folder = Path(tempfile.mkdtemp(dir=self.folder))
-        system: SdkServer
-        if self._is_reference:
-            system = ReferenceProgram(folder, PROGRAM)
-        else:
-            system = Program(folder, PROGRAM, settings)
+        system = self._make_system(folder, PROGRAM, settings)
         node = Node(system, self._generator)
         node.marks.touch()
         outer = os.environ.copy()  # another node may be running, and may be restarted later

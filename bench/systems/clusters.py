@@ -37,7 +37,7 @@ class Node:
         self.name = name
         self.folder = folder
         # perdure uses the port after it for its metadata.
-        self.fabric_port = _free_pair()
+        self.fabric_port = free_pair()
         self.port, self.admin_port, self.node_port = free_port(), free_port(), free_port()
         self.process: Process | None = None
 
@@ -252,7 +252,7 @@ def _wait_until(condition: Callable[[], bool], what: str) -> None:
         time.sleep(_POLL_SECONDS)
 
 
-def _free_pair() -> int:
+def free_pair() -> int:
     """Returns a free port whose successor is free, too."""
     while True:
         port = free_port()

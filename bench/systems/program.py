@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from bench.processes import Process, free_port
+from bench.systems.clusters import free_pair
 from bench.systems.restate_sdk import Perdure, Reference, node_command
 
 
@@ -17,10 +18,12 @@ class Program(Perdure):
         self._settings = settings
 
     def command(self) -> tuple[list[str], dict[str, str]]:
-        verb = ["up", str(self.program), "--processes", "1"] if self.program else ["up"]
-        verb += [word for setting in self._settings for word in ("--set", setting)]
         ports = (self.port, self.admin_port, self.node_port)
-        return node_command(verb, self.folder / "data", ports), {}
+        return node_command(["up", *self._arguments()], self.folder / "data", ports), {}
+
+    def _arguments(self) -> list[str]:
+        program = [str(self.program), "--processes", "1"] if self.program else []
+        return program + [word for setting in self._settings for word in ("--set", setting)]
 
     def spawn(self) -> Process:
         self.measured.append(Process(*self.command(), self.folder / f"{self.name}.log"))
@@ -31,12 +34,58 @@ class Program(Perdure):
         self.measured[0].wait_healthy(f"http://127.0.0.1:{self.port}/ready", self.port)
 
 
+class ProgramInCluster(Program):
+    """One of three nodes that run a program. The other two start and stop with it, get no
+    requests, and aren't measured."""
+
+    def __init__(self, folder: Path, program: Path | None, settings: Sequence[str] = ()) -> None:
+        super().__init__(folder, program, settings)
+        self._addresses = {name: f"127.0.0.1:{free_pair()}" for name in ("data", "peer1", "peer2")}
+        self._peers: list[Process] = []
+        (folder / "secret").write_text("a secret of benchmarks alone")
+
+    def spawn(self) -> Process:
+        own, *peers = self._addresses
+        for name in peers:
+            self._peers.append(self._start(name, (free_port(), free_port(), free_port())))
+        self.measured.append(self._start(own, (self.port, self.admin_port, self.node_port)))
+        return self.measured[-1]
+
+    def shut_down(self) -> None:
+        super().shut_down()
+        self._kill_peers()
+
+    def kill(self) -> None:
+        self._kill_peers()
+        super().kill()
+
+    def stop(self) -> None:
+        self._kill_peers()
+        super().stop()
+
+    def _start(self, name: str, ports: tuple[int, int, int]) -> Process:
+        env = {
+            "PERDURE_NODE_NAME": name,
+            "PERDURE_ADMIN__ACCESS": "open",
+            "PERDURE_CLUSTER__MEMBERS": ", ".join(map("=".join, self._addresses.items())),
+            "PERDURE_CLUSTER__BIND_ADDRESS": self._addresses[name],
+            "PERDURE_CLUSTER__SECRET_FILE": str(self.folder / "secret"),
+        }
+        command = node_command(["server", *self._arguments()], self.folder / name, ports)
+        return Process(command, env, self.folder / f"{name}.log")
+
+    def _kill_peers(self) -> None:
+        while self._peers:
+            self._peers.pop().kill()
+
+
 class ReferenceProgram(Reference):
     """The reference server, which calls ``perdure run PROGRAM``."""
 
     language = "plain"
 
-    def __init__(self, folder: Path, program: Path) -> None:
+    def __init__(self, folder: Path, program: Path, settings: Sequence[str] = ()) -> None:
+        assert not settings, "these are perdure's settings"
         super().__init__(folder)
         self.service_port = free_port()
         self._program = program
