@@ -7,7 +7,7 @@ import shutil
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -15,8 +15,7 @@ from typing import Any
 from bench.footprint import Usage, disk_mb, read_usage
 from bench.loadgen import Generator, Load
 from bench.processes import ROOT, BenchFailed
-from bench.systems.program import Program
-from bench.systems.restate_sdk import SdkServer
+from bench.systems.program import Program, ReferenceProgram
 from bench.workloads import wait_idle
 
 PROGRAM = ROOT / "bench" / "apps" / "shapes_app.py"
@@ -26,14 +25,13 @@ _BATCH = 10_000
 _PROGRESS_SECONDS = 15
 _STALL_SECONDS = 600
 
-MakeSystem = Callable[[Path, Path, Sequence[str]], SdkServer]
-"""Takes a folder, the program and perdure's settings."""
+Server = Program | ReferenceProgram
 
 
 class Node:
     """perdure or the reference server, with a data directory of its own."""
 
-    def __init__(self, system: SdkServer, generator: Generator) -> None:
+    def __init__(self, system: Server, generator: Generator) -> None:
         self.system = system
         self.marks = system.folder / "marks"
         self._generator = generator
@@ -106,13 +104,10 @@ class Node:
 
     def stop_worker(self) -> None:
         """Leaves the server running without a worker, until ``crash``."""
-        if isinstance(self.system, Program):
-            self.system.shut_down()
-            self.system.program = None
-            self.system.launch()
-            self.system.program = PROGRAM
-        else:
-            self.system.services.pop().kill()
+        self.system.shut_down()
+        self.system.program = None
+        self.system.launch()
+        self.system.program = PROGRAM
 
     def crash(self) -> float:
         """Kills the server and restarts it with a worker. Returns the seconds to the first result,
@@ -132,18 +127,18 @@ class Nodes:
     """Starts nodes of one system. ``due_in_s`` overrides the estimated due time of sleepers."""
 
     def __init__(
-        self, folder: Path, generator: Generator, system: MakeSystem, due_in_s: float | None
+        self, folder: Path, generator: Generator, system: type[Server], due_in_s: float | None
     ) -> None:
         self.folder = folder
         self.due_in_s = due_in_s
         self._generator = generator
-        self._make_system = system
+        self._system = system
 
     @contextmanager
     def start(self, *settings: str, extra_services: int = 0) -> Iterator[Node]:
         """Starts a warmed-up node, and removes it afterwards."""
         folder = Path(tempfile.mkdtemp(dir=self.folder))
-        system = self._make_system(folder, PROGRAM, settings)
+        system = self._system(folder, PROGRAM, settings)
         node = Node(system, self._generator)
         node.marks.touch()
         outer = os.environ.copy()  # another node may be running, and may be restarted later

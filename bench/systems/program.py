@@ -80,30 +80,32 @@ class ProgramInCluster(Program):
 
 
 class ReferenceProgram(Reference):
-    """The reference server, which calls ``perdure run PROGRAM``."""
+    """The reference server, which calls ``perdure run PROGRAM`` unless ``program`` is None."""
 
     language = "plain"
 
-    def __init__(self, folder: Path, program: Path, settings: Sequence[str] = ()) -> None:
+    def __init__(self, folder: Path, program: Path | None, settings: Sequence[str] = ()) -> None:
         assert not settings, "these are perdure's settings"
         super().__init__(folder)
         self.service_port = free_port()
-        self._program = program
+        self.program = program
 
     def command(self) -> tuple[list[str], dict[str, str]]:
         command, env = super().command()
-        return command, env | {
-            # By default, each sleeper would stay in the worker for a minute.
-            "RESTATE_WORKER__INVOKER__INACTIVITY_TIMEOUT": "2s",
-            # By default, retrying a backlog of 200,000 takes more than a core.
-            "RESTATE_DEFAULT_RETRY_POLICY__INITIAL_INTERVAL": "1h",
-            "RESTATE_DEFAULT_RETRY_POLICY__MAX_INTERVAL": "1h",
-        }
+        # By default, each sleeper would stay in the worker for a minute.
+        env["RESTATE_WORKER__INVOKER__INACTIVITY_TIMEOUT"] = "2s"
+        if not self.program:  # By default, retrying a backlog of 200,000 takes more than a core.
+            for interval in ("INITIAL", "MAX"):
+                env[f"RESTATE_DEFAULT_RETRY_POLICY__{interval}_INTERVAL"] = "1h"
+        return command, env
 
     def spawn(self) -> Process:
-        if not self.services:
-            command = [sys.executable, "-m", "perdure", "run", str(self._program)]
+        if self.program and not self.services:
+            command = [sys.executable, "-m", "perdure", "run", str(self.program)]
             command += ["--port", str(self.service_port)]
             self.services.append(Process(command, {}, self.folder / "service.log"))
             self.services[0].wait_listening(self.service_port)
-        return super().spawn()
+        if not self.program and self.services:
+            self.services.pop().kill()
+        self.measured.append(Process(*self.command(), self.folder / f"{self.name}.log"))
+        return self.measured[-1]
