@@ -349,9 +349,9 @@ class PartitionLeaderships:
 
     async def _take_over(self, slot: _Slot, seen_epoch: int, reason: str) -> None:
         def on_claimed(epoch: int) -> None:
+            self._perform(slot, slot.core.on_claimed(epoch))
             if (objection := slot.core.check_claim(self._now())) is not None:
                 raise PartitionUnavailable(f"the claim of epoch {epoch} is given up: {objection}")
-            self._perform(slot, slot.core.on_claimed(epoch))
 
         try:
             epoch = await slot.replica.take_over(seen_epoch, reason, on_claimed)

@@ -31,7 +31,7 @@ from perdure.cluster.protocol.leader_zones import succession
 from perdure.cluster.protocol.log_types import NodeId, Writer
 from perdure.cluster.protocol.membership import Nodes
 from perdure.cluster.protocol.message_codec import Message
-from perdure.cluster.protocol.segment_chain import PartitionMeta
+from perdure.cluster.protocol.segment_chain import Claim, PartitionMeta
 from perdure.core.invariant import invariant
 from perdure.core.limits import (
     CLAIM_BACKOFF_MS_INITIAL,
@@ -340,6 +340,8 @@ class LeadershipCore:
         """Waits longer after each failed takeover. ``draw``: a random number in [0, 1)."""
         if self.state not in _TAKING_OVER:
             return []
+        if self.state is ReplicaState.RECOVERING:
+            self._resigned_epoch = self.epoch  # so that others don't wait for the claim
         self._back_off(now, draw)
         return self._match_replica_sets()
 
@@ -405,7 +407,7 @@ class LeadershipCore:
         opened, claim = segment_chain.open_segment(self.meta), self.meta.claim
         if claim is not None and (opened is None or claim.epoch > opened.epoch):
             is_young = now - self._claim_seen_at < CLAIM_TIMEOUT_MS
-            if is_young and claim.writer != self._me and not self._detector.is_gone(claim.writer):
+            if is_young and claim.writer != self._me and not self._is_abandoned(claim):
                 return None
         if opened is None:
             return "never led"
@@ -420,6 +422,15 @@ class LeadershipCore:
                 return "leader resigned"
             self._leader_seen_at = now
         return "leader silent" if now - self._leader_seen_at >= CLAIM_TIMEOUT_MS else None
+
+    def _is_abandoned(self, claim: Claim) -> bool:
+        """True if the claim's node is gone, or reports that it has given up that epoch."""
+        if self._detector.is_gone(claim.writer):
+            return True
+        report = self._detector.replica_report(claim.writer, self.partition)
+        if report is None or report.epoch < claim.epoch:
+            return False
+        return report.role not in (Role.LEADER, Role.CANDIDATE)
 
     # --- Leading --------------------------------------------------------------------------------
 

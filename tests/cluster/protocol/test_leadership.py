@@ -169,6 +169,20 @@ def test_recent_claim_of_live_node_is_respected() -> None:
     assert harness.wait(1) == [TakeOver(2, "leader gone")]
 
 
+def test_claim_that_was_given_up_is_ignored() -> None:
+    other = LeadershipHarness().start_following()
+    other.core.on_nominated(other.now, 0)
+    other.core.on_claimed(2)
+    other.core.on_takeover_failed(other.now, 0.5)
+
+    harness = LeadershipHarness().start_following()
+    harness.read_register(harness.open_segment_for(make_writer(2)))
+    harness.read_register(harness.claim_for(make_writer(3)))
+    harness.receive_gossip(3, other.core.report(5, 5))
+    harness.end_node(2)
+    assert harness.core.on_nominated(harness.now, 2) == [TakeOver(2, "leader gone")]
+
+
 def test_claim_of_dead_node_is_ignored() -> None:
     harness = LeadershipHarness().start_following()
     harness.read_register(harness.open_segment_for(make_writer(2)))
