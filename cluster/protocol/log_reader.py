@@ -228,17 +228,18 @@ class ReaderCore:
     def _ordered(self, segment: SegmentMeta) -> list[Member]:
         """Returns the segment's replicas: the local one, then the writer's, then by id.
 
-        Replicas that may hang come last: the writer of a closed segment, and those that the newest
-        segment no longer uses.
+        The writer of a closed segment comes last, after the rest of its zone. It may have lost its
+        leadership by hanging, or by being cut off together with that zone.
         """
         if self._order[0] is segment:
             return self._order[1]
-        assert self._meta is not None
-        is_closed, in_use = segment.tail_lsn is not None, self._meta.chain[-1].nodeset
+        is_closed = segment.tail_lsn is not None
+        zones = dict(zip(segment.rule.nodes, segment.zones, strict=False))
 
         def rank(member: Member) -> tuple[bool, bool, bool, int]:
             is_remote, is_writer = member != self._local_member, member.node == segment.writer.node
-            return is_remote, member not in in_use, is_writer == is_closed, member.node
+            is_suspect = is_closed and zones.get(member.node) == zones.get(segment.writer.node)
+            return is_remote, is_suspect, is_writer == is_closed, member.node
 
         self._order = segment, sorted(segment.nodeset, key=rank)
         return self._order[1]

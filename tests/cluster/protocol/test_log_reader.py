@@ -224,9 +224,7 @@ def test_records_are_delivered_without_gaps_or_reported_missing(
     assert isinstance(core.step(), Missing if lost else WaitTail)
 
 
-def test_reader_prefers_replicas_that_the_newest_segment_uses() -> None:
-    """A takeover leaves out the nodes that it found dead."""
-    closed = _segment(0, 1, 4)
-    newest = msgspec.structs.replace(_segment(1, 4, None), nodeset=MEMBERS[2:], replication=1)
-    core = _core(_meta(closed, newest), home=None)
+def test_reader_avoids_the_zone_of_the_former_writer() -> None:
+    closed = msgspec.structs.replace(_segment(0, 1, 4), zones=("a", "a", "b"))
+    core = _core(_meta(closed, _segment(1, 4, None)), home=None)
     assert core.step() == Fetch(closed, MEMBERS[2], 0, 3)
