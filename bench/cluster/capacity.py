@@ -8,6 +8,7 @@ import argparse
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -89,14 +90,15 @@ def overhead(work: Path, options: argparse.Namespace) -> Iterator[Row]:
             order = [new, old] if pair % 2 else [old, new]
             for cluster in order:
                 cluster.launch()
-                _take_turn(cluster, _CALLS_PER_NODE)
+            for cluster, has_key in product(order, changes):  # first uses cost more
+                _take_turn(cluster, _CALLS_PER_NODE, has_key)
             for has_key, found in changes.items():
-                used = dict.fromkeys(order, 0.0)
+                ratios = []
                 for _ in range(options.turns):
-                    for cluster in order:
-                        used[cluster] += sum(_take_turn(cluster, _CALLS_PER_NODE, has_key).cpu_ms)
+                    used = {c: sum(_take_turn(c, _CALLS_PER_NODE, has_key).cpu_ms) for c in order}
+                    ratios.append(used[new] / used[old])
                     order.reverse()
-                found.append(used[new] / used[old] - 1)
+                found.append(median(ratios) - 1)
     for has_key, found in changes.items():
         change = summarize(found)
         what = f"three nodes against {options.commit}: CPU per call {_kind(has_key)}, %"
