@@ -36,3 +36,8 @@ class SystemClock:
         return time.time_ns() // 1_000_000
 
     monotonic = staticmethod(partial(time.clock_gettime, _CLOCK))
+
+
+def sleep(seconds: float) -> None:
+    """Blocks the calling thread. It is for code that is never simulated."""
+    time.sleep(seconds)

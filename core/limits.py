@@ -917,6 +917,12 @@ FEED_BYTES_MAX = 64 * KIB
 RESUME_RETRY_MS = 10
 
 # --- Python SDK ---------------------------------------------------------------------------------
+# Default timeout of client requests that don't wait for a result. It outlasts a failover.
+CLIENT_TIMEOUT_MS = ROUTE_TIMEOUT_MS + 5_000
+# A request gets an extra second for this many bytes of its body, so slow uploads can finish.
+CLIENT_UPLOAD_BYTES_PER_SECOND_MIN = 128 * KIB
+# Idle connections that a SyncClient keeps open. Further threads reconnect for each request.
+BLOCKING_IDLE_CONNECTIONS_MAX = 32
 # Plain functions that run as steps at the same time.
 STEP_THREADS_MAX = 64
 # Attempts of one handler that a worker offers to take in one answer, even if it has no limit.

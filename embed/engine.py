@@ -151,6 +151,7 @@ class Embedded(Client):
         headers: Mapping[str, str],
         *,
         may_repeat: bool = True,
+        wait_s: float | None = 0,
     ) -> WholeResponse:
         """Sends a request to the ingress.
 
@@ -161,7 +162,9 @@ class Embedded(Client):
         if not self._is_running:
             reason = f"has failed: {self.failure}" if self.failure else "doesn't run"
             raise Unreachable(f"the embedded engine {reason}")
-        return await super().fetch(method, path, body, headers, may_repeat=may_repeat)
+        return await super().fetch(
+            method, path, body, headers, may_repeat=may_repeat, wait_s=wait_s
+        )
 
     async def _watch(self) -> None:
         """Stops an engine that has failed."""

@@ -44,6 +44,7 @@ class StreamFailure(msgspec.Struct, frozen=True):
     - ``connect``: no connection could be made
     - ``refused``: the peer certainly didn't process the request, so it can be sent again
     - ``lost``: the stream was reset or its connection closed; the request may have been processed
+    - ``timeout``: the peer didn't respond in time; the request may have been processed
     - ``broken``: the peer violated HTTP, or the request can't be sent
     """
 

@@ -15,22 +15,44 @@ class WholeResponse(msgspec.Struct, frozen=True):
     body: bytes
 
 
+class Timeout(msgspec.Struct, frozen=True):
+    """How long a request may go without progress.
+
+    Attributes:
+        seconds: The limit for the start of the response, and for each further part of it.
+        count_responses: Returns how many responses the client has received in total. A request
+            that is queued for a connection makes progress as long as this number grows.
+    """
+
+    seconds: float
+    count_responses: Callable[[], int]
+
+
+def timed_out(seconds: float) -> StreamFailure:
+    return StreamFailure("timeout", f"the server didn't respond within {seconds:.3g} s")
+
+
 async def fetch(
     open_stream: Callable[[StreamListener], RequestStream],
     body: bytes,
     bytes_max: int | None = None,
+    silence: Timeout | None = None,
 ) -> WholeResponse | StreamFailure:
     """Sends a request with its body, and returns what came back, up to ``bytes_max``.
 
-    If the caller is cancelled, the request is, too.
+    If the caller is cancelled, the request is, too. ``silence`` limits waiting for the server.
     """
     collector = _Collector(bytes_max)
     stream = collector.stream = open_stream(collector)
     stream.write(body)
     stream.end()
+    if silence is not None:
+        collector.watch(silence)
     try:
         return await collector.done
     finally:
+        if collector.timer is not None:
+            collector.timer.cancel()
         stream.reset()  # has no effect after the end
         del collector.stream  # which refers to the collector
 
@@ -39,6 +61,7 @@ class _Collector:
     """Completes a future with the response; implements ``StreamListener``."""
 
     stream: RequestStream
+    timer: asyncio.TimerHandle | None = None
 
     def __init__(self, bytes_max: int | None) -> None:
         self._bytes_max = bytes_max
@@ -48,6 +71,23 @@ class _Collector:
         self._status = 0
         self._headers: Headers = []
         self._body = bytearray()
+
+    def watch(self, timeout: Timeout) -> None:
+        """Fails the request if it makes no progress for the duration of the timeout."""
+        was_queued = self.stream.is_queued
+
+        def progress() -> tuple[int, int, int]:
+            return self._status, len(self._body), timeout.count_responses() if was_queued else 0
+
+        def check(before: tuple[int, int, int]) -> None:
+            if self.done.done():
+                return
+            if progress() == before:
+                self._finish(timed_out(timeout.seconds))
+            else:
+                self.watch(timeout)
+
+        self.timer = self.done.get_loop().call_later(timeout.seconds, check, progress())
 
     def on_response(self, status: int, headers: Headers) -> None:
         self._status, self._headers = status, headers

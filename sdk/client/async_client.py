@@ -12,6 +12,7 @@ from urllib.parse import quote, urlsplit
 import msgspec
 
 from perdure.core.entropy import SystemEntropy
+from perdure.core.limits import CLIENT_TIMEOUT_MS, CLIENT_UPLOAD_BYTES_PER_SECOND_MIN
 from perdure.proto.automatic_keys import BUCKETS_HEADER, decode_buckets, make_key
 from perdure.sdk.api.calls import handler_of, target_of
 from perdure.sdk.api.current_step import awaiting_invocation
@@ -29,11 +30,15 @@ from perdure.web.codec_interface import Headers
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin, StreamFailure
-from perdure.web.whole_response import WholeResponse, fetch
+from perdure.web.whole_response import Timeout, WholeResponse, fetch
 
 P = ParamSpec("P")
 R = TypeVar("R")
+TIMEOUT_S = CLIENT_TIMEOUT_MS / 1000
 _TRIES = 3
+_FIRST_SHARE = (
+    1 / 3
+)  # of the timeout. The retry uses another connection, and may reach another node.
 # Responses of proxies whose server is away, and of servers that can't serve now.
 _UNAVAILABLE = (502, 503, 504)
 _REFUSED = (401, 403)
@@ -48,6 +53,7 @@ class Client:
             receipt = await client.call(buy, "tea", "4242")
 
     Each call has an idempotency key, so it is safe to repeat if the connection breaks.
+    Requests that don't wait for a result raise ``Unreachable`` after ``timeout``: 35 seconds.
     """
 
     def __init__(
@@ -56,12 +62,22 @@ class Client:
         *,
         token: str | None = None,
         codec: PayloadCodec | None = None,
+        timeout: Duration | None = TIMEOUT_S,
         http: HttpClient | None = None,
     ) -> None:
-        """``token`` is sent as a bearer token. ``codec``: that of the ``App``, if it has one.
+        """Creates a client. It connects when it is first used.
 
-        ``http``: connections to use instead of own ones.
+        Args:
+            url: The address of the server's ingress.
+            token: An API key or token, which is sent as a bearer token.
+            codec: The payload codec of the ``App``, if it has one.
+            timeout: How long to wait for a server that doesn't respond, including retries. It
+                doesn't apply to ``call`` and ``result``. None disables it.
+            http: Connections to use instead of the client's own.
         """
+        self._timeout_s = None if timeout is None else to_seconds("timeout", timeout)
+        if self._timeout_s is not None and not self._timeout_s > 0:
+            raise ValueError(f"timeout must be positive or None, not {timeout!r}")
         parts = urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname:
             raise ValueError(
@@ -73,6 +89,7 @@ class Client:
         self._base = parts.path.rstrip("/")
         self._headers = {"authorization": f"Bearer {token}"} if token else {}
         self._http = http
+        self._response_count = 0
         self._buckets: dict[str, int] = {}  # by service: those that the server has advised
         self.payloads = codec or Unchanged()
 
@@ -147,10 +164,16 @@ class Client:
         await self.request("POST", path, message.encode(), {"content-type": "text/plain"})
 
     async def request(
-        self, method: str, path: str, body: bytes, headers: Mapping[str, str]
+        self,
+        method: str,
+        path: str,
+        body: bytes,
+        headers: Mapping[str, str],
+        *,
+        wait_s: float | None = 0,
     ) -> bytes:
         """Does the same as ``fetch``, and returns the body of the response."""
-        return (await self.fetch(method, path, body, headers)).body
+        return (await self.fetch(method, path, body, headers, wait_s=wait_s)).body
 
     async def fetch(
         self,
@@ -160,10 +183,15 @@ class Client:
         headers: Mapping[str, str],
         *,
         may_repeat: bool = True,
+        wait_s: float | None = 0,
     ) -> WholeResponse:
-        """Sends a request, again if it got no response; returns the response.
+        """Sends a request, retries it if it gets no response, and returns the response.
 
-        ``may_repeat`` False: it is sent again only if the server has certainly not accepted it.
+        Args:
+            may_repeat: If False, the request is retried only if the server certainly didn't
+                accept it.
+            wait_s: How long a healthy server may hold the request, which extends the timeout.
+                None disables the timeout.
 
         Raises:
             InvocationPaused: the handler can't go on until its code is corrected.
@@ -171,27 +199,56 @@ class Client:
             TerminalError: the handler failed, or the server can't accept the request.
             Unreachable: no server responds.
         """
+        fields = {**self._headers, **headers}
+        if tracing.API in sys.modules:
+            fields = tracing.add_current(fields)
+        pairs: Headers = [(name.lower().encode(), text.encode()) for name, text in fields.items()]
+        pairs.append((b"content-length", str(len(body)).encode()))
+        share, has_timed_out = _FIRST_SHARE if may_repeat else 1, False
+        for tries in range(1, _TRIES + 1):
+            timeout_s = None
+            if self._timeout_s is not None and wait_s is not None:
+                upload_s = len(body) / CLIENT_UPLOAD_BYTES_PER_SECOND_MIN
+                timeout_s = self._timeout_s * share + wait_s + upload_s
+            response = await self._exchange(method, self._base + path, pairs, body, timeout_s)
+            if isinstance(response, StreamFailure) and response.kind == "timeout":
+                if has_timed_out or not may_repeat or tries == _TRIES:
+                    raise Unreachable(
+                        f"the server at {self._origin.authority.decode()} didn't respond within "
+                        f"the timeout of {self._timeout_s:g} s"
+                    )
+                share, has_timed_out = 1 - share, True
+                continue
+            try:
+                return _checked(response)
+            except Unreachable:
+                if tries == _TRIES or not (may_repeat or _is_unused(response)):
+                    raise
+                await self._pause(0.2 * tries)
+        raise AssertionError("the last try returns or raises")
+
+    # These two methods do all the I/O. ``SyncClient`` replaces them with ones that block.
+
+    async def _exchange(
+        self, method: str, target: str, headers: Headers, body: bytes, timeout_s: float | None
+    ) -> WholeResponse | StreamFailure:
         if self._http is None:
             self._http = HttpClient(
                 partial(make_client_codec, "auto"),
                 _ENTROPY,
                 make_tls=ssl.create_default_context,
             )
-        fields = {**self._headers, **headers}
-        if tracing.API in sys.modules:
-            fields = tracing.add_current(fields)
-        pairs: Headers = [(name.lower().encode(), text.encode()) for name, text in fields.items()]
-        pairs.append((b"content-length", str(len(body)).encode()))
-        open_stream = partial(self._http.open, self._origin, method, self._base + path, pairs)
-        for tries in range(1, _TRIES + 1):
-            response = await fetch(open_stream, body)
-            try:
-                return _checked(response)
-            except Unreachable:
-                if tries == _TRIES or not (may_repeat or _is_unused(response)):
-                    raise
-                await asyncio.sleep(0.2 * tries)
-        raise AssertionError("the last try returns or raises")
+        timeout = None
+        # An embedded engine can't freeze on its own, and may run in virtual time.
+        if timeout_s is not None and not self._http.is_in_process(self._origin):
+            timeout = Timeout(timeout_s, lambda: self._response_count)
+        open_stream = partial(self._http.open, self._origin, method, target, headers)
+        response = await fetch(open_stream, body, silence=timeout)
+        self._response_count += isinstance(response, WholeResponse)
+        return response
+
+    async def _pause(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
 
 
 class ClientCall:
@@ -255,7 +312,8 @@ class ClientCall:
         if body:
             headers["content-type"] = signature.content_type or BINARY
             body = self._client.payloads.encode(body)
-        response = await self._client.fetch("POST", path, body, headers)
+        wait_s = 0 if is_send else None
+        response = await self._client.fetch("POST", path, body, headers, wait_s=wait_s)
         for name, value in response.headers:
             if name == BUCKETS_HEADER:
                 buckets[handler.service_name] = decode_buckets(value)

@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from perdure.core.limits import STREAM_POLL_MS
 from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.errors import Failure, TerminalError
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
@@ -78,7 +79,7 @@ class Started(msgspec.Struct, Generic[R], frozen=True, dict=True):
         """
         client, codec = self._origin
         with awaiting_invocation():
-            content = await client.request("GET", f"{self._path}/attach", b"", {})
+            content = await client.request("GET", f"{self._path}/attach", b"", {}, wait_s=None)
         found: R = codec.decode(client.payloads.decode(content) if content else content)
         return found
 
@@ -155,11 +156,12 @@ class Started(msgspec.Struct, Generic[R], frozen=True, dict=True):
         await client.fetch("POST", path, body, headers, may_repeat=False)
 
     async def _read(self, name: str, offset: str) -> _Part:
-        """Waits for messages after an offset, or half a minute."""
+        """Waits for messages after an offset, or until the server ends the long poll."""
         client, _ = self._origin
         place = "/".join(quote(each, safe="") for each in ([self.id, name] if name else [self.id]))
         query = f"offset={quote(offset, safe='')}&live=long-poll&rewind=true"
-        response = await client.fetch("GET", f"/perdure/streams/{place}?{query}", b"", {})
+        path = f"/perdure/streams/{place}?{query}"
+        response = await client.fetch("GET", path, b"", {}, wait_s=STREAM_POLL_MS / 1000)
         fields = {key.decode(): value.decode("latin-1") for key, value in response.headers}
         rewound = fields.get("x-perdure-rewind")
         return _Part(

@@ -8,13 +8,20 @@ from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar
 
 import msgspec
 
+from perdure.core.clock import sleep
 from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
-from perdure.sdk.client.async_client import Client, ClientCall
+from perdure.sdk.client.async_client import TIMEOUT_S, Client, ClientCall
 from perdure.sdk.client.started import Started, Status
+from perdure.sdk.errors import OutsideStep
 from perdure.sdk.options import Duration
 from perdure.sdk.runtime import tracing
+from perdure.sdk.runtime.invocation import is_in_handler
 from perdure.sdk.serialization.payloads import PayloadCodec
+from perdure.web.blocking_client import BlockingHttpClient
+from perdure.web.codec_interface import Headers
+from perdure.web.request_stream import StreamFailure
+from perdure.web.whole_response import WholeResponse
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -101,7 +108,8 @@ class SyncClient:
         with SyncClient("http://localhost:8080") as client:
             receipt = client.call(buy, "tea", "4242")
 
-    Each thread needs a client of its own.
+    It makes blocking requests over pooled connections. Threads and greenlets may share a client,
+    and it keeps working in a forked process.
     """
 
     def __init__(
@@ -110,11 +118,19 @@ class SyncClient:
         *,
         token: str | None = None,
         codec: PayloadCodec | None = None,
+        timeout: Duration | None = TIMEOUT_S,
         client: Client | None = None,
         runner: Runner | None = None,
     ) -> None:
-        """``client`` and ``runner``: what to call with, and its event loop."""
-        self._client = client or Client(url, token=token, codec=codec)
+        """Takes the arguments of ``Client``.
+
+        With ``client`` or ``runner``, requests go through that asynchronous client or that event
+        loop instead of blocking sockets.
+        """
+        if client is None and runner is None:
+            client = _BlockingClient(url, token=token, codec=codec, timeout=timeout)
+            runner = _InlineRunner()
+        self._client = client or Client(url, token=token, codec=codec, timeout=timeout)
         self._runner = runner or asyncio.Runner()
 
     def __enter__(self) -> Self:
@@ -181,6 +197,10 @@ class SyncClient:
         """Makes a handler that waits for an awakeable get a ``TerminalError``."""
         self._runner.run(self._client.reject(awakeable_id, message))
 
+    def request(self, method: str, path: str, body: bytes, headers: Mapping[str, str]) -> bytes:
+        """Sends a request, and returns the body of the response: see ``Client.fetch``."""
+        return self._runner.run(self._client.request(method, path, body, headers))
+
 
 class SyncCall:
     """A client with options for one call: see ``SyncClient.using``."""
@@ -203,6 +223,45 @@ class SyncCall:
         """Starts the handler without waiting for it."""
         started = self._runner.run(self._options.send(handler, *args, **kwargs))
         return _bind(started, self._runner)
+
+
+class _BlockingClient(Client):
+    """A ``Client`` whose coroutines block instead of suspending, so they need no event loop."""
+
+    def __init__(self, url: str, **options: Any) -> None:
+        super().__init__(url, **options)
+        self._connections = BlockingHttpClient(self._origin)
+
+    def close(self) -> None:
+        self._connections.close()
+
+    async def _exchange(
+        self, method: str, target: str, headers: Headers, body: bytes, timeout_s: float | None
+    ) -> WholeResponse | StreamFailure:
+        if is_in_handler():
+            raise OutsideStep(
+                "a handler can't make requests with SyncClient, because a replay would repeat "
+                "them. Call the other handler directly, or move this into a function with @step"
+            )
+        return self._connections.fetch(method, target, headers, body, timeout_s)
+
+    async def _pause(self, seconds: float) -> None:
+        sleep(seconds)
+
+
+class _InlineRunner:
+    """Runs the coroutines of a ``_BlockingClient`` as ordinary function calls."""
+
+    def run(self, coro: Coroutine[Any, Any, T], /) -> T:
+        try:
+            coro.send(None)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        raise AssertionError("a blocking client never suspends")
+
+    def close(self) -> None:
+        """There is no event loop to close."""
 
 
 async def _close(client: Client) -> None:
