@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from email.utils import parsedate_to_datetime
 from typing import Any
 
-from perdure.ai.refusals import is_refused
+from perdure.ai.refusals import causes_of, is_refused
 from perdure.core.clock import SystemClock
 from perdure.sdk.api.steps import step
 from perdure.sdk.errors import RetryLater, StepFailed
@@ -47,7 +47,7 @@ async def request_model(
 
 def retry_after(error: Exception, now_ms: int) -> float | None:
     """Returns the seconds after which a provider wants to be asked again, if it says so."""
-    headers = getattr(getattr(error, "response", None), "headers", None)
+    headers = next(filter(None, map(_headers_of, causes_of(error))), None)
     if headers is None:
         return None
     milliseconds = _number(headers.get("retry-after-ms"))
@@ -61,6 +61,13 @@ def retry_after(error: Exception, now_ms: int) -> float | None:
         except (TypeError, ValueError):
             return None  # neither a number nor a date
     return None if seconds is None else _limited(seconds)
+
+
+def _headers_of(error: BaseException) -> Any:
+    response = getattr(error, "response", None)
+    if isinstance(response, dict):  # botocore
+        return (response.get("ResponseMetadata") or {}).get("HTTPHeaders")
+    return getattr(response, "headers", None)
 
 
 def _number(text: str | None) -> float | None:

@@ -161,8 +161,9 @@ def _is_final(error: Exception) -> bool:
     """Returns whether a request fails each time. The SDK has put the code into a message."""
     if not isinstance(error, ModelBehaviorError):
         return is_refused(error)
-    code = re.search(r"\bcode='?([\w-]+)", error.message)
-    is_cut = "response.incomplete" in error.message  # by a limit or a filter
+    code = re.search(r"\bcode(?:=|': )'?(?!None\b)([\w-]+)", error.message)
+    # The response was cut off by a limit or a filter.
+    is_cut = "response.incomplete" in error.message or "finish_reason='length'" in error.message
     return is_cut or (code is not None and is_final_code(code[1]))
 
 

@@ -63,7 +63,7 @@ except ImportError as failure:
         "pip install 'perdure[pydantic-ai]'"
     ) from failure
 
-from perdure.ai.refusals import is_refused
+from perdure.ai.refusals import has_final_status, is_refused
 from perdure.sdk import errors
 from perdure.sdk.api.context import awakeable, changed, now, uuid4
 from perdure.sdk.api.current_step import current_step
@@ -259,6 +259,7 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
         config: StepOptions,
     ) -> object:
         has_run, clock = False, current().clock
+        is_request = isinstance(operation_id, ModelRequestId)
 
         async def attempt() -> dict[str, Any]:
             nonlocal has_run
@@ -270,7 +271,7 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
                 text = "a tool that waits for people or calls handlers is `async`, without @step"
                 raise OutsideHandler(f"{error}: {text}") from error
             except Exception as error:  # bulkhead: the step decides whether to try it again
-                is_final = isinstance(error, config.final) or _is_final(error)
+                is_final = isinstance(error, config.final) or _is_final(error, is_request)
                 if is_final or current_step().is_last_attempt:
                     recorded = encode_error(error)
                     if recorded is not None:
@@ -333,12 +334,14 @@ class _Awakeables(ExternalEventWaiter):
             raise ExternalEventError(error.message) from error
 
 
-def _is_final(error: Exception) -> bool:
-    """Returns whether a request fails in the same way each time, whatever people change."""
+def _is_final(error: Exception, is_request: bool) -> bool:
+    """Returns whether a request to a model, or a tool, fails in the same way on every retry."""
+    if isinstance(error, FallbackExceptionGroup):
+        return all(_is_final(each, is_request) for each in error.exceptions)
     if isinstance(error, UserError | PydanticUserError):
         return False  # the program or its settings can be corrected
     if isinstance(error, ModelRequestRejectedError | ModelQuotaExceededError):
         return True
     if isinstance(error, _MAY_HEAL):
         return False
-    return is_refused(error) or is_non_retryable(error)
+    return (is_refused if is_request else has_final_status)(error) or is_non_retryable(error)

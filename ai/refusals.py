@@ -1,51 +1,156 @@
-"""Decides whether a provider of models would take the same request later.
+"""Decides whether a model provider might accept the same request later.
 
-Errors have a status, or a code if they come within a response. A request that is wrong, too long,
-against a policy, or without a valid key or credit is refused each time, and perhaps paid for.
+A request that is invalid, too long, against a policy, or lacks a valid key or credit is refused
+every time, and may be billed every time. Client libraries report this with an HTTP status, an error
+code or a flag. None of them is imported here: their errors are recognized by their attributes.
 """
 
 import re
+from collections.abc import Iterator, Mapping
 from typing import Any
 
-_LATER = (408, 409, 425, 429)  # statuses below 500 that mean: try again
-# Parts of codes that mean it. All others name something that is wrong with the request.
+# Statuses below 500 that ask for a retry. Groq uses 498 for capacity, and Google 499 for CANCELLED.
+_RETRYABLE = (408, 409, 425, 429, 498, 499)
+# Parts of codes that ask for a retry. All other codes describe a fault in the request.
 _MAY_HEAL = re.compile(
     "rate_?limit|too_many|server_?error|api_error|internal|overload|capacity|busy|unavailable|"
     "time_?out|timed_out|deadline|slow_down|try_again|temporar|connection|processing|throttl|"
     r"resource_exhausted|^\d+$"
 )
+# AWS reports these temporary conditions with 400 or 424.
+_AWS_MAY_HEAL = re.compile(
+    "throttl|throughput|servicequota|modelnotready|modelerror|modelstreamerror", re.IGNORECASE
+)
 _WITHOUT_CREDIT = re.compile("quota|billing|credit|spend|usage_limit")
 _ERROR_STATUS = re.compile(r"[45]\d\d$")
 _FIELDS = ("code", "provider_error_code", "type", "error_type", "provider_error_type")
+# LangChain turns errors that arrive within a response into a ValueError with one of these messages.
+_CODE_IN_MESSAGE = re.compile(
+    r"Received AWS exception (\w+):|ResponseError\(code='(\w+)'|([a-z]+(?:_[a-z]+)+): "
+)
+_KNOWN_FINAL = re.compile("invalid_|_policy|content_filter|context_length|insufficient_quota")
+_CAUSES_MAX = 8
 
 
-def is_refused(error: Exception) -> bool:
-    """Returns whether a request to a model fails in the same way each time."""
-    code = _find_code(error)
-    response = getattr(error, "response", None)
-    statuses = (getattr(error, "status_code", None), getattr(response, "status_code", None), code)
-    # An error within a response has the status 200 of its beginning.
-    status = next((int(each) for each in map(str, statuses) if _ERROR_STATUS.match(each)), None)
-    if status is not None and (status != 429 or not _WITHOUT_CREDIT.search(str(code))):
-        return status < 500 and status not in _LATER
-    return isinstance(code, str) and is_final_code(code)
+def is_refused(error: BaseException) -> bool:
+    """Returns whether a request to a model would fail in the same way on every retry.
+
+    Frameworks wrap the errors of clients, so the first error in the chain of causes that gives a
+    reason decides. A group of errors, one for each fallback model, is refused if all of them are.
+    """
+    for each in causes_of(error):
+        if isinstance(each, BaseExceptionGroup):
+            return all(map(is_refused, each.exceptions))
+        for classify in (_by_flag, _by_aws_response, _by_status, _by_message):
+            if (found := classify(each)) is not None:
+                return found
+    return False
+
+
+def has_final_status(error: BaseException) -> bool:
+    """Returns whether the error's own status or code is final, regardless of its causes."""
+    return bool(_by_status(error))
 
 
 def is_final_code(code: str) -> bool:
-    """Returns whether a code such as ``invalid_prompt`` says that trying again is no use."""
-    return not _MAY_HEAL.search(code.lower().replace("-", "_").replace(" ", "_"))
+    """Returns whether a code such as ``invalid_prompt`` or ``400`` makes a retry pointless."""
+    if _ERROR_STATUS.match(code):
+        return _is_final_status(int(code))
+    words = re.sub(r"[- ]|(?<=[a-z])(?=[A-Z])", "_", code).lower()
+    return not _MAY_HEAL.search(words)
 
 
-def _find_code(error: Exception) -> Any:
-    """Returns the code in an error of a provider's client. Those have the body of the response."""
+def causes_of(error: BaseException) -> Iterator[BaseException]:
+    """Yields an error, followed by the errors that it was explicitly raised from."""
+    for _ in range(_CAUSES_MAX):
+        yield error
+        if error.__cause__ is None:
+            return
+        error = error.__cause__
+
+
+def _by_flag(error: BaseException) -> bool | None:
+    """Classifies LangChain's ``ModelError``, which counts missing credit as a rate limit."""
+    is_retryable = getattr(error, "is_retryable", None)
+    if not isinstance(is_retryable, bool):
+        return None
+    return not is_retryable or _lacks_credit(_find_code(error))
+
+
+def _by_aws_response(error: BaseException) -> bool | None:
+    """Classifies botocore's ``ClientError``. An error within a stream has only a code."""
+    response = getattr(error, "response", None)
+    if not isinstance(response, Mapping) or not isinstance(response.get("Error"), Mapping):
+        return None
+    code = str(response["Error"].get("Code") or "")
+    # The status of the model itself, which Bedrock and SageMaker pass on as 424.
+    status = _find_status(response.get("originalStatusCode"), response.get("OriginalStatusCode"))
+    if status is None and not _AWS_MAY_HEAL.search(code):
+        status = _find_status((response.get("ResponseMetadata") or {}).get("HTTPStatusCode"))
+    if status is not None:
+        return _is_final_status(status)
+    return _is_final_aws_code(code) if code else None
+
+
+def _by_status(error: BaseException) -> bool | None:
+    code, response = _find_code(error), getattr(error, "response", None)
+    status = _find_status(
+        getattr(error, "status_code", None), getattr(response, "status_code", None), code
+    )
+    if status is not None:
+        return _is_final_status(status) or (status == 429 and _lacks_credit(code))
+    return is_final_code(code) if isinstance(code, str) else None
+
+
+def _by_message(error: BaseException) -> bool | None:
+    """Classifies the plain ``ValueError`` in which LangChain passes on a provider's error."""
+    if type(error) is not ValueError or len(error.args) != 1:
+        return None
+    (content,) = error.args
+    if not isinstance(content, str):
+        code = _first_code([getattr(content, "code", None), *_codes_in(content)])
+        return None if code is None else is_final_code(str(code))
+    if (found := _CODE_IN_MESSAGE.match(content)) is None:
+        return None
+    aws_code, code, prefix = found.groups()
+    if prefix:  # any message may start with an identifier, so only known codes count
+        return True if _KNOWN_FINAL.search(prefix) else None
+    return _is_final_aws_code(aws_code) if aws_code else is_final_code(code)
+
+
+def _is_final_status(status: int) -> bool:
+    return status < 500 and status not in _RETRYABLE
+
+
+def _is_final_aws_code(code: str) -> bool:
+    return not _AWS_MAY_HEAL.search(code) and is_final_code(code)
+
+
+def _lacks_credit(code: Any) -> bool:
+    return isinstance(code, str) and bool(_WITHOUT_CREDIT.search(code)) and is_final_code(code)
+
+
+def _find_status(*candidates: Any) -> int | None:
+    """Returns the first error status. An error within a response has the response's 200."""
+    return next((int(each) for each in map(str, candidates) if _ERROR_STATUS.match(each)), None)
+
+
+def _find_code(error: BaseException) -> Any:
+    """Returns the code in an error of a provider's client, which has the body of the response."""
     if isinstance(number := getattr(error, "code", None), int):
         return number
     body = getattr(error, "body", getattr(error, "payload", None))
     if body is None and not hasattr(error, "provider_error_code"):
         return None
-    found = [getattr(error, name, None) for name in _FIELDS]
+    return _first_code([*(getattr(error, name, None) for name in _FIELDS), *_codes_in(body)])
+
+
+def _codes_in(body: Any) -> Iterator[Any]:
     while isinstance(body, dict):
-        found += [body.get("code"), body.get("type")]
+        yield from (body.get("code"), body.get("type"))
         body = body.get("error")
-    codes = (each for each in found if each and isinstance(each, str | int) and each != "error")
-    return next(codes, None)
+
+
+def _first_code(candidates: list[Any]) -> str | int | None:
+    codes = (each for each in candidates if each and isinstance(each, str | int))
+    return next((each for each in codes if each != "error"), None)

@@ -150,15 +150,16 @@ async def sleep_until(moment: datetime) -> None:
 
 def rng() -> Random:
     """Returns the random numbers of this invocation. A replay gets the same ones."""
-    return _rng(current(), "rng")
+    return get_rng(current(), "rng")
 
 
 def uuid4() -> uuid.UUID:
     """Returns a random UUID. A replay gets the same."""
-    return uuid.UUID(int=_rng(current(), "uuid").getrandbits(128), version=4)
+    return uuid.UUID(int=get_rng(current(), "uuid").getrandbits(128), version=4)
 
 
-def _rng(invocation: Invocation, purpose: str) -> Random:
+def get_rng(invocation: Invocation, purpose: str) -> Random:
+    """Returns the invocation's generator for one purpose, which no other purpose advances."""
     found = invocation.rngs.get(purpose)
     if found is None:
         found = invocation.rngs[purpose] = Random(f"{invocation.start.seed} {purpose}")

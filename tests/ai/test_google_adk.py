@@ -27,7 +27,10 @@ class Rules(BaseLlm):
         self, llm_request: LlmRequest, stream: bool = False
     ) -> AsyncGenerator[LlmResponse, None]:
         if failures:
-            raise failures.pop()
+            if isinstance(failure := failures.pop(), Exception):
+                raise failure
+            yield failure
+            return
         assert new_uuid() != new_uuid() and get_time() > 0  # as models do, in the step
         parts = [part for content in llm_request.contents for part in content.parts or []]
         returned = [part.function_response for part in parts if part.function_response]
@@ -40,7 +43,7 @@ class Rules(BaseLlm):
         yield LlmResponse(content=types.Content(role="model", parts=answer))
 
 
-failures = list[Exception]()
+failures = list[Exception | LlmResponse]()
 questions = list[str]()
 looked_up = list[str]()
 
@@ -93,6 +96,14 @@ class Chat(Object, elsewhere=True):
                 answer = event.content.parts[0].text or ""
         return answer
 
+    @handler
+    async def open(self, id: str, values: dict[str, str]) -> dict[str, str]:
+        sessions = StateSessions(self.sessions)
+        session = await sessions.create_session(app_name="shop", user_id="ada", session_id=id)
+        event = Event(author="user", actions=EventActions(state_delta={**values}))
+        await sessions.append_event(session, event)
+        return dict(session.state)
+
 
 def test_conversation_is_kept(durable: Durable) -> None:
     run = durable.run(Chat("ada").say, "I want my money back")
@@ -129,6 +140,19 @@ def test_refused_request_ends_the_handler(durable: Durable) -> None:
     with pytest.raises(TerminalError, match="wrong"):
         _ = run.result
     assert run.tries("model rules") == 1
+
+
+@pytest.mark.parametrize(("code", "tries"), [("resource_exhausted", 2), ("SAFETY", 1)])
+def test_temporary_error_in_a_response_is_retried(durable: Durable, code: str, tries: int) -> None:
+    failures.append(LlmResponse(error_code=code, error_message="no"))
+    assert durable.run(Chat("ada").say, "Hello").tries("model rules") == tries
+
+
+def test_shared_state_outlives_the_invocation(durable: Durable) -> None:
+    assert durable.run(Chat("ada").open, "1", {"user:language": "de", "topic": "tea"}).result
+    assert durable.run(Chat("ada").open, "", {}).result == {"user:language": "de"}
+    with pytest.raises(TerminalError, match="already exists"):
+        _ = durable.run(Chat("ada").open, "1", {}).result
 
 
 def test_sessions_are_read_in_part() -> None:

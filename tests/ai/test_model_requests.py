@@ -32,3 +32,10 @@ def test_headers_set_the_delay(headers: dict[str, str], seconds: float | None) -
 
 def test_other_errors_set_no_delay() -> None:
     assert retry_after(RuntimeError("broken"), _NOON_MS) is None
+
+
+def test_delay_is_read_from_a_wrapped_botocore_error() -> None:
+    cause, error = RuntimeError("throttled"), ValueError("the call failed")
+    cause.response = {"ResponseMetadata": {"HTTPHeaders": {"retry-after": "7"}}}  # type: ignore[attr-defined]
+    error.__cause__ = cause
+    assert retry_after(error, _NOON_MS) == 7

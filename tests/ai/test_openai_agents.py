@@ -10,6 +10,7 @@ from typing import Any
 import httpx2
 import pytest
 from agents import Agent, ModelProvider, OpenAIProvider, RunConfig, Runner, function_tool
+from agents.exceptions import ModelBehaviorError
 from agents.models.interface import Model
 from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
 from openai import BadRequestError, RateLimitError
@@ -151,6 +152,22 @@ def test_refused_request_ends_the_handler(durable: Durable) -> None:
     provider = Scripted(ModelStep.raise_error(failure(BadRequestError, 400, {})))
     with pytest.raises(TerminalError, match="BadRequestError"):
         _ = durable.run(serve(Agent(name="helper", model="small"), provider), "Hello").result
+
+
+@pytest.mark.parametrize(
+    ("message", "is_final"),
+    [
+        ("Chat Completions response terminated with finish_reason='length' but produced no", True),
+        ("ChatCompletion response has no choices: {'message': 'no credit', 'code': 402}", True),
+        ("ChatCompletion response has no choices: {'message': 'down', 'code': 502}", False),
+        ("ChatCompletion response has no choices: {'message': 'down', 'code': None}", False),
+    ],
+)
+def test_errors_in_chat_completions(durable: Durable, message: str, is_final: bool) -> None:
+    failed = ModelStep.raise_error(ModelBehaviorError(message))
+    provider = Scripted(failed, [assistant_message("hello")])
+    run = durable.run(serve(Agent(name="helper", model="small"), provider), "Hello")
+    assert run.tries("model small") == (1 if is_final else 2)
 
 
 @pytest.fixture

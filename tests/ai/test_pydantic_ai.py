@@ -27,6 +27,7 @@ from pydantic_ai.messages import (
     ToolCallPart,
     ToolReturnPart,
 )
+from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import AgentInfo, FunctionModel
 from pydantic_ai.models.instrumented import InstrumentationSettings
 from pydantic_ai.models.test import TestModel
@@ -209,6 +210,23 @@ def test_refused_request_ends_the_handler(durable: Engine) -> None:
     with pytest.raises(TerminalError, match=r"ModelRequestRejectedError: .* too long"):
         _ = durable.run(serve(make_agent(script)), "Hello").result
     assert script.requests == 1
+
+
+@pytest.mark.parametrize("status", [401, 503])
+def test_fallback_model_is_retried_unless_all_models_refuse(durable: Engine, status: int) -> None:
+    def fail(messages: list[ModelMessage], _: AgentInfo) -> ModelResponse:
+        if statuses:
+            raise ModelHTTPError(statuses.pop(), "m")
+        return ModelResponse([TextPart("hello")])
+
+    statuses = [status, 400]
+    model = FallbackModel(FunctionModel(fail), FunctionModel(fail))
+    run = durable.run(serve(Agent(model, name="helper", capabilities=[Durable()])), "Hello")
+    if status == 503:
+        assert run.result == "hello"
+    else:
+        with pytest.raises(TerminalError, match="FallbackExceptionGroup"):
+            _ = run.result
 
 
 def test_another_model_takes_over(durable: Engine) -> None:

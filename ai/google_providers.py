@@ -1,0 +1,62 @@
+"""Makes the ids and times that Google's Agent Development Kit generates the same in each replay.
+
+ADK stores its providers in context variables, so they apply to one invocation. Its steps inherit
+them, and get random ids and the real time.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from uuid import UUID
+
+from google.adk.platform.time import set_time_provider
+from google.adk.platform.uuid import set_id_provider
+
+from perdure.core.clock import SystemClock
+from perdure.core.entropy import SystemEntropy
+from perdure.sdk.api.context import get_rng, now, uuid4
+from perdure.sdk.runtime.invocation import current, is_in_handler
+
+_clock, _entropy = SystemClock(), SystemEntropy()
+_run_clock = ContextVar[Callable[[], float] | None]("run_clock", default=None)
+
+
+def install_providers() -> None:
+    """Replaces ADK's providers for the rest of the handler. Does nothing outside of handlers."""
+    if is_in_handler():
+        set_time_provider(_get_time)
+        set_id_provider(_make_id)
+
+
+@contextmanager
+def agent_run() -> Iterator[None]:
+    """Within an agent's run, the time is recorded once instead of once for each event."""
+    if not is_in_handler():
+        yield
+        return
+    install_providers()
+    loop, outer = current().loop, _run_clock.get()
+    began = now().timestamp() - loop.time()
+    _run_clock.set(lambda: began + loop.time())
+    try:
+        yield
+    finally:
+        _run_clock.set(outer)  # a generator may be closed in another context, so no token
+
+
+def _get_time() -> float:
+    if is_in_handler():
+        found = (_run_clock.get() or current().read_clock)()
+        if found is not None:  # journals of release 0.5.0 have no time outside of runs
+            return found
+    return _clock.now_ms() / 1000
+
+
+def _make_id() -> str:
+    if not is_in_handler():
+        return str(UUID(int=_entropy.bits(128), version=4))
+    if _run_clock.get() is not None:
+        return str(uuid4())
+    # A separate sequence, so that `uuid4` returns the same values as under release 0.5.0.
+    random = get_rng(current(), "adk")
+    return str(UUID(int=random.getrandbits(128), version=4))
