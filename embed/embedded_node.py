@@ -14,6 +14,7 @@ from perdure.embed.listeners import EmbeddedListeners
 from perdure.node.config.model import Config
 from perdure.node.registry.discovery_protocol import Endpoint
 from perdure.node.registry.edits import normalize_uri
+from perdure.node.registry.manifest import Discovered
 from perdure.node.registry.registration import make_candidate, store_deployment
 from perdure.node.runtime.service_registration import check_discovered
 from perdure.node.schedules.declared import without_declarations
@@ -37,6 +38,7 @@ class EmbeddedNode:
     """Runs a node that calls services of this process without a network.
 
     ``wanted``: the ports to open. ``has_schedules``: it makes the calls that handlers declare.
+    ``allows_private``: its ingress accepts calls of private handlers, for tests.
     """
 
     def __init__(
@@ -47,11 +49,13 @@ class EmbeddedNode:
         host_process: HostProcess | None = None,
         *,
         has_schedules: bool = True,
+        allows_private: bool = False,
     ) -> None:
         parts = host_process or HostProcess(SystemClock())
         self.supervisor = Supervisor()
         self._services = services
         self._has_schedules = has_schedules
+        self._allows_private = allows_private
         self._clock = parts.clock
         self._host = f"{next(_NUMBERS)}.{HOST}"
         self._listeners = EmbeddedListeners(config, parts.clock, wanted, self._host)
@@ -93,6 +97,8 @@ class EmbeddedNode:
         if not self._has_schedules:
             discovered = without_declarations(found.discovered)
             found = msgspec.structs.replace(found, discovered=discovered)
+        if self._allows_private:
+            found = msgspec.structs.replace(found, discovered=_as_public(found.discovered))
         candidate = make_candidate(
             endpoint,
             found,
@@ -125,3 +131,16 @@ class EmbeddedNode:
         local_servers.pop(self._host, None)
         await self._listeners.aclose()
         await self.node.stop(is_clean=False)
+
+
+def _as_public(discovered: Discovered) -> Discovered:
+    replace = msgspec.structs.replace
+    services = (
+        replace(
+            service,
+            public=True,
+            handlers={name: replace(each, public=None) for name, each in service.handlers.items()},
+        )
+        for service in discovered.services
+    )
+    return replace(discovered, services=tuple(services))

@@ -5,9 +5,10 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterat
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from functools import partial
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, TypeVar, Unpack, overload
 
 from perdure.embed.testing.durable import Durable, Replay
+from perdure.embed.testing.limit_rules import LimitOptions
 from perdure.embed.testing.runs import Run
 from perdure.embed.testing.stubs import Replaceable, Stub
 from perdure.sdk.api import step_execution
@@ -121,6 +122,10 @@ class AsyncDurable:
     def run_schedules(self) -> None:
         """Lets time that passes run schedules: see ``Durable.run_schedules``."""
         self._durable.run_schedules()
+
+    async def set_limit(self, pattern: str, **rule: Unpack[LimitOptions]) -> None:
+        """Sets a concurrency or rate limit: see ``Durable.set_limit``."""
+        await self._do(partial(self._durable.set_limit, pattern, **rule))
 
     async def advance(self, **duration: float) -> None:
         """Lets time pass: ``advance(days=3)`` takes what ``timedelta`` takes."""

@@ -11,7 +11,7 @@ from http import HTTPStatus
 from itertools import count
 from os import PathLike
 from pathlib import Path
-from typing import Any, Literal, ParamSpec, TypeVar, overload
+from typing import Any, Literal, ParamSpec, TypeVar, Unpack, overload
 
 import msgspec
 import pytest
@@ -19,6 +19,7 @@ import pytest
 from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.embed.check.journals import Comparison, describe, load
 from perdure.embed.testing.engine_in_test import FAILURES_MAX, EngineInTest
+from perdure.embed.testing.limit_rules import LimitOptions, encode_rule
 from perdure.embed.testing.outside_waits import Wait
 from perdure.embed.testing.runs import ReplayDiffers, Run
 from perdure.embed.testing.service_link import Interruption
@@ -69,6 +70,7 @@ class Durable:
         self._stubs: list[Stub] = []
         self._replayed = set[str]()
         self._failing_steps: list[str] = []  # those that never work
+        self._limits: dict[str, bytes] = {}  # rules by pattern, for every engine of the test
         self._calls = 0
         self._called: asyncio.Future[str]  # the id of the invocation to interrupt
         self._interruption: Interruption | None = None  # of the next engine
@@ -198,6 +200,22 @@ class Durable:
             raise RuntimeError("call run_schedules() before the first handler")
         self._engine.has_schedules = True
 
+    def set_limit(self, pattern: str, **rule: Unpack[LimitOptions]) -> None:
+        """Sets a concurrency or rate limit, as ``perdure limits set`` does.
+
+            durable.set_limit("@model/*", concurrency=5, rate="300/1m")
+
+        The rule replaces an earlier one with the same pattern. It also applies to every run of
+        ``crashes`` and ``cancels``.
+
+        Raises:
+            TypeError: an option is unknown or has the wrong type.
+            ValueError: the pattern or a value is invalid.
+        """
+        self._limits[pattern] = encode_rule(pattern, rule)
+        if self._engine.is_open:
+            self._act(self._send_limit(pattern))
+
     def advance(self, **duration: float) -> None:
         """Lets time pass: ``advance(days=3)`` takes what ``timedelta`` takes."""
         clock = self._engine.clock
@@ -269,6 +287,11 @@ class Durable:
             for row in page["invocations"]
             if row["status"] in ("backing-off", "paused") and "last_failure" in row
         ]
+        failures += [
+            f"{row['target']} {row['reason']['sentence']}"
+            for row in page["invocations"]
+            if row["reason"]["code"] == "limited"
+        ]
         return failures or [f"the handler waits{self._engine.name_waits()}, and no timer is set"]
 
     def signal(self, invocation_id: str, name: str, value: Any = None, times: int = 1) -> None:
@@ -328,6 +351,11 @@ class Durable:
         if not self._engine.is_open:
             await self._engine.open(self._services.connect(handler, self._engine.clock))
             self._engine.link.interruption, self._interruption = self._interruption, None
+            for pattern in self._limits:
+                await self._send_limit(pattern)
+
+    async def _send_limit(self, pattern: str) -> None:
+        await self._engine.admin.request("PUT", "/perdure/limits", self._limits[pattern], _JSON)
 
     async def _settle(
         self,

@@ -85,7 +85,9 @@ class EngineInTest:
         self.link = link
         link.on_call = self._note_call
         parts = HostProcess(self.clock, InlineExecutor, storage=self._storage, wal_sizes=_WAL_SIZES)
-        node = EmbeddedNode(_CONFIG, link, host_process=parts, has_schedules=self.has_schedules)
+        node = EmbeddedNode(
+            _CONFIG, link, host_process=parts, has_schedules=self.has_schedules, allows_private=True
+        )
         await node.start(has_new_services=not self.is_open)
         self.ingress, self.admin = node.connect(Listener.INGRESS), node.connect(Listener.ADMIN)
         self._node = node

@@ -77,7 +77,8 @@ class ServiceLink(InProcessServer):
             if cut is not None and self.interruption.is_crash:
                 self._is_down = True
                 event = partial(client.on_body, data[:cut])
-        if self._dice is None and not self.is_held:
+        # Nothing may overtake the earlier parts of the same response.
+        if self._dice is None and not self.is_held and client not in self._held:
             super().pass_on(client, event)
         else:
             self._held.setdefault(client, []).append(event)

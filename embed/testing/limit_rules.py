@@ -1,0 +1,46 @@
+"""The concurrency and rate limits that a test sets."""
+
+from typing import TypedDict
+
+import msgspec
+
+from perdure.core.errors import PerdureError
+
+
+class LimitOptions(TypedDict, total=False):
+    """The options of ``perdure limits set``. Without any, the pattern is unlimited."""
+
+    concurrency: int
+    rate: str
+    burst: int
+    queue: int
+    weight: int
+    rank: int
+    idle: str
+
+
+def encode_rule(pattern: str, options: LimitOptions) -> bytes:
+    """Returns a rule for the admin API. It is checked here, because the engine may start later.
+
+    Raises:
+        TypeError: an option is unknown or has the wrong type.
+        ValueError: the pattern or a value is invalid.
+    """
+    # Most tests never load the admin API.
+    from perdure.admin.api.limit_json import LimitRule, rule_from
+    from perdure.node.ruleset.register import Ruleset
+    from perdure.node.ruleset.rules import RuleChange, parse_pattern, put_rules
+
+    known = LimitOptions.__annotations__
+    if unknown := sorted(options.keys() - known.keys()):
+        raise TypeError(f"unknown limit option {unknown[0]!r}: use {', '.join(known)}")
+    try:
+        wanted = msgspec.convert({"pattern": pattern, **options}, LimitRule)
+    except msgspec.ValidationError as error:
+        raise TypeError(f"invalid limit for {pattern!r}: {error}") from None
+    try:
+        change = RuleChange(pattern=parse_pattern(pattern), rule=rule_from(wanted))
+        put_rules(Ruleset(), [change], 0)
+    except PerdureError as error:
+        raise ValueError(f"invalid limit for {pattern!r}: {error.message}") from None
+    return msgspec.json.encode(wanted)
