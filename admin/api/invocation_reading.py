@@ -174,6 +174,10 @@ class InvocationReader:
                 shows_progress=self.shows_progress(row),
                 lacks_worker=isinstance(row, Invoked)
                 and self._context.gateway.lacks_worker(id, row.spec.target.handler_name()),
+                lacks_handler=isinstance(row, Invoked)
+                and self._context.registry.catalogue.is_handler_missing(
+                    row.spec.target.service, row.spec.target.handler
+                ),
             )
         )
         return found

@@ -129,6 +129,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
     ``last_event``: the last failure, pause or suspension. ``shows_progress``: the caller may read
     the values that steps report. ``lacks_worker``: no worker is connected for its handler.
+    ``lacks_handler``: workers of its program are connected, but their code lacks the handler.
     """
 
     row: Invocation
@@ -141,6 +142,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     pool_wait: PoolWait | None = None
     shows_progress: bool = False
     lacks_worker: bool = False
+    lacks_handler: bool = False
 
 
 def reason_of(facts: Facts) -> Reason:
@@ -276,6 +278,8 @@ def _invoked(row: Invoked, facts: Facts) -> Reason:
         return _failing(session, changed_at_ms)
     if session is None or not session.is_running:
         since = format_time(changed_at_ms)
+        if facts.lacks_handler and (session is None or session.lacks_process):
+            return _handler_missing(row.spec.target.handler_name(), since)
         if session is None and facts.lacks_worker:
             return _no_worker(since)
         if session is not None and session.lacks_process:
@@ -373,6 +377,17 @@ def _without_process(session: SessionStatistics, since: str) -> Reason:
             since=since,
         )
     return _no_worker(since)
+
+
+def _handler_missing(handler: str, since: str) -> Reason:
+    return Reason(
+        code="code_changed",
+        short="handler no longer exists",
+        sentence=f"waiting for a version of its program that has {handler}: workers are connected, "
+        "but their code has no such handler. If it was renamed or removed, restore it under its "
+        "old name, or kill the invocation",
+        since=since,
+    )
 
 
 def _no_worker(since: str) -> Reason:

@@ -15,6 +15,7 @@ from perdure.node.invoker.cancellation import mask_numbers
 from perdure.node.invoker.invocation_session import InvocationSession
 
 _MESSAGE_CHARACTERS = 1_000
+_NO_HANDLER = "the connected workers have no such handler, so it may have been renamed or removed"
 
 
 class Misfit(msgspec.Struct, frozen=True):
@@ -49,7 +50,9 @@ def find_misfits(sessions: Iterable[InvocationSession]) -> tuple[Misfit, ...]:
     """Returns the invocations that wait for code that fits, in groups."""
     groups: dict[tuple[str, str], list[InvocationSession]] = defaultdict(list)
     for session in sessions:
-        if session.is_misfit and session.last_failure is not None:
+        if session.lacks_handler:
+            groups[session.handler, _NO_HANDLER].append(session)
+        elif session.is_misfit and session.last_failure is not None:
             message = session.last_failure.failure.message
             groups[session.handler, mask_numbers(message)].append(session)
     return tuple(
@@ -62,7 +65,7 @@ def find_missing_hosts(sessions: Iterable[InvocationSession]) -> tuple[MissingHo
     """Returns the hosts that sticky invocations are waiting for."""
     groups: dict[str, list[InvocationSession]] = defaultdict(list)
     for session in sessions:
-        if session.missing_host:
+        if session.missing_host and not session.lacks_handler:
             groups[session.missing_host].append(session)
     return tuple(
         MissingHost(host, format_invocation_id(found[0].id), len(found))
@@ -101,6 +104,8 @@ def handler_problems(found: HandlerFindings, name: str) -> Iterator[Problem]:
 
 def _message(session: InvocationSession) -> str:
     """Returns the lines of a message that name the record and the line of code, or all of it."""
+    if session.lacks_handler:
+        return _NO_HANDLER
     assert session.last_failure is not None
     lines = session.last_failure.failure.message[:_MESSAGE_CHARACTERS].splitlines()
     facts = [line for line in lines if line.startswith(" ")] or lines

@@ -446,8 +446,8 @@ PARTITION: tuple[Row[PartitionStatistics], ...] = (
     ),
     gauge(
         "perdure_invoker_misfits",
-        "Those of them for which processes are connected, but their code differs from the journal. "
-        "`perdure doctor` names the line.",
+        "Those of them for which processes are connected, but their code differs from the journal "
+        "or lacks the handler. `perdure doctor` shows the difference.",
         lambda p: p.leader.invoker.misfits,
         "partition",
     ),

@@ -174,6 +174,12 @@ class InvocationSession:
         return self.lacks_process and bool(self.misfits) and not self.missing_host
 
     @property
+    def lacks_handler(self) -> bool:
+        """True if the next attempt waits, because no connected version has the handler."""
+        service, _, handler = self.handler.partition("/")
+        return self.lacks_process and self.ports.catalogue().is_handler_missing(service, handler)
+
+    @property
     def is_held_back(self) -> bool:
         """True if the next attempt waits to start, because its service is busy."""
         return self.queued_start is not None

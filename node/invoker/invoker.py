@@ -263,7 +263,7 @@ class Invoker:
             sum(session.is_backing_off for session in sessions),
             sum(session.is_held_back and not session.lacks_process for session in sessions),
             sum(session.lacks_process for session in sessions),
-            sum(session.is_misfit for session in sessions),
+            sum(session.is_misfit or session.lacks_handler for session in sessions),
             self._count_queued(),
             self._enqueued,
             self._slots.acquired,
@@ -362,8 +362,10 @@ class Invoker:
     def lacks_worker(self, handler: str) -> bool:
         """Returns whether new calls of a handler have to wait for a worker to connect."""
         service, _, name = handler.partition("/")
-        route = self._ports.catalogue().latest(service, name)
-        return route is not None and not self._ports.limiters.of(route).has_process
+        catalogue = self._ports.catalogue()
+        if (route := catalogue.latest(service, name)) is None:
+            return catalogue.is_handler_missing(service, name)
+        return not self._ports.limiters.of(route).has_process
 
     def _acquire_slot(self, session: InvocationSession) -> None:
         session.has_slot = True

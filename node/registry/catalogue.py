@@ -27,7 +27,13 @@ from perdure.node.registry.model import (
     Service,
 )
 from perdure.node.registry.pool_members import HandlerPools
-from perdure.node.registry.versions import Presence, find_former, find_successor, find_version
+from perdure.node.registry.versions import (
+    Presence,
+    find_former,
+    find_successor,
+    find_version,
+    is_handler_missing,
+)
 from perdure.web.request_stream import Origin
 
 BUILTIN_ID = format_deployment_id(0)
@@ -163,6 +169,7 @@ class Catalogue:
         self._routes: dict[tuple[str, str, str], Route] = {}
         self._latest: dict[tuple[str, str], Route] = {}
         self._former: dict[tuple[str, str], list[Route]] = {}
+        self._missing: dict[tuple[str, str], bool] = {}
         self._presence = presence or Presence()
         # Handlers whose calls gather, by ``Service/handler``. ``runtime/rule_setup.py`` sets them.
         self.gather_rules: Mapping[str, GatherRule] = {}
@@ -173,6 +180,7 @@ class Catalogue:
         """Called when other hosts than before have processes that connect by themselves."""
         self._latest.clear()
         self._former.clear()
+        self._missing.clear()
 
     def latest(self, service: str, handler: str) -> Route | None:
         """Returns the route to a handler in the latest revision of its service."""
@@ -205,6 +213,13 @@ class Catalogue:
             ]
         return self._former[key]
 
+    def is_handler_missing(self, service: str, handler: str) -> bool:
+        """Returns whether workers of a service's program are connected, but none has a handler."""
+        key = (service, handler)
+        if key not in self._missing:
+            self._missing[key] = is_handler_missing(self.registry, *key, self._presence)
+        return self._missing[key]
+
     def gather_rule(self, service: str, handler: str) -> GatherRule | None:
         """Returns how calls of a handler gather, or None if each one runs."""
         return self.gather_rules.get(f"{service}/{handler}") if self.gather_rules else None
@@ -229,7 +244,9 @@ class Catalogue:
         self, deployment_id: str, service: str, handler: str, misfits: Container[str]
     ) -> Route | None:
         """Returns the route by which an invocation goes on if its version has no process."""
-        found = find_successor(self.registry, deployment_id, service, self._presence, misfits)
+        found = find_successor(
+            self.registry, deployment_id, service, handler, self._presence, misfits
+        )
         return self.pinned(found, service, handler) if found is not None else None
 
     def _find(self, deployment_id: str, service_name: str, handler_name: str) -> Route | None:

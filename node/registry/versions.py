@@ -45,7 +45,7 @@ def find_version(registry: Registry, service: str, presence: Presence) -> str | 
     deployment = registry.deployments[latest]
     if not is_program(deployment):
         return latest
-    return _newest(registry, service, deployment, presence, ()) or latest
+    return _newest(_versions(registry, service, deployment), deployment, presence) or latest
 
 
 def find_former(registry: Registry, service: str, presence: Presence) -> list[str]:
@@ -79,6 +79,7 @@ def find_successor(
     registry: Registry,
     deployment_id: str,
     service: str,
+    handler: str,
     presence: Presence,
     misfits: Container[str],
 ) -> str | None:
@@ -93,18 +94,39 @@ def find_successor(
     host = host_of(deployment)
     if any(host in each for each in (presence.connected, presence.reserve, presence.returning)):
         return None
-    return _newest(registry, service, deployment, presence, misfits)
+    versions = _versions(registry, service, deployment)
+    fitting = [e for e in versions if e.id not in misfits and _serves(e, service, handler)]
+    return _newest(fitting, deployment, presence)
 
 
-def _newest(
-    registry: Registry,
-    service: str,
-    deployment: Deployment,
-    presence: Presence,
-    misfits: Container[str],
-) -> str | None:
-    """Returns the version itself if it is connected, or the newest one of its program that is."""
-    versions = [each for each in _versions(registry, service, deployment) if each.id not in misfits]
+def is_handler_missing(registry: Registry, service: str, handler: str, presence: Presence) -> bool:
+    """Returns whether a service's program is connected, but only in versions without a handler.
+
+    That happens after the handler or its service has been renamed or removed.
+    """
+    latest = registry.deployments.get(registry.latest.get(service, ""))
+    if latest is None or not is_program(latest):
+        return False
+    program = latest.metadata[PROGRAM]
+    versions = [e for e in registry.deployments.values() if e.metadata.get(PROGRAM) == program]
+    hosts = presence.connected | presence.reserve
+    present = [each for each in versions if host_of(each) in hosts]
+    # Workers with `--only` have a version such as 1a2b+Gpu. Their code is all of 1a2b.
+    whole = {each.metadata.get(VERSION, "").rpartition("+")[0] for each in present} - {""}
+    hosts |= presence.returning
+    return bool(present) and not any(
+        _serves(each, service, handler)
+        for each in versions
+        if host_of(each) in hosts or each.metadata.get(VERSION) in whole
+    )
+
+
+def _serves(deployment: Deployment, service: str, handler: str) -> bool:
+    return service in deployment.services and handler in deployment.services[service].handlers
+
+
+def _newest(versions: list[Deployment], deployment: Deployment, presence: Presence) -> str | None:
+    """Returns the deployment itself if it is connected, or the newest of the versions that is."""
     for hosts in (presence.connected, presence.reserve):
         if found := [each for each in versions if host_of(each) in hosts]:
             return max(found, key=lambda each: (each is deployment, each.created_at_ms)).id

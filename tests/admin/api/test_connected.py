@@ -73,6 +73,25 @@ def test_code_that_does_not_fit_is_named_with_its_line(tmp_path: Path) -> None:
             )
 
 
+def test_renamed_handler_is_reported_as_missing(tmp_path: Path) -> None:
+    with server(tmp_path / "data") as node:
+        with connected(write_program(tmp_path), node.ingress_url) as process:
+            sent = node.call("Shop/buy/send", {"card": "7", "seconds": 1})["invocationId"]
+            wait_for(lambda: ledger(tmp_path), lambda paid: paid == ["7"])
+            process.terminate()
+            process.wait(60)
+        program = write_program(tmp_path, "v2")
+        program.write_text(program.read_text().replace("def buy(", "def purchase("))
+        with connected(program, node.ingress_url):
+            reason = wait_for(
+                lambda: node.admin("GET", f"perdure/invocations/{sent}")["reason"],
+                lambda found: found["code"] == "code_changed",
+            )
+            assert "Shop/buy" in reason["sentence"] and "renamed" in reason["sentence"]
+            (problem,) = node.admin("GET", "perdure/cluster")["problems"]
+            assert sent in problem["what"] and "no such handler" in problem["what"]
+
+
 def _processes(node: Server) -> str:
     """Returns the metric that says how many processes get new calls of the shop."""
     with urllib.request.urlopen(f"{node.node_url}metrics", timeout=60) as response:

@@ -75,4 +75,5 @@ def test_what_a_version_has_begun_stays_with_it_while_any_node_has_it(
     connected: str, reserve: str, returning: str, successor: str | None
 ) -> None:
     presence = _presence(connected, reserve, returning)
-    assert find_successor(REGISTRY, "v1", "A", presence, ()) == successor
+    (handler,) = REGISTRY.deployments["v1"].services["A"].handlers
+    assert find_successor(REGISTRY, "v1", "A", handler, presence, ()) == successor
