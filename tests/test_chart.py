@@ -75,6 +75,7 @@ def test_zones_are_read_from_nodes(helm: Path, tmp_path: Path) -> None:
     assert [each["name"] for each in pod["volumes"]] == ["cluster", "zone", "kubernetes"]
     account = {"kind": "ServiceAccount", "name": pod["serviceAccountName"], "namespace": "shop"}
     assert made["ClusterRoleBinding", "perdure-zones-shop"]["subjects"] == [account]
+    assert made["ServiceAccount", "perdure"] == documents("components/zones/access.yaml")[0]
 
 
 def test_values_change_manifests(helm: Path, tmp_path: Path) -> None:
@@ -111,3 +112,87 @@ def test_values_change_manifests(helm: Path, tmp_path: Path) -> None:
     assert made["Secret", "perdure-credentials"]["stringData"] == {"AWS_ACCESS_KEY_ID": "key"}
     (rule,) = made["Ingress", "perdure"]["spec"]["rules"]
     assert rule["host"] == "durable.example.com"
+
+
+def template_of(made: dict[tuple[str, str], Manifest]) -> Manifest:
+    found: Manifest = made["StatefulSet", "perdure"]["spec"]["template"]
+    return found
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        (123456789012, "123456789012"),
+        (0, "0"),
+        (1.5, "1.5"),
+        (False, "false"),
+        *((each, each) for each in ("*.example.com", "0123", "on", "null", 'a: "b", #c\\ ü')),
+        ("first\n---\nsecond\n", "first\n---\nsecond\n"),
+    ],
+)
+def test_values_stay_text(helm: Path, tmp_path: Path, value: Any, text: str) -> None:
+    entries = {"KEY": value, "123": value, "on": value}
+    made = render(
+        helm,
+        tmp_path,
+        image={"tag": value},
+        imagePullSecrets=[value],
+        serviceAccount={"name": value, "create": True, "annotations": entries},
+        storage={"class": value},
+        settings=entries,
+        secrets={"cluster": value, "credentials": entries},
+        ingress={"host": value, "class": value, "tlsSecret": value, "annotations": entries},
+    )
+    ingress, pod = made["Ingress", "perdure"], template_of(made)["spec"]
+    expected = dict.fromkeys(entries, text)
+    assert made["ConfigMap", "perdure-settings"]["data"] == expected
+    assert made["Secret", "perdure-credentials"]["stringData"] == expected
+    assert made["Secret", "perdure-cluster"]["stringData"] == {"secret": text}
+    assert made["ServiceAccount", text]["metadata"]["annotations"] == expected
+    assert ingress["metadata"]["annotations"] == expected
+    assert ingress["spec"]["tls"] == [{"hosts": [text], "secretName": text}]
+    assert ingress["spec"]["rules"][0]["host"] == ingress["spec"]["ingressClassName"] == text
+    assert pod["containers"][0]["image"] == f"perdure:{text}"
+    assert (pod["imagePullSecrets"], pod["serviceAccountName"]) == ([{"name": text}], text)
+    (claim,) = made["StatefulSet", "perdure"]["spec"]["volumeClaimTemplates"]
+    assert claim["spec"]["storageClassName"] == text
+
+
+def test_number_that_would_lose_digits_is_rejected(helm: Path, tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match="put it in quotes"):
+        render(helm, tmp_path, secrets={"credentials": {"KEY": 12345678901234567891}})
+
+
+def test_new_credentials_replace_the_pods(helm: Path, tmp_path: Path) -> None:
+    first, same, second = (
+        template_of(render(helm, tmp_path, secrets={"credentials": {"KEY": key}}))
+        for key in ("first", "first", "second")
+    )
+    assert first == same != second
+
+
+def test_existing_service_account_and_pull_secrets(helm: Path, tmp_path: Path) -> None:
+    made = render(
+        helm,
+        tmp_path,
+        zonesFromNodes=True,
+        serviceAccount={"name": "ours"},
+        imagePullSecrets=["first", {"name": "second"}],
+    )
+    pod = template_of(made)["spec"]
+    assert pod["imagePullSecrets"] == [{"name": "first"}, {"name": "second"}]
+    (subject,) = made["ClusterRoleBinding", "perdure-zones-shop"]["subjects"]
+    assert pod["serviceAccountName"] == subject["name"] == "ours"
+    assert "ServiceAccount" not in {kind for kind, _ in made}
+    with pytest.raises(AssertionError, match=r"needs serviceAccount\.create"):
+        render(helm, tmp_path, serviceAccount={"name": "ours", "annotations": {"role": "a"}})
+
+
+def test_platform_can_choose_the_user(helm: Path, tmp_path: Path) -> None:
+    context = template_of(render(helm, tmp_path, fixedUser=False))["spec"]["securityContext"]
+    assert context.keys() == {"runAsNonRoot", "fsGroupChangePolicy", "seccompProfile"}
+
+
+def test_values_of_an_earlier_chart_keep_the_defaults(helm: Path, tmp_path: Path) -> None:
+    made = render(helm, tmp_path, fixedUser=None, serviceAccount=None, imagePullSecrets=None)
+    assert made == render(helm, tmp_path)

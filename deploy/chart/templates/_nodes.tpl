@@ -5,11 +5,11 @@
 {{- $container := first $pod.containers }}
 {{- $claim := first .spec.volumeClaimTemplates }}
 {{- $_ := set .spec "replicas" (int $values.replicas) }}
-{{- $tag := $values.image.tag | default .root.Chart.AppVersion | toString }}
-{{- $_ := set $container "image" (printf "%s:%s" $values.image.repository $tag) }}
+{{- $tag := include "perdure.text" $values.image.tag | default .root.Chart.AppVersion }}
+{{- $_ := set $container "image" (printf "%s:%s" (include "perdure.text" $values.image.repository) $tag) }}
 {{- $_ := set $container "resources" $values.resources }}
-{{- $_ := set $claim.spec.resources.requests "storage" $values.storage.size }}
-{{- with $values.storage.class }}
+{{- $_ := set $claim.spec.resources.requests "storage" (include "perdure.text" $values.storage.size) }}
+{{- with include "perdure.text" $values.storage.class }}
 {{- $_ := set $claim.spec "storageClassName" . }}
 {{- end }}
 {{- if $values.oneMachine }}
@@ -18,9 +18,31 @@
 {{- if $values.zonesFromNodes }}
 {{- include "perdure.zones" (dict "pod" $pod "root" .root) }}
 {{- end }}
-{{- /* Nodes read settings at their start, so a change starts new pods. */}}
+{{- with include "perdure.serviceAccount" .root }}
+{{- $_ := set $pod "serviceAccountName" . }}
+{{- end }}
+{{- range $values.imagePullSecrets }}
+{{- $secret := . }}
+{{- if kindIs "map" . }}
+{{- $secret = required "an entry of imagePullSecrets has no name" .name }}
+{{- end }}
+{{- $secret = dict "name" (include "perdure.text" $secret) }}
+{{- $_ := set $pod "imagePullSecrets" (append ($pod.imagePullSecrets | default list) $secret) }}
+{{- end }}
+{{- /* With --reuse-values, a release of an earlier chart has no such value. */}}
+{{- if eq (toString $values.fixedUser) "false" }}
+{{- $_ := set $pod "securityContext" (omit $pod.securityContext "runAsUser" "runAsGroup" "fsGroup") }}
+{{- end }}
+{{- /* Nodes read their environment when they start, so a change has to replace the pods. */}}
+{{- $checksums := dict }}
 {{- with include "perdure.settings" .root }}
-{{- $_ := set $.spec.template.metadata "annotations" (dict "checksum/settings" (sha256sum .)) }}
+{{- $_ := set $checksums "checksum/settings" (sha256sum .) }}
+{{- end }}
+{{- with include "perdure.textMap" $values.secrets.credentials }}
+{{- $_ := set $checksums "checksum/credentials" (sha256sum .) }}
+{{- end }}
+{{- with $checksums }}
+{{- $_ := set $.spec.template.metadata "annotations" . }}
 {{- end }}
 {{- end }}
 
@@ -49,8 +71,5 @@
 {{- range $name, $value := .Values.snapshots }}
 {{- $_ := set $settings (printf "PERDURE_SNAPSHOTS__%s" ($name | replace "-" "_" | upper)) $value }}
 {{- end }}
-{{- range $name, $value := $settings }}
-{{- /* As JSON, because Helm writes a million as 1e+06. */}}
-{{ $name }}: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
-{{- end }}
+{{- include "perdure.textMap" $settings }}
 {{- end }}

@@ -16,9 +16,13 @@
 {{- range splitList "\n---\n" $text }}
 {{- $manifest := fromYaml . }}
 {{- range $manifest.subjects }}
+{{- $_ := set . "name" (include "perdure.serviceAccount" $) }}
 {{- $_ := set . "namespace" $namespace }}
 {{- end }}
+{{- /* The ServiceAccount is in values.yaml. */}}
+{{- if ne $manifest.kind "ServiceAccount" }}
 ---
 {{ toYaml $manifest }}
+{{- end }}
 {{- end }}
 {{- end }}

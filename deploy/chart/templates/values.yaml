@@ -6,7 +6,7 @@ metadata:
 data:
   {{- . | nindent 2 }}
 {{- end }}
-{{- with .Values.secrets.cluster }}
+{{- with include "perdure.text" .Values.secrets.cluster }}
 ---
 apiVersion: v1
 kind: Secret
@@ -22,26 +22,43 @@ kind: Secret
 metadata:
   name: perdure-credentials
 stringData:
-  {{- toYaml . | nindent 2 }}
+  {{- include "perdure.textMap" . | nindent 2 }}
+{{- end }}
+{{- if include "perdure.createsServiceAccount" . }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ include "perdure.serviceAccount" . | quote }}
+  labels: { app.kubernetes.io/name: perdure }
+  {{- with (.Values.serviceAccount | default dict).annotations }}
+  annotations:
+    {{- include "perdure.textMap" . | nindent 4 }}
+  {{- end }}
+automountServiceAccountToken: false
 {{- end }}
 {{- with .Values.ingress }}
-{{- if .host }}
+{{- $host := include "perdure.text" .host }}
+{{- if $host }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: perdure
   labels: { app.kubernetes.io/name: perdure }
-  annotations: {{ toJson .annotations }}
-spec:
-  {{- with .class }}
-  ingressClassName: {{ . }}
+  {{- with .annotations }}
+  annotations:
+    {{- include "perdure.textMap" . | nindent 4 }}
   {{- end }}
-  {{- with .tlsSecret }}
-  tls: [{ hosts: [{{ $.Values.ingress.host }}], secretName: {{ . }} }]
+spec:
+  {{- with include "perdure.text" .class }}
+  ingressClassName: {{ quote . }}
+  {{- end }}
+  {{- with include "perdure.text" .tlsSecret }}
+  tls: [{ hosts: [{{ quote $host }}], secretName: {{ quote . }} }]
   {{- end }}
   rules:
-    - host: {{ .host }}
+    - host: {{ quote $host }}
       http:
         paths:
           - path: /
