@@ -8,7 +8,7 @@ from dataclasses import is_dataclass
 from enum import Enum, EnumType
 from functools import lru_cache
 from types import NoneType, SimpleNamespace, UnionType
-from typing import Annotated, Any, ForwardRef, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, ForwardRef, Literal, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -45,6 +45,16 @@ def is_deferred(hint: Any) -> bool:
     """Returns whether ``annotations_of`` left a placeholder for an undefined name in a type."""
     is_placeholder = isinstance(hint, ForwardRef) and getattr(hint, "__owner__", None) is not None
     return is_placeholder or any(map(is_deferred, get_args(hint)))
+
+
+def has_forward_reference(hint: Any) -> bool:
+    """Returns whether a type has a quoted name in it, as ``list["Order"]`` does."""
+    if isinstance(hint, str | ForwardRef):
+        return True
+    origin, parts = get_origin(hint), get_args(hint)
+    if origin is Literal:
+        return False
+    return any(map(has_forward_reference, parts[:1] if origin is Annotated else parts))
 
 
 def members_of(hint: Any) -> list[Any]:

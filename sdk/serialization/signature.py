@@ -27,7 +27,7 @@ from perdure.sdk.serialization.codec_interface import (
 )
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import copy_value
-from perdure.sdk.serialization.hints import annotations_of, is_deferred
+from perdure.sdk.serialization.hints import annotations_of, has_forward_reference, is_deferred
 from perdure.sdk.serialization.json_text import split_object
 from perdure.sdk.serialization.unset_fields import without_marks
 from perdure.sdk.serialization.wrappers import find_passed
@@ -36,6 +36,8 @@ from perdure.sdk.source_location import describe_function, is_users
 _BAD_REQUEST = 400
 PLAIN_RULES = {"required": False, "contentType": "*/*"}
 """The input rules for ``bytes``: whatever a client sends, also nothing."""
+_NO_LOCALS: dict[str, Any] = {}
+"""Without separate locals, ``Optional["Order"]`` keeps the class of the first module to use it."""
 _log = logging.getLogger("perdure.handlers")
 
 
@@ -187,7 +189,7 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
         TypeError: a parameter or the result has a type that can't be encoded.
     """
     signature = inspect.signature(function)
-    hints = get_type_hints(function)
+    hints = get_type_hints(function, localns=_NO_LOCALS)
     if skips_self and not signature.parameters:
         where = f"{function.__qualname__} ({describe_function(function)})"
         raise TypeError(f"{where} needs self: it is a method")
@@ -267,13 +269,15 @@ def result_type(function: Callable[..., Any]) -> Any:
     hint = annotations_of(function).get("return", inspect.Parameter.empty)
     if is_deferred(hint):
         raise NameError(hint)
-    if not isinstance(hint, str):
+    if not has_forward_reference(hint):
         return hint
     names = getattr(inspect.unwrap(function), "__globals__", {})
+    holder = SimpleNamespace(__annotations__={"return": hint})
     try:
-        return get_type_hints(SimpleNamespace(__annotations__={"return": hint}), names)["return"]
+        found = get_type_hints(holder, names, _NO_LOCALS, include_extras=not isinstance(hint, str))
     except (AttributeError, TypeError) as error:
         raise NameError(hint) from error
+    return found["return"]
 
 
 @contextmanager

@@ -71,7 +71,13 @@ def _make(hint: Any) -> Codec:
     if has_part(hint, has_composed_keys):
         raise TypeError("a dict has keys that JSON lacks. Write a list of pairs")
     if has_part(hint, is_of_pydantic) or has_part(hint, has_keys_of_pydantic, lambda _: {}):
-        return _pydantic_codec(hint)
+        try:
+            return _pydantic_codec(hint)
+        except ImportError as error:
+            raise TypeError(
+                f"the dictionary keys in {hint} require pydantic. Install it (pip install "
+                "pydantic), or use str or int keys"
+            ) from error
     if not has_bytes(hint) and has_part(hint, has_keys_of_pydantic, types_of_fields):
         with suppress(TypeError, ImportError):  # msgspec writes such a field if it is empty
             return _pydantic_codec(hint)
