@@ -70,9 +70,19 @@ class PoolExecutor:
 
     It is for jobs that wait for other systems, such as calls of remote functions. When the process
     ends, it doesn't wait for running jobs.
+
+    A thread that has had no job for ``idle_s`` seconds calls ``on_idle``, which must not raise.
     """
 
-    def __init__(self, name: str, thread_count: int) -> None:
+    def __init__(
+        self,
+        name: str,
+        thread_count: int,
+        on_idle: Callable[[], None] | None = None,
+        idle_s: float | None = None,
+    ) -> None:
+        self._on_idle = on_idle
+        self._idle_s = idle_s
         self._name = name
         self._thread_count_max = thread_count
         self._thread_count = 0
@@ -115,21 +125,30 @@ class PoolExecutor:
             self._changed.notify_all()
 
     def _work(self) -> None:
-        while True:
-            with self._changed:
-                while not self._jobs:
-                    if self._is_closed:
-                        return
-                    self._idle_count += 1
-                    self._changed.wait()
-                    self._idle_count -= 1
-                if self._thread_count > self._thread_count_max:
-                    self._thread_count -= 1
-                    self._changed.notify()  # another thread takes the job
-                    return
-                job = self._jobs.popleft()
+        idle_s = self._idle_s
+        while (job := self._take_job(idle_s)) is not None:
             job()
+            idle_s = None if job is self._on_idle else self._idle_s
             del job  # and what it refers to, before the next one comes
+        if self._on_idle is not None:
+            self._on_idle()
+
+    def _take_job(self, idle_s: float | None) -> Callable[[], None] | None:
+        """Returns the next job, ``on_idle`` after ``idle_s``, or None if the thread should exit."""
+        with self._changed:
+            while not self._jobs:
+                if self._is_closed:
+                    return None
+                self._idle_count += 1
+                is_notified = self._changed.wait(idle_s)
+                self._idle_count -= 1
+                if not is_notified and not self._jobs and self._on_idle is not None:
+                    return self._on_idle
+            if self._thread_count > self._thread_count_max:
+                self._thread_count -= 1
+                self._changed.notify()  # another thread takes the job
+                return None
+            return self._jobs.popleft()
 
 
 def _run(

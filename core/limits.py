@@ -933,6 +933,14 @@ SLOTS_POLL_MS = 1_000
 SLOTS_SETTLE_MS = 10
 # Steps that Django's workers on one machine run at once. PostgreSQL allows 100 connections.
 DJANGO_CONCURRENCY_MAX = 64
+# Encoded arguments or return value of a Django task. The rest is for what is stored around them.
+DJANGO_VALUE_BYTES_MAX = MESSAGE_BYTES_MAX - 64 * KIB
+# Nesting of such a value. Workers copy it recursively, within Python's limit of 1,000 frames.
+DJANGO_VALUE_DEPTH_MAX = 200
+# The traceback of a failed task. Its middle is left out.
+DJANGO_TRACEBACK_CHARACTERS_MAX = 64 * KIB
+# A step's thread closes its database connections once it has been idle this long.
+STEP_THREAD_IDLE_MS = 5_000
 # Steps with process=True that a worker runs at the same time. Others wait for their turn.
 STEP_PROCESSES_MAX = 64
 # How long such a process may take to exit once it has sent its result, or has been killed.

@@ -16,6 +16,7 @@ from perdure.embed.embedded_node import URL, EmbeddedNode
 from perdure.embed.thread_runner import ThreadRunner
 from perdure.node.config.model import Config
 from perdure.node.config.values import parse_address
+from perdure.sdk.api.step_loops import step_loops
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import Unreachable
@@ -77,6 +78,8 @@ class Embedded(Client):
         self._is_running = False
         self._watcher: asyncio.Task[None] | None = None
         self._thread: ThreadRunner | None = None
+        self._needs_step_thread = app.has_blocking_requests
+        self._step_thread: ThreadRunner | None = None
         self.failure: BaseException | None = None
         self.ingress_url = self.admin_url = ""  # once started, if these ports are open
 
@@ -119,10 +122,16 @@ class Embedded(Client):
         """
         for name, bound in self._shared.items():
             await self._engine.share(name, bound)
+        if self._needs_step_thread:  # before the engine resumes any step
+            self._step_thread = ThreadRunner("perdure-async-steps")
+            step_loops[asyncio.get_running_loop()] = self._step_thread.loop
         try:
             ready = await self._engine.start()
-        except DataDirectoryLocked as error:
-            raise DataDirectoryLocked(f"{error.message}. {_ADVICE}") from None
+        except BaseException as error:
+            await self._close_step_thread()
+            if isinstance(error, DataDirectoryLocked):
+                raise DataDirectoryLocked(f"{error.message}. {_ADVICE}") from None
+            raise
         self.ingress_url = ready.ingress_url.rstrip("/")
         self.admin_url = ready.admin_url.rstrip("/")
         self._http = self._engine.open_http(Listener.INGRESS)
@@ -137,7 +146,14 @@ class Embedded(Client):
             self._is_running = False
             await self._engine.stop()
             await self._endpoint.aclose(0)
+        await self._close_step_thread()
         self.close()
+
+    async def _close_step_thread(self) -> None:
+        thread, self._step_thread = self._step_thread, None
+        if thread is not None:
+            step_loops.pop(asyncio.get_running_loop(), None)
+            await asyncio.to_thread(thread.close)
 
     async def wait_failed(self) -> BaseException:
         """Waits until the engine has failed, and returns the reason."""

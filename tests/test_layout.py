@@ -93,7 +93,10 @@ FENCES = {
     "aws_msk_iam_sasl_signer": ("node/sources/aws_msk.py",),
     "psycopg": ("node/sources/postgres.py",),
     "sqlalchemy": ("sdk/api/once/sqlalchemy.py",),
-    "django": ("sdk/api/once/django.py",),
+    "django": (
+        "sdk/api/django_connections.py",
+        "sdk/api/once/django.py",
+    ),
     "datafusion": ("admin/sql/",),
     "cronsim": ("node/schedules/planned_times.py",),
     "click": ("cli/",),

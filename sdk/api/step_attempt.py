@@ -13,8 +13,9 @@ from functools import cache, partial
 from typing import Any, Protocol
 
 from perdure.core.executor import PoolExecutor
-from perdure.core.limits import STEP_PROCESS_EXIT_MS
+from perdure.core.limits import STEP_PROCESS_EXIT_MS, STEP_THREAD_IDLE_MS
 from perdure.sdk.api.current_step import CurrentStep, lock
+from perdure.sdk.api.django_connections import close_connections
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.slots import thread_limit
 
@@ -180,10 +181,13 @@ class StepAttempt(CurrentStep):
             self._has_begun = True
         if self._limits is not None:
             self._loop.call_soon_threadsafe(self.start_clock)
+        close_connections(only_old=True)
         try:
             return function()
         except StopIteration as error:  # a future can't carry it
             raise RuntimeError("StopIteration") from error
+        finally:
+            close_connections(only_old=True)
 
     def _on_returned(self, value: Any) -> None:
         if self._is_settled() or self._error is not None:
@@ -277,4 +281,6 @@ async def _catching(work: Coroutine[Any, Any, Any]) -> tuple[Any, BaseException 
 
 @cache
 def _threads() -> PoolExecutor:
-    return PoolExecutor("perdure-step", thread_limit())
+    return PoolExecutor(
+        "perdure-step", thread_limit(), close_connections, STEP_THREAD_IDLE_MS / 1000
+    )

@@ -30,8 +30,10 @@ from perdure.proto.step_reports import StepFailure
 from perdure.proto.supervision import RunningStep
 from perdure.sdk import strict_mode
 from perdure.sdk.api.current_step import running_step
+from perdure.sdk.api.django_connections import is_django_used, run_like_request
 from perdure.sdk.api.once.transactions import Record, Recorded, current_record
 from perdure.sdk.api.step_attempt import StepAttempt
+from perdure.sdk.api.step_loops import run_on, step_loops
 from perdure.sdk.errors import (
     Failure,
     NeedsCorrection,
@@ -611,6 +613,10 @@ async def pause(seconds: float, step: "Step[Any, Any]", tries: int, error: BaseE
 
 async def run_async(work: Coroutine[Any, Any, Any]) -> Any:
     """Runs a step that was written with ``async``. Tests replace it."""
+    if is_django_used():
+        work = run_like_request(work)
+    if step_loops and (loop := step_loops.get(asyncio.get_running_loop())) is not None:
+        return await run_on(loop, work)
     return await work
 
 

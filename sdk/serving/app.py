@@ -37,6 +37,7 @@ class App:
         codec: PayloadCodec | None = None,
     ) -> None:
         self.project = ""  # tells apart programs with the same name: the Django project
+        self.has_blocking_requests = False  # its async steps may block until the server responds
         self.payloads = codec or Unchanged()
         self.live_steps: Registry = {}
         found: list[ServiceLike] = list(services) or list(declared)

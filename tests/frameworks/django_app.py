@@ -1,9 +1,12 @@
 """Tasks of a Django project."""
 
+import asyncio
+import copy
 from typing import Any
 
 from django.db import connections
 
+from perdure import TerminalError
 from perdure.django import tasks_api
 
 task: Any = getattr(__import__(tasks_api.Task.__module__, fromlist=["task"]), "task")  # noqa: B009
@@ -45,3 +48,52 @@ def note_connection() -> bool:
 
 
 seen: list[Any] = []
+
+
+@task
+def echo(*args: Any, **kwargs: Any) -> Any:
+    return ascii([list(args), kwargs])
+
+
+NOT_UTF8 = "caf\udce9"
+ENDINGS: dict[str, Any] = {
+    "exit": SystemExit(1),
+    "interrupt": KeyboardInterrupt(),
+    "cancelled": asyncio.CancelledError(),
+    "generator": GeneratorExit(),
+    "group": ExceptionGroup("both", [KeyError(1), OSError(2)]),
+    "surrogate error": ValueError(NOT_UTF8),
+    "long error": ValueError("x" * 2_000_000),
+    "terminal": TerminalError("sold out", code=404),
+    "nan": {"mean": float("nan")},
+    "surrogate": NOT_UTF8,
+    "set": {1},
+    "keys": {1: "a", "1": "b"},
+}
+
+
+@task
+def end(how: str) -> Any:
+    ending = "x" * 34_000_000 if how == "oversized" else ENDINGS[how]
+    if isinstance(ending, BaseException):
+        raise copy.copy(ending)
+    return ending
+
+
+@task
+async def end_async(how: str) -> Any:
+    return end.func(how)
+
+
+@task
+async def enqueue_blocking() -> str:
+    return add.get_result(add.enqueue(1).id).id
+
+
+@task
+async def wait_forever() -> None:
+    seen.append("waiting")
+    try:
+        await asyncio.Event().wait()
+    finally:
+        seen.append("stopped")

@@ -1,10 +1,13 @@
 """Django's tasks on an engine in this process: what each backend of Django has to do."""
 
 import asyncio
+import math
 import sys
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
+from functools import reduce
+from http import HTTPStatus
 from typing import Any
 
 import pytest
@@ -13,13 +16,17 @@ from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import transaction
 from django.test import override_settings
+from django.utils.safestring import mark_safe
+from tests.admin.api.running_node import wait_for
 from tests.frameworks import django_app as tasks
 
-from perdure import Client
+from perdure import Client, SyncClient, TerminalError
 from perdure.django import as_call
-from perdure.django.execution import find_task, urgency_of
+from perdure.django.execution import urgency_of
 from perdure.django.handlers import app
+from perdure.django.lookup import find_task
 from perdure.django.tasks_api import (
+    InvalidTask,
     TaskResultDoesNotExist,
     task_backends,
     task_enqueued,
@@ -83,9 +90,11 @@ def test_coroutines() -> None:
 
 def test_failure_has_its_exception_and_each_try() -> None:
     result = finish(tasks.fail.enqueue("no tea"))
-    assert (result.status, result.attempts, len(result.errors)) == ("FAILED", 2, 1)
-    assert result.errors[0].exception_class is ValueError
-    assert "no tea" in result.errors[0].traceback
+    assert (result.status, result.attempts, len(result.errors)) == ("FAILED", 2, 2)
+    for error in result.errors:
+        assert error.exception_class is ValueError
+        assert error.traceback.startswith("Traceback")
+        assert error.traceback.endswith("\nValueError: no tea\n")
     with pytest.raises(ValueError, match="Task failed"):
         _ = result.return_value
 
@@ -93,6 +102,7 @@ def test_failure_has_its_exception_and_each_try() -> None:
 def test_context_knows_try_and_result() -> None:
     result = finish(tasks.count_tries.enqueue(1))
     assert result.return_value == [2, result.id]
+    assert (result.attempts, [each.exception_class for each in result.errors]) == (2, [OSError])
 
 
 def test_queues_have_limits() -> None:
@@ -112,11 +122,144 @@ def test_queues_have_limits() -> None:
     assert finish(held).return_value == [3]
 
 
-def test_values_that_json_lacks() -> None:
-    with pytest.raises(TypeError):
-        tasks.add.enqueue(object())
-    result = finish(tasks.make_set.enqueue())
-    assert result.errors[0].exception_class is TypeError
+def nested(depth: int) -> list[Any]:
+    return reduce(lambda inner, _: [inner], range(depth), [])
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        (b"tea", "tea"),
+        ((range(2), bytearray(b"a")), [[0, 1], [97]]),
+        ({1: 2, None: 3, b"a": 4}, {"1": 2, "null": 3, "a": 4}),
+        ([mark_safe("<b>"), HTTPStatus.OK, 2**70, "\0"], ["<b>", 200, 2**70, "\0"]),
+        (nested(198), nested(198)),
+    ],
+    ids=["bytes", "sequences", "keys", "subclasses", "deep"],
+)
+def test_task_gets_the_arguments_that_its_result_shows(value: Any, expected: Any) -> None:
+    result = tasks.echo.enqueue(value, name=value)
+    shown = ascii([result.args, result.kwargs])
+    assert finish(result).return_value == shown == ascii([[expected], {"name": expected}])
+
+
+def test_arguments_are_copied_before_the_commit() -> None:
+    batch = [1, 2]
+    with transaction.atomic():
+        result = tasks.echo.enqueue(batch)
+        batch.clear()
+        result.args[0].clear()
+    assert finish(result).return_value == "[[[1, 2]], {}]"
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        object,
+        lambda: b"\xff",
+        lambda: tasks.NOT_UTF8,
+        lambda: {tasks.NOT_UTF8: 1},
+        lambda: math.inf,
+        lambda: {1: 1, "1": 2},
+        lambda: nested(300),
+        lambda: 10**5000,
+        lambda: "x" * 34_000_000,
+    ],
+)
+def test_bad_arguments_fail_before_the_commit(make: Callable[[], Any]) -> None:
+    with transaction.atomic(), pytest.raises((TypeError, ValueError)):
+        tasks.echo.enqueue(make())
+
+
+def test_bad_options_fail_before_the_commit() -> None:
+    with transaction.atomic(), pytest.raises(InvalidTask, match="100 years"):
+        tasks.add.using(run_after=datetime.max.replace(tzinfo=UTC)).enqueue(1)
+    with pytest.raises(InvalidTask, match="tries"):
+        type(tasks.add)(func=tasks.add.func, tries=0)
+
+
+@pytest.mark.parametrize("name", ["end", "end_async"])
+def test_every_ending_gives_a_result(name: str) -> None:
+    expected = {
+        "exit": [SystemExit] * 2,
+        "interrupt": [KeyboardInterrupt] * 2,
+        "cancelled": [asyncio.CancelledError] * 2,
+        "generator": [GeneratorExit] * 2,
+        "group": [ExceptionGroup] * 2,
+        "surrogate error": [ValueError] * 2,
+        "long error": [ValueError] * 2,
+        "terminal": [TerminalError],
+        "nan": [],
+        # These have done their work, so they aren't retried.
+        "surrogate": [UnicodeEncodeError],
+        "set": [TypeError],
+        "keys": [ValueError],
+        "oversized": [ValueError],
+    }
+    finished = list[str]()
+
+    def on_finished(task_result: Any, **_: Any) -> None:
+        finished.append(task_result.args[0])
+        raise RuntimeError("a receiver doesn't affect the task")
+
+    task_finished.connect(on_finished)
+    try:
+        results = {how: getattr(tasks, name).enqueue(how) for how in expected}
+        found = {how: finish(each).errors for how, each in results.items()}
+    finally:
+        task_finished.disconnect(on_finished)
+    assert {how: [each.exception_class for each in found[how]] for how in found} == expected
+    assert sorted(finished) == sorted(expected)
+    assert math.isnan(results.pop("nan").return_value["mean"])
+    assert {each.status for each in results.values()} == {"FAILED"}
+    assert all(each.attempts == len(each.errors) for each in results.values())
+
+
+def test_renamed_task_fails_and_earlier_results_stay_readable(monkeypatch) -> None:
+    backend, earlier = task_backends["default"], finish(tasks.add_later.enqueue(1, 2))
+    with transaction.atomic():
+        later = tasks.add_later.enqueue(3, 4)
+        monkeypatch.delattr(tasks, "add_later")
+    assert [each.exception_class for each in finish(later).errors] == [LookupError] * 2
+    with override_settings(TASKS={"default": {**settings.TASKS["default"], "QUEUES": ["other"]}}):
+        found = backend.get_result(earlier.id)
+    assert (found.return_value, found.task.queue_name) == ([3], "mail")
+    assert found.task.module_path == earlier.task.module_path
+
+
+def test_cancelled_task_stops_and_fails() -> None:
+    result = tasks.wait_forever.enqueue()
+    wait_for(lambda: tasks.seen, lambda seen: "waiting" in seen)
+    with SyncClient(task_backends["default"].options["url"]) as client:
+        client.invocation(as_call(tasks.add)[0], result.id).cancel()
+    assert (finish(result).status, result.attempts, len(result.errors)) == ("FAILED", 1, 1)
+    wait_for(lambda: tasks.seen, lambda seen: "stopped" in seen)
+
+
+def test_result_outlives_its_journal() -> None:
+    id = finish(tasks.add.enqueue(1)).id
+    with SyncClient(task_backends["default"].options["admin_url"]) as admin:
+        admin.request("PATCH", f"/invocations/{id}/purge-journal", b"", {})
+    found = tasks.add.get_result(id)
+    assert (found.return_value, found.args) == (2, [])
+
+
+def test_async_task_can_block_on_a_server_in_its_process() -> None:
+    id = finish(tasks.enqueue_blocking.enqueue()).return_value
+    assert finish(tasks.add.get_result(id)).return_value == 2
+
+
+def test_task_outside_of_apps_is_imported(tmp_path, monkeypatch) -> None:
+    (tmp_path / "loose").mkdir()
+    source = (
+        "from tests.frameworks.django_app import task\n@task\ndef mail(): ...\ndef other(): ..."
+    )
+    (tmp_path / "loose/jobs.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(LookupError, match="INSTALLED_APPS"):
+        find_task("loose.jobs.other")
+    assert "loose" not in sys.modules
+    assert find_task("loose.jobs.mail").name == "mail"
 
 
 def test_run_after() -> None:
@@ -198,7 +341,9 @@ def test_checks_find_what_cant_work() -> None:
 
     assert run_checks() == find() == []
     assert find(OPTIONS={"ulr": "x"}) == ["OPTIONS: there is no option 'ulr'."]
-    assert find(OPTIONS={"tries": 0}) == ["OPTIONS: 'tries' takes int, not 0."]
+    assert find(OPTIONS={"tries": 0}) == ["OPTIONS: 'tries' must be positive, not 0."]
+    assert find(OPTIONS={"tries": True}) == ["OPTIONS: 'tries' takes int, not True."]
+    assert find(OPTIONS={"tries": 1, "timeout": 0.5, "token": None}) == []
     assert "begins with http://" in find(OPTIONS={"url": "localhost:8080"})[0]
     assert find(OPTIONS={"database": "x"}) == ["OPTIONS: DATABASES has no 'x'."]
     assert find(OPTIONS={"outbox": 1}) == ["OPTIONS: 'outbox' takes bool, not 1."]
@@ -209,7 +354,7 @@ def test_checks_find_what_cant_work() -> None:
 
 
 def test_outbox_needs_postgresql() -> None:
-    backend = {**settings.TASKS["default"], "OPTIONS": OUTBOX}
+    backend = {**settings.TASKS["default"], "OPTIONS": {**OUTBOX, "send_in_tests": True}}
     with (
         override_settings(TASKS={"default": backend}),
         pytest.raises(ImproperlyConfigured, match="needs PostgreSQL"),

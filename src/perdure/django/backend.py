@@ -1,62 +1,75 @@
 """``Backend``: sends the tasks of a Django project to a server of perdure."""
 
-import asyncio
 import re
+import sys
+from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import datetime
-from functools import partial
+from datetime import UTC, datetime, timedelta
+from functools import cache, partial
 from secrets import token_hex
 from typing import Any
-from urllib.parse import quote
 
-import msgspec
-from asgiref.sync import async_to_sync, sync_to_async
 from django.apps import apps
 from django.conf import settings
 from django.core import checks
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
+from perdure.core.clock import sleep
 from perdure.core.hashing import idempotent_invocation_id
 from perdure.core.ids import format_invocation_id
-from perdure.django import outbox
+from perdure.core.limits import DELAY_MS_MAX, ROUTE_TIMEOUT_MS
+from perdure.django import outbox, results
+from perdure.django.commits import (
+    after_commit,
+    call_outside_loop,
+    find_transactions,
+    has_raw_transaction,
+)
 from perdure.django.execution import (
     Enqueued,
-    Outcome,
-    TaskFailed,
     call_options,
     make_result,
     separate_queue_of,
     service_of,
 )
+from perdure.django.json_values import check_size, to_json_value
+from perdure.django.lookup import find_task
 from perdure.django.tasks_api import (
     BaseTaskBackend,
+    InvalidTask,
     Task,
-    TaskError,
     TaskResultDoesNotExist,
-    TaskResultStatus,
-    set_fields,
     task_backends,
     task_enqueued,
 )
-from perdure.sdk.client.async_client import Client
-from perdure.sdk.errors import TerminalError
+from perdure.sdk.client.async_client import TIMEOUT_S
+from perdure.sdk.client.sync_client import SyncClient
+from perdure.sdk.errors import OutsideStep
+from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.serialization.codecs import codec_for
 
-_OPTIONS: dict[str, type[Any]] = {
-    "url": str,
-    "admin_url": str,
-    "token": str,
-    "tries": int,
-    "database": str,
-    "outbox": bool,
-    "separate_queues": list,
+_OPTIONS: dict[str, tuple[type[Any], ...]] = {
+    "url": (str,),
+    "admin_url": (str,),
+    "token": (str, type(None)),
+    "timeout": (float, int),
+    "tries": (int,),
+    "database": (str,),
+    "outbox": (bool,),
+    "separate_queues": (list, tuple, set),
+    "send_in_tests": (bool,),
 }
 _QUEUE = re.compile(r"[A-Za-z0-9_.-]{1,36}")  # as the names in pools
-_NOT_FOUND = (400, 404)
 _PAUSES_S = (0, 0.05, 0.1, 0.2, 0.4)
 """While a task is on its way between two partitions of the server, neither of them knows it."""
-_BEFORE_START = ("scheduled", "pending", "ready", "backing-off")
+_TRANSIT = timedelta(milliseconds=2 * ROUTE_TIMEOUT_MS)
+"""The longest that this takes, if a partition has to elect a new leader."""
+_PYTEST_PLUGIN = "perdure.embed.testing.plugin"
+_held = defaultdict[str, list[Any]](list)
+"""Tasks that tests have enqueued, by backend. Django creates a backend object for each thread."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,28 +92,37 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         self.database = self.options.get("database", DEFAULT_DB_ALIAS)
         self.has_outbox = self.options.get("outbox", False)
 
-    def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
-        """Sends a task when the transaction is committed, or at once if there is none.
+    @property
+    def results(self) -> list[Any]:
+        """The results of the tasks that tests have enqueued, which were not sent."""
+        return _held[self.alias]
 
-        The id of its invocation is known before. With an outbox, the transaction stores the task.
+    def clear(self) -> None:
+        """Empties ``results``."""
+        self.results.clear()
+
+    def validate_task(self, task: Any) -> None:
+        super().validate_task(task)
+        tries = getattr(task, "tries", None)
+        if tries is not None and (type(tries) is not int or tries < 1):
+            raise InvalidTask(f"tries must be a whole number of at least 1, not {tries!r}.")
+
+    def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
+        """Sends a task when the transaction commits, or immediately if there is none.
+
+        Everything that could make the server reject the task is checked here, before the commit.
         """
         self.validate_task(task)
-        number, path = token_hex(16), task.module_path
-        separate_queue = separate_queue_of(task.backend, task.queue_name)
-        service = service_of(separate_queue).service_name
-        id = format_invocation_id(idempotent_invocation_id(service, path, "run", number))
-        handler, call = as_call(task, *args, **kwargs)
-        result = make_result(path, id, call)  # which refuses what JSON hasn't
-        if self.has_outbox:
-            entry = outbox.Entry(path=path, number=number, call=call, separate_queue=separate_queue)
-            outbox.write(self.database, id, entry)
-            send = partial(task_enqueued.send, type(self), task_result=result)
-        else:
-            send = partial(self._send, result, number, handler, call)
-        if connections[self.database].in_atomic_block:
-            transaction.on_commit(send, using=self.database)
-        else:
-            send()
+        if is_in_handler():
+            raise OutsideStep(
+                f"a handler can't enqueue {task.module_path}, because a replay would do it again. "
+                "Use perdure.django.as_call, or enqueue it in a function with @step"
+            )
+        entry = _make_entry(task, args, kwargs)
+        service = service_of(entry.separate_queue).service_name
+        id = idempotent_invocation_id(service, entry.path, "run", entry.number)
+        result = make_result(entry.path, format_invocation_id(id), entry.call)
+        call_outside_loop(self.database, partial(self._submit, entry, result))
         return result
 
     def get_result(self, result_id: str) -> Any:
@@ -109,34 +131,24 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         Raises:
             TaskResultDoesNotExist: there is no such task, or its result has expired.
         """
-        return async_to_sync(self.aget_result)(result_id)
-
-    async def aget_result(self, result_id: str) -> Any:
-        """Does the same for programs with ``await``."""
-        async with self._connect(self.admin_url) as admin, self._connect(self._url) as ingress:
-            fetched = await _fetch(admin, result_id)
-            for pause_s in _PAUSES_S if fetched is None and self.has_outbox else ():
-                await asyncio.sleep(pause_s)
-                entry = await self._find_entry(admin, result_id)
-                fetched = await _fetch(admin, result_id)  # it may have been sent meanwhile
-                if fetched is not None:
-                    break
-                if entry is not None:
-                    return make_result(entry.path, result_id, entry.call)
-            try:
-                found, given = fetched or ({}, b"")
-                call = msgspec.json.decode(given, type=Enqueued)
-                result = make_result(found["key"], result_id, call)
-            except (LookupError, msgspec.DecodeError) as error:
-                raise TaskResultDoesNotExist(result_id) from error
-            if found["status"] == "completed":
-                await _add_outcome(result, ingress)
-                set_fields(result, finished_at=_as_moment(found["completed_at"]))
-            elif found["status"] not in _BEFORE_START:
-                _add_progress(result, found)
-            if "started_at" in found:
-                set_fields(result, started_at=_as_moment(found["started_at"]))
-            return result
+        if self._holds_tasks():
+            for held in self.results:
+                if held.id == result_id:
+                    return held
+            raise TaskResultDoesNotExist(result_id)
+        admin = self._connect(self.admin_url)
+        stored = results.fetch(admin, result_id)
+        for pause_s in _PAUSES_S if stored is None and self.has_outbox else ():
+            sleep(pause_s)
+            entry = self._find_entry(admin, str(result_id))
+            stored = results.fetch(admin, result_id)  # it may have been sent in the meantime
+            if stored is not None:
+                break
+            if entry is not None:
+                return make_result(entry.path, result_id, entry.call)
+        if stored is None:
+            raise TaskResultDoesNotExist(result_id)
+        return results.read_result(result_id, stored, self._connect(self._url), self.alias)
 
     def check(self, **_: Any) -> Iterable[Any]:
         """Yields what can't work: ``manage.py check``."""
@@ -158,25 +170,67 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
                 hint = "A queue has up to 36 letters, digits, underscores, dots and hyphens."
                 yield checks.Error(f"QUEUES: {queue!r} is no name.", hint, name, "perdure.E003")
 
-    def _send(self, result: Any, *call: Any) -> None:
-        async_to_sync(self._send_async)(*call)
+    def _submit(self, entry: outbox.Entry, result: Any) -> None:
+        """Stores or sends a task, now or after the commit."""
+        includes_others = "database" not in self.options
+        transactions = find_transactions(self.database, includes_others=includes_others)
+        own = connections[self.database]
+        is_raw = has_raw_transaction(self.database)
+        if self.has_outbox and (own in transactions or is_raw) and not self._holds_tasks():
+            outbox.write(self.database, result.id, entry)
+            notify = partial(task_enqueued.send, type(self), task_result=result)
+            after_commit([] if is_raw else [own], notify)
+        elif is_raw and not self.has_outbox:
+            raise TransactionManagementError(
+                f"{entry.path} can't be enqueued in a transaction that Django didn't begin, "
+                "because its commit can't be detected. Use transaction.atomic(), or the outbox."
+            )
+        else:
+            after_commit(transactions, partial(self._deliver, entry, result))
+
+    def _deliver(self, entry: outbox.Entry, result: Any) -> None:
+        if self._holds_tasks():
+            self.results.append(result)
+        elif self.has_outbox:
+            outbox.write(self.database, result.id, entry)
+        else:
+            self._send(entry)
         task_enqueued.send(type(self), task_result=result)
 
-    async def _send_async(self, number: str, handler: Any, call: Enqueued) -> None:
-        async with self._connect(self._url) as client:
-            options = call_options(number, call, timezone.now())
-            await client.using(**options).send(handler, call)
+    def _send(self, entry: outbox.Entry) -> None:
+        options = call_options(entry.number, entry.call, timezone.now())
+        handler = service_of(entry.separate_queue)(entry.path).run
+        self._connect(self._url).using(**options).send(handler, entry.call)
 
-    async def _find_entry(self, admin: Client, result_id: str) -> outbox.Entry | None:
+    def _holds_tasks(self) -> bool:
+        """Returns whether tests are running that haven't asked for a server.
+
+        Django's test runner and pytest-django switch to test databases, which a server's workers
+        don't use. Plain pytest doesn't, so there an explicit ``url`` counts as asking.
+        """
+        if self.options.get("send_in_tests"):
+            return False
+        state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+        if hasattr(state, "saved_data"):
+            return True
+        is_asked = "url" in self.options and "send_in_tests" not in self.options
+        return _PYTEST_PLUGIN in sys.modules and not is_asked
+
+    def _find_entry(self, admin: SyncClient, result_id: str) -> outbox.Entry | None:
         """Returns a task that is a row of the outbox, or was one before the server had it."""
-        entry: outbox.Entry | None = await sync_to_async(outbox.find)(self.database, result_id)
+        entry = call_outside_loop(self.database, partial(outbox.find, self.database, result_id))
         if entry is not None:
             return entry
-        fetched = await _fetch(admin, outbox.sender_id(result_id))
-        return msgspec.json.decode(fetched[1], type=outbox.Entry) if fetched else None
+        stored = results.fetch(admin, outbox.sender_id(result_id))
+        if stored is None or stored.input is None:
+            return None
+        sent_at = stored.details.get("completed_at")
+        if sent_at and datetime.fromisoformat(sent_at) + _TRANSIT < datetime.now(UTC):
+            return None  # it has arrived, and was cancelled or purged since
+        return results.decode(stored.input, outbox.Entry)
 
-    def _connect(self, url: str) -> Client:
-        return Client(url, token=self.options.get("token"))
+    def _connect(self, url: str) -> SyncClient:
+        return _client(url, self.options.get("token"), self.options.get("timeout", TIMEOUT_S))
 
 
 def find_outboxes() -> list[Backend]:
@@ -191,11 +245,11 @@ def as_call(task: Any, /, *args: Any, **kwargs: Any) -> tuple[Any, Enqueued]:
     With this, handlers and tests call tasks: ``durable.run(*as_call(welcome, "ada@example.com"))``.
     """
     call = Enqueued(
-        args=[*args],
-        kwargs=kwargs,
+        args=to_json_value(args),
+        kwargs=to_json_value(kwargs),
         backend=task.backend,
-        queue=task.queue_name,
-        priority=task.priority,
+        queue=to_json_value(task.queue_name),
+        priority=int(task.priority),
         enqueued_at=timezone.now(),
         run_after=task.run_after,
     )
@@ -203,16 +257,46 @@ def as_call(task: Any, /, *args: Any, **kwargs: Any) -> tuple[Any, Enqueued]:
     return service(task.module_path).run, call
 
 
+def _make_entry(task: Any, args: Any, kwargs: Any) -> outbox.Entry:
+    """Returns a task's call as the worker will decode it. It shares nothing with the arguments."""
+    path = task.module_path
+    if path.startswith("__main__."):
+        raise InvalidTask(
+            f"Workers can't import {path}. Move it to a module of an app in INSTALLED_APPS."
+        )
+    find_task(path)
+    codec = codec_for(Enqueued)
+    content = codec.encode(as_call(task, *args, **kwargs)[1])
+    check_size(content, f"the arguments of {path}")
+    entry = outbox.Entry(
+        path=path,
+        number=token_hex(16),
+        call=codec.decode(content),
+        separate_queue=separate_queue_of(task.backend, task.queue_name),
+    )
+    if call_options(entry.number, entry.call, timezone.now())["delay"] * 1000 >= DELAY_MS_MAX:
+        raise InvalidTask("run_after must be less than 100 years in the future.")
+    return entry
+
+
+@cache
+def _client(url: str, token: str | None, timeout_s: float) -> SyncClient:
+    """Returns the client that all threads of this process share."""
+    return SyncClient(url, token=token, timeout=timeout_s)
+
+
 def _find_problem(option: str, value: Any) -> tuple[str, str | None]:
     """Returns what is wrong with an option, and what to do. Empty: nothing."""
-    kind = _OPTIONS.get(option)
-    if kind is None:
+    kinds = _OPTIONS.get(option)
+    if kinds is None:
         return f"there is no option {option!r}", f"There are {', '.join(_OPTIONS)}."
-    if not isinstance(value, kind) or (kind is not bool and value in (0, True)):
-        return f"{option!r} takes {kind.__name__}, not {value!r}", None
+    if not isinstance(value, kinds) or (isinstance(value, bool) and bool not in kinds):
+        return f"{option!r} takes {kinds[0].__name__}, not {value!r}", None
+    if int in kinds and not value > 0:
+        return f"{option!r} must be positive, not {value!r}", None
     if option.endswith("url"):
         try:
-            Client(value).close()
+            SyncClient(value).close()
         except ValueError as error:
             return str(error), None
     if option == "separate_queues":
@@ -222,52 +306,3 @@ def _find_problem(option: str, value: Any) -> tuple[str, str | None]:
     if option == "database" and value not in connections:
         return f"DATABASES has no {value!r}", None
     return "", None
-
-
-async def _fetch(admin: Client, id: str) -> tuple[dict[str, Any], bytes] | None:
-    """Returns what the server knows of an invocation, and its input. None: there is none."""
-    path = f"/perdure/invocations/{quote(id, safe='')}"
-    try:
-        found = msgspec.json.decode(await admin.request("GET", f"{path}?limit=1", b"", {}))
-        return found, await admin.request("GET", f"{path}/journal/0?part=value", b"", {})
-    except TerminalError as error:
-        if error.code in _NOT_FOUND:
-            return None
-        raise
-
-
-def _as_moment(text: str) -> datetime:
-    """Returns a time of the server as Django has it, which may have no time zone."""
-    moment = datetime.fromisoformat(text)
-    return moment if settings.USE_TZ else timezone.make_naive(moment)
-
-
-def _add_progress(result: Any, found: dict[str, Any]) -> None:
-    """Adds what is known of a task that runs. Only its end says how often it was tried."""
-    last = found.get("last_attempt_at", found["started_at"])
-    set_fields(
-        result,
-        status=TaskResultStatus.RUNNING,
-        last_attempted_at=_as_moment(last),
-        worker_ids=[found.get("last_attempt_server") or found.get("deployment", "")],
-    )
-
-
-async def _add_outcome(result: Any, ingress: Client) -> None:
-    path = f"/restate/invocation/{result.id}/output"
-    found: Outcome | TaskFailed
-    try:
-        found = msgspec.json.decode(await ingress.request("GET", path, b"", {}), type=Outcome)
-    except TerminalError as error:
-        set_fields(result, status=TaskResultStatus.FAILED)
-        kind = f"{type(error).__module__}.{type(error).__qualname__}"
-        if not isinstance(error, TaskFailed):  # an operator has cancelled it
-            result.errors.append(TaskError(exception_class_path=kind, traceback=str(error)))
-            return
-        found = error
-        result.errors.append(
-            TaskError(exception_class_path=error.exception, traceback=error.traceback)
-        )
-    else:
-        set_fields(result, status=TaskResultStatus.SUCCESSFUL, _return_value=found.value)
-    set_fields(result, last_attempted_at=found.started_at, worker_ids=found.workers)

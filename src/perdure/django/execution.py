@@ -1,27 +1,24 @@
 """The handler that runs Django's tasks. Each task is an object, so the web UI names it."""
 
+import asyncio
 import inspect
 import socket
-import sys
 from collections.abc import Callable
 from datetime import datetime
 from functools import cache
 from os import getpid
-from traceback import format_exception
 from typing import Any
 
 import msgspec
-from asgiref.sync import ThreadSensitiveContext, sync_to_async
-from django.apps import apps
 from django.conf import settings
-from django.db import close_old_connections, connections, reset_queries
 from django.utils import timezone
-from django.utils.module_loading import import_string
 
+from perdure.core.limits import STEP_WAIT_MS
+from perdure.django.failures import AttemptFailed, storable, to_task_error
+from perdure.django.json_values import check_size, to_json_value
+from perdure.django.lookup import restore_task
 from perdure.django.tasks_api import (
-    Task,
     TaskContext,
-    TaskError,
     TaskResult,
     TaskResultStatus,
     normalize_json,
@@ -31,13 +28,17 @@ from perdure.django.tasks_api import (
     task_started,
 )
 from perdure.sdk.api.context import invocation
-from perdure.sdk.api.current_step import current_step
+from perdure.sdk.api.current_step import current_step, running_step
 from perdure.sdk.api.handlers import Object, handler
 from perdure.sdk.api.steps import step
-from perdure.sdk.errors import TerminalError
+from perdure.sdk.errors import PauseForPeople, RetryLater, TerminalError, text_of
 from perdure.sdk.retries import Retry
+from perdure.sdk.runtime.causes import find_result
+from perdure.sdk.serialization.codecs import codec_for
 
 TRIES = 10  # which take five minutes
+# Longer than a worker waits by itself, so that the server records every failed attempt.
+_FIRST_DELAY_S = STEP_WAIT_MS / 1000 + 0.1
 _POOLS = "@tasks/{input:/queue}"
 _USUAL_URGENCY = 3  # from 0, which comes first, to 7
 
@@ -108,10 +109,18 @@ def find_separate_queues() -> set[str]:
     return {queue for each in options for queue in each.get("separate_queues", ())}
 
 
+def backend_of(call: Enqueued) -> Any:
+    """Returns the backend of a call, or another one if its alias has since been removed."""
+    aliases = [*task_backends]
+    return task_backends[
+        next(each for each in (call.backend, "default", *aliases) if each in aliases)
+    ]
+
+
 async def _run_as_step(path: str, call: Enqueued) -> Outcome:
-    task = find_task(path)
-    tries = getattr(task, "tries", None) or task_backends[call.backend].options.get("tries")
-    retry = Retry(tries=tries or TRIES, first=1)
+    task = restore_task(path)
+    tries = getattr(task, "tries", None) or backend_of(call).options.get("tries")
+    retry = Retry(tries=tries or TRIES, first=_FIRST_DELAY_S)
     work: Callable[..., Any] = _run_async if inspect.iscoroutinefunction(task.func) else _run
     run = step(work, name=task.name, retry=retry)
     outcome: Outcome = await run(path, invocation().id, call)
@@ -122,9 +131,13 @@ def call_options(number: str, call: Enqueued, now: datetime) -> dict[str, Any]:
     """Returns the options for a call of a task. ``number``: the idempotency key."""
     delay_s = 0.0
     if call.run_after is not None:
-        if timezone.is_naive(call.run_after) and timezone.is_aware(now):
-            now = timezone.make_naive(now)
-        delay_s = max((call.run_after - now).total_seconds(), 0.0)
+        due, now = (
+            each
+            if timezone.is_aware(each)
+            else each.replace(tzinfo=timezone.get_default_timezone())
+            for each in (call.run_after, now)
+        )
+        delay_s = max(due.timestamp() - now.timestamp(), 0.0)
     urgency = {"x-perdure-urgency": str(urgency_of(call.priority))}
     return {"idempotency_key": number, "delay": delay_s, "headers": urgency}
 
@@ -136,72 +149,15 @@ def urgency_of(priority: int) -> int:
     return _USUAL_URGENCY + (-priority * 4 + 99) // 100
 
 
-def _run(path: str, id: str, call: Enqueued) -> Outcome:
-    """Runs a plain function in a thread. Its connections are closed as after a request."""
-    close_old_connections()
-    reset_queries()
-    result = _begin(path, id, call)
-    sender = type(task_backends[call.backend])
-    task_started.send(sender, task_result=result)
-    try:
-        value = result.task.func(*_arguments(result), **result.kwargs)
-        outcome = _succeed(result, value)
-    except Exception as error:  # bulkhead: Django has the failure of a task as its result
-        if failure := _fail(result, error):
-            task_finished.send(sender, task_result=result)
-            raise failure from error
-        raise
-    else:
-        task_finished.send(sender, task_result=result)
-        return outcome
-    finally:
-        close_old_connections()
-
-
-async def _run_async(path: str, id: str, call: Enqueued) -> Outcome:
-    """Runs a coroutine. What it does with ``sync_to_async`` has a thread of its own meanwhile."""
-    async with ThreadSensitiveContext():
-        result = _begin(path, id, call)
-        sender = type(task_backends[call.backend])
-        await task_started.asend(sender, task_result=result)
-        try:
-            value = await result.task.func(*_arguments(result), **result.kwargs)
-            outcome = _succeed(result, value)
-        except Exception as error:  # bulkhead: Django has the failure of a task as its result
-            if failure := _fail(result, error):
-                await task_finished.asend(sender, task_result=result)
-                raise failure from error
-            raise
-        else:
-            await task_finished.asend(sender, task_result=result)
-            return outcome
-        finally:
-            await sync_to_async(connections.close_all)()
-
-
-def find_task(path: str) -> Any:
-    """Returns the task with a path. Callers choose it, so nothing but tasks of the project counts.
-
-    Raises:
-        LookupError: there is none, or not yet.
-    """
-    is_ours = path.rpartition(".")[0] in sys.modules or apps.get_containing_app_config(path)
-    try:
-        found = import_string(path) if is_ours else None
-    except ImportError as error:
-        raise LookupError(f"this project has no task {path}: {error}") from error
-    if not isinstance(found, Task):
-        raise LookupError(f"this project has no task {path}, unless newer code has it")
-    return found
-
-
 def make_result(path: str, id: str, call: Enqueued) -> Any:
     """Returns the ``TaskResult`` of a call that hasn't started."""
-    task = find_task(path).using(
-        priority=call.priority, queue_name=call.queue, backend=call.backend
+    task = restore_task(
+        path,
+        priority=call.priority,
+        queue_name=call.queue,
+        backend=backend_of(call).alias,
+        run_after=call.run_after,
     )
-    if call.run_after is not None:
-        task = task.using(run_after=call.run_after)
     return TaskResult(
         task=task,
         id=id,
@@ -218,8 +174,44 @@ def make_result(path: str, id: str, call: Enqueued) -> Any:
     )
 
 
+def _run(path: str, id: str, call: Enqueued) -> Outcome:
+    """Makes one attempt of a task in a thread."""
+    result, sender, has_returned = _begin(path, id, call), type(backend_of(call)), False
+    try:
+        task_started.send(sender, task_result=result)
+        value = result.task.call(*_arguments(result), **result.kwargs)
+        has_returned = True
+        outcome = _succeed(result, value)
+    except BaseException as error:  # bulkhead: any exception is the task's result, as in Django
+        failure = _fail(result, error, has_returned)
+        task_finished.send_robust(sender, task_result=result)
+        if failure is error:
+            raise
+        raise failure from error
+    task_finished.send_robust(sender, task_result=result)
+    return outcome
+
+
+async def _run_async(path: str, id: str, call: Enqueued) -> Outcome:
+    """Makes one attempt of an async task."""
+    result, sender, has_returned = _begin(path, id, call), type(backend_of(call)), False
+    try:
+        await task_started.asend(sender, task_result=result)
+        value = await result.task.acall(*_arguments(result), **result.kwargs)
+        has_returned = True
+        outcome = _succeed(result, value)
+    except BaseException as error:  # bulkhead: any exception is the task's result, as in Django
+        failure = _fail(result, error, has_returned)
+        await task_finished.asend_robust(sender, task_result=result)
+        if failure is error:
+            raise
+        raise failure from error
+    await task_finished.asend_robust(sender, task_result=result)
+    return outcome
+
+
 def _begin(path: str, id: str, call: Enqueued) -> Any:
-    """Returns the result of a task that starts now. It names a worker for each try."""
+    """Returns the result of a task that starts now. It lists this worker for every attempt."""
     result, now = make_result(path, id, call), timezone.now()
     workers = [f"{socket.gethostname()}:{getpid()}"] * current_step().attempt
     set_fields(result, status=TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now)
@@ -233,23 +225,47 @@ def _arguments(result: Any) -> list[Any]:
 
 
 def _succeed(result: Any, value: Any) -> Outcome:
-    value = normalize_json(value)
-    status = TaskResultStatus.SUCCESSFUL
-    set_fields(result, status=status, finished_at=timezone.now(), _return_value=value)
-    return Outcome(value=value, started_at=result.started_at, workers=result.worker_ids)
+    """Marks a task as successful. Raises if its return value can't be stored."""
+    value = to_json_value(value, allows_nan=True)
+    outcome = Outcome(value=value, started_at=result.started_at, workers=[*result.worker_ids])
+    check_size(codec_for(Outcome).record(outcome)[0], "the task's return value")
+    set_fields(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now())
+    set_fields(result, _return_value=normalize_json(value))  # a copy, for signal receivers
+    return outcome
 
 
-def _fail(result: Any, error: Exception) -> TaskFailed | None:
-    """Returns the failure of a task, or None if it is tried again."""
-    if not current_step().is_last_attempt:
-        return None
-    name, trace = f"{type(error).__module__}.{type(error).__qualname__}", format_exception(error)
+def _fail(result: Any, error: BaseException, has_returned: bool) -> TerminalError:
+    """Marks a task as failed, and returns the error that ends its invocation.
+
+    If the task isn't over, this raises the error that ends the attempt instead. A task that has
+    returned is never retried, because that would repeat work that succeeded.
+    """
+    attempt = running_step.get()
+    if (
+        attempt is None or attempt.is_cancelled or _is_interrupted(error)
+    ):  # None: garbage collection
+        raise error
+    is_last = has_returned or attempt.is_last_attempt
+    terminal = None if is_last else find_result(error, (), is_replayed=False)
+    if not is_last and terminal is None:
+        if isinstance(error, RetryLater | PauseForPeople):
+            raise error
+        raise AttemptFailed.of(error, attempt.attempt, result.worker_ids[-1]) from error
+    recorded = to_task_error(error)
     set_fields(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
-    result.errors.append(TaskError(exception_class_path=name, traceback="".join(trace)))
-    return TaskFailed(
-        f"{type(error).__name__}: {error}",
-        exception=name,
-        traceback="".join(trace),
+    result.errors.append(recorded)
+    return terminal or TaskFailed(
+        storable(f"{type(error).__name__}: {text_of(error)}"),
+        exception=recorded.exception_class_path,
+        traceback=recorded.traceback,
         started_at=result.started_at,
         workers=result.worker_ids,
     )
+
+
+def _is_interrupted(error: BaseException) -> bool:
+    """Returns whether the event loop is ending a coroutine, as opposed to the task failing."""
+    if isinstance(error, asyncio.CancelledError) and asyncio._get_running_loop() is not None:
+        task = asyncio.current_task()
+        return task is None or task.cancelling() > 0
+    return False

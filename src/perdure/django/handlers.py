@@ -1,11 +1,18 @@
 """The program that ``manage.py perdure`` serves: tasks, and the handlers in modules ``tasks``."""
 
+import asyncio
+
 import django
 from django.conf import settings
+from django.db import connections
 from django.utils.module_loading import autodiscover_modules
 
 django.setup()
 autodiscover_modules("tasks")
+if asyncio._get_running_loop() is None:  # this thread will run the event loop, and never query
+    for _connection in connections.all(initialized_only=True):
+        if not _connection.in_atomic_block:
+            _connection.close()
 
 from perdure.core.limits import DJANGO_CONCURRENCY_MAX  # noqa: E402
 from perdure.django.backend import find_outboxes  # noqa: E402 - the settings come first
@@ -18,5 +25,6 @@ _queues = map(service_of, sorted(find_separate_queues()))
 app = App(DjangoTask, *_queues, *([DjangoOutbox] if find_outboxes() else []), *declared)
 # The top-level package, so that mysite.settings.web and mysite.settings.worker are one project.
 app.project = (settings.SETTINGS_MODULE or "").partition(".")[0]
+app.has_blocking_requests = True  # `enqueue` and `get_result`
 if app.slots.total.size is None:
     app.slots.total.size = DJANGO_CONCURRENCY_MAX // 4  # `perdure up` starts up to four processes

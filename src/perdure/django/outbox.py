@@ -4,6 +4,7 @@ The server reads each row once it is committed, as docs/postgres.md describes, a
 sends its task.
 """
 
+from contextlib import closing
 from importlib.util import find_spec
 from typing import Any
 
@@ -27,6 +28,12 @@ PROPERTIES = frozenset(
 """How the server finds a database. It takes no others from Django."""
 _FILES = ("service", "passfile")
 """Settings of Django that name a file with the properties."""
+_FIND_SCHEMAS = """
+    select nspname, pg_table_is_visible(pg_class.oid)
+    from pg_catalog.pg_class join pg_catalog.pg_namespace on pg_namespace.oid = relnamespace
+    where relname = %s and relkind in ('r', 'p')
+"""
+_schemas = dict[tuple[str, ...], str]()
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -59,18 +66,55 @@ def write(database: str, id: str, entry: Entry) -> None:
     """
     if problem := find_problem(database):
         raise ImproperlyConfigured(f"{problem[0]}. {problem[1]}")
-    statement = f"insert into {TABLE} (handler, key, input) values (%s, %s, %s)"
+    statement = f"insert into {_table(database)} (handler, key, input) values (%s, %s, %s)"
     with connections[database].cursor() as cursor:
         cursor.execute(statement, [HANDLER, id, msgspec.json.encode(entry).decode()])
 
 
 def find(database: str, id: str) -> Entry | None:
     """Returns a task whose row the server hasn't read."""
-    statement = f"select input::text from {TABLE} where handler = %s and key = %s"
+    statement = f"select input::text from {_table(database)} where handler = %s and key = %s"
     with connections[database].cursor() as cursor:
         cursor.execute(statement, [HANDLER, id])
         row = cursor.fetchone()
     return msgspec.json.decode(row[0], type=Entry) if row else None
+
+
+def find_schema(database: str) -> str | None:
+    """Returns the schema of the outbox table, or None if the table doesn't exist.
+
+    It is the table on the ``search_path`` of a new connection. Writers and the server both use its
+    qualified name, so it doesn't matter if a request or the server's role has another path.
+    """
+    known = connections[database]
+    key = (database, *(str(known.settings_dict[each]) for each in ("HOST", "PORT", "NAME")))
+    if key not in _schemas:
+        found = _list_schemas(known)
+        if found and [*found.values()] != [True]:  # this session may have changed its path
+            with closing(connections.create_connection(database)) as new:
+                found = _list_schemas(new)
+        if True not in found.values():
+            return None
+        _schemas[key] = next(name for name, is_visible in found.items() if is_visible)
+    return _schemas[key]
+
+
+def _list_schemas(connection: Any) -> dict[str, bool]:
+    """Returns the schemas that have an outbox table, and whether each is the one on the path."""
+    with connection.cursor() as cursor:
+        cursor.execute(_FIND_SCHEMAS, [TABLE])
+        return dict(cursor.fetchall())
+
+
+def _table(database: str) -> str:
+    """Returns the qualified name of the table, for a statement with parameters."""
+    schema = find_schema(database)
+    if schema is None:
+        raise ImproperlyConfigured(
+            f"{place_of(database)} has no table {TABLE}. Run `manage.py migrate`."
+        )
+    quoted = schema.replace('"', '""').replace("%", "%%")
+    return f'"{quoted}".{TABLE}'
 
 
 def sender_id(id: str) -> str:
@@ -102,15 +146,18 @@ def find_lack(database: str) -> tuple[str, str] | None:
             "the server needs psycopg 3 to read the outbox",
             "Install perdure with the extra `postgres`, too.",
         )
-    known = connections[database]
     try:
-        with known.cursor() as cursor:
-            has_table = TABLE in known.introspection.table_names(cursor)
+        schema = find_schema(database)
     except Error:  # as while an image is built
         return None
-    if has_table:
-        return None
-    return f"{place_of(database)} has no table {TABLE}", "Run `manage.py migrate`."
+    if schema is None:
+        return f"{place_of(database)} has no table {TABLE}", "Run `manage.py migrate`."
+    if not set("./?#").isdisjoint(schema):
+        return (
+            f"the server can't read a table in the schema {schema!r}",
+            "Use a schema without '.', '/', '?' or '#' in its name.",
+        )
+    return None
 
 
 def place_of(database: str) -> str:

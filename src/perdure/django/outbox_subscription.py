@@ -1,22 +1,25 @@
 """Makes the server that ``manage.py perdure`` starts read the outboxes of the project.
 
-The command becomes the server, so this is a process beside it. It waits until the server knows the
-handlers, subscribes, and ends. It knows no Django, so it starts at once.
+The command becomes the server, so this runs as a separate process. It waits until the table exists
+and the server knows the handlers, subscribes, and exits.
 """
 
-import asyncio
 import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
+from urllib.parse import urlencode
 
 import msgspec
 
-from perdure.sdk.client.async_client import Client
+from perdure.core.clock import sleep
+from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import TerminalError, Unreachable
 
-_RETRY_S = 0.2
+_SERVER_RETRY_S, _DATABASE_RETRY_S = 0.2, 1.0
 _MISSING, _EXISTS = 404, 409
+_JSON = {"content-type": "application/json"}
 
 
 class Outbox(msgspec.Struct, frozen=True, kw_only=True):
@@ -24,6 +27,7 @@ class Outbox(msgspec.Struct, frozen=True, kw_only=True):
 
     admin_url: str
     token: str | None
+    database: str
     name: str
     properties: dict[str, str]
     table: str
@@ -41,22 +45,22 @@ def subscribe_beside(outboxes: Sequence[Outbox]) -> None:
     subprocess.run([sys.executable, "-m", __name__], input=wanted, check=True)
 
 
-async def subscribe(outbox: Outbox) -> bool:
+def subscribe(outbox: Outbox, schema: str) -> bool:
     """Makes a server read an outbox. Returns False if it isn't ready for that.
 
     Raises:
-        TerminalError: it refuses that.
+        TerminalError: the server rejects the subscription.
     """
-    json = {"content-type": "application/json"}
-    service = outbox.handler.partition("/")[0]
-    source = f"postgres://{outbox.name}/{outbox.table}"
-    wanted = {"source": source, "sink": f"service://{outbox.handler}"}
-    async with Client(outbox.admin_url, token=outbox.token) as admin:
+    service, sink = outbox.handler.partition("/")[0], f"service://{outbox.handler}"
+    wanted = {"source": f"postgres://{outbox.name}/{schema}.{outbox.table}", "sink": sink}
+    with SyncClient(outbox.admin_url, token=outbox.token) as admin:
         try:
-            await admin.request("GET", f"/services/{service}", b"", {})
+            admin.request("GET", f"/services/{service}", b"", {})
             database = msgspec.json.encode({"properties": outbox.properties})
-            await admin.request("PUT", f"/perdure/databases/{outbox.name}", database, json)
-            await admin.request("POST", "/subscriptions", msgspec.json.encode(wanted), json)
+            admin.request("PUT", f"/perdure/databases/{outbox.name}", database, _JSON)
+            if schema != "public":  # where the server takes both names for the same table
+                _unsubscribe(admin, f"postgres://{outbox.name}/{outbox.table}", sink)
+            admin.request("POST", "/subscriptions", msgspec.json.encode(wanted), _JSON)
         except Unreachable:
             return False
         except TerminalError as error:
@@ -66,19 +70,48 @@ async def subscribe(outbox: Outbox) -> bool:
     return True
 
 
-async def _subscribe_all(wanted: _Wanted) -> None:
-    for outbox in wanted.outboxes:
+def _unsubscribe(admin: SyncClient, source: str, sink: str) -> None:
+    """Removes the subscription of release 0.5.0, which had no schema."""
+    query = urlencode({"source": source, "sink": sink})
+    found = msgspec.json.decode(admin.request("GET", f"/subscriptions?{query}", b"", {}))
+    for each in found["subscriptions"]:
+        admin.request("DELETE", f"/subscriptions/{each['id']}", b"", {})
+
+
+def _wait_for_schema(outbox: Outbox, server: int) -> str | None:
+    """Returns the table's schema once the database is up and migrated. None: the server is gone."""
+    from django.db import Error, connections
+
+    from perdure.django.outbox import find_schema
+
+    reported = ""
+    while _is_running(server):
         try:
-            while not await subscribe(outbox):
-                await asyncio.sleep(_RETRY_S)
-                if not _is_running(wanted.server):
-                    return
-        except TerminalError as error:
-            print(
-                f"The server doesn't read the outbox {outbox.table}: {error}. Tasks wait there. "
-                "docs/python/django.md has the commands for this.",
-                file=sys.stderr,
-            )
+            if schema := find_schema(outbox.database):
+                return schema
+            problem = "the table doesn't exist. Run `manage.py migrate`"
+        except Error as error:
+            problem = " ".join(str(error).split())
+        finally:
+            connections.close_all()
+        if problem != reported:
+            print(f"Waiting for the outbox {outbox.table}: {problem}.", file=sys.stderr, flush=True)
+            reported = problem
+        sleep(_DATABASE_RETRY_S)
+    return None
+
+
+def _subscribe_when_ready(outbox: Outbox, server: int) -> None:
+    schema = _wait_for_schema(outbox, server)
+    try:
+        while schema and _is_running(server) and not subscribe(outbox, schema):
+            sleep(_SERVER_RETRY_S)
+    except TerminalError as error:
+        print(
+            f"The server doesn't read the outbox {outbox.table}: {error}. Tasks wait there. "
+            "docs/python/django.md has the commands for this.",
+            file=sys.stderr,
+        )
 
 
 def _is_running(pid: int) -> bool:
@@ -93,10 +126,12 @@ def main() -> None:
     """Continues in the background, as a child of no process that would have to wait for it."""
     wanted = msgspec.json.decode(sys.stdin.buffer.read(), type=_Wanted)
     if os.fork() == 0:
-        try:
-            asyncio.run(_subscribe_all(wanted))
-        except KeyboardInterrupt:
-            return
+        with suppress(KeyboardInterrupt):
+            import django  # after the fork, so that the server doesn't wait for it
+
+            django.setup()
+            for outbox in wanted.outboxes:
+                _subscribe_when_ready(outbox, wanted.server)
 
 
 if __name__ == "__main__":

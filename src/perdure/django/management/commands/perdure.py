@@ -4,10 +4,12 @@ import argparse
 import os
 import sys
 from collections.abc import Iterator
+from itertools import takewhile
 from typing import Any
 
 from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError, handle_default_options
+from django.db import connections
 
 from perdure.core.limits import DJANGO_CONCURRENCY_MAX
 from perdure.django.backend import find_outboxes
@@ -33,11 +35,17 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
     def run_from_argv(self, argv: list[str]) -> None:
         """Passes on all options but those that each command of Django has."""
         self._called_from_command_line = True  # so that errors print a message, not a traceback
-        parser = self.create_parser(argv[0], argv[1], add_help=False)
+        # With abbreviations, the server's --set would be taken for Django's --settings.
+        parser = self.create_parser(argv[0], argv[1], add_help=False, allow_abbrev=False)
         parser.add_argument("--queues")
         parser.add_argument("--connect")
         known, others = parser.parse_known_args(argv[2:])
         handle_default_options(known)
+        if not known.skip_checks and {"--help", "-h"}.isdisjoint(others):
+            try:
+                self.check()
+            except CommandError as error:
+                sys.exit(str(error))
         if known.connect is not None:
             others.append(f"--connect={known.connect}")
         if known.queues is not None:
@@ -49,17 +57,23 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
 
     def handle(self, *_: Any, others: list[str] = [], **__: Any) -> None:  # noqa: B006
         """Replaces this process, so signals reach the server."""
-        project = os.path.abspath(sys.path[0] or ".")
-        paths = [project, *filter(None, [os.environ.get("PYTHONPATH")])]
         command = "dev" if settings.DEBUG else "up"
-        os.environ["PYTHONPATH"] = os.pathsep.join(paths)
+        os.environ["PYTHONPATH"] = os.pathsep.join(_project_paths())
         others = _apply_concurrency(others)
         if any(each.startswith("--connect=") for each in others):
             command = "run"
         elif outboxes := [*_read_outboxes()]:
             subscribe_beside(outboxes)
         arguments = [sys.executable, "-m", "perdure", command, PROGRAM, *others]
+        connections.close_all()
         os.execve(sys.executable, arguments, os.environ)
+
+
+def _project_paths() -> list[str]:
+    """Returns the start of ``sys.path``: ``--pythonpath``, the project and ``PYTHONPATH``."""
+    standard = os.path.dirname(os.__file__)
+    paths = takewhile(lambda path: path != standard, sys.path)
+    return [*dict.fromkeys(path for path in map(os.path.abspath, paths) if os.path.exists(path))]
 
 
 def _select_queues(queues: str, *, is_worker: bool) -> str:
@@ -104,6 +118,7 @@ def _read_outboxes() -> Iterator[Outbox]:
         yield Outbox(
             admin_url=backend.admin_url,
             token=backend.options.get("token"),
+            database=backend.database,
             name=f"django-{backend.database}",
             properties=properties,
             table=TABLE,

@@ -1,0 +1,56 @@
+"""Manages Django's database connections in steps, the way Django does in requests.
+
+Django's connections belong to threads, and only its request handler closes them. Without this, a
+step's thread would keep a broken connection forever. Nothing here imports Django unless the
+program has done so.
+"""
+
+import logging
+import sys
+from collections.abc import Coroutine
+from typing import Any
+
+_log = logging.getLogger("perdure.handlers")
+
+
+def is_django_used() -> bool:
+    """Returns whether the program has loaded Django's database layer and its settings."""
+    if "django.db" not in sys.modules:
+        return False
+    from django.conf import settings
+
+    return bool(settings.configured)
+
+
+def close_connections(*, only_old: bool = False) -> None:
+    """Closes this thread's connections, or only those that are broken or past ``CONN_MAX_AGE``."""
+    if not is_django_used():
+        return
+    from django.db import connections
+
+    for connection in connections.all(initialized_only=True):
+        if connection.allow_thread_sharing:  # it belongs to a test in another thread
+            continue
+        try:
+            connection.queries_log.clear()
+            if connection.in_atomic_block:  # the block was never exited, so it can't reconnect
+                del connections[connection.alias]
+                connection.close()
+            elif only_old:
+                connection.close_if_unusable_or_obsolete()
+            else:
+                connection.close()
+        except Exception as error:  # bulkhead: a step that has done its work must not be repeated
+            _log.warning("could not close the database connection %r: %s", connection.alias, error)
+
+
+async def run_like_request(work: Coroutine[Any, Any, Any]) -> Any:
+    """Runs a coroutine with its own thread for ``sync_to_async``, as an ASGI request does."""
+    from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
+
+    async with ThreadSensitiveContext() as context:
+        try:
+            return await work
+        finally:
+            if context in SyncToAsync.context_to_thread_executor:  # the thread was started
+                await sync_to_async(close_connections)()

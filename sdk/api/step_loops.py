@@ -1,0 +1,40 @@
+"""Runs async steps on another event loop, where they can't block an embedded server.
+
+Django's ``enqueue`` blocks until the server responds, even in a coroutine. On the server's own loop
+it would wait for itself.
+"""
+
+import asyncio
+from collections.abc import Coroutine
+from concurrent.futures import Future
+from typing import Any
+
+step_loops = dict[asyncio.AbstractEventLoop, asyncio.AbstractEventLoop]()
+"""The loop for async steps, by the loop of the server."""
+
+
+async def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> Any:
+    """Runs a coroutine on a loop in another thread. A cancellation waits for it to end."""
+    outcome = Future[tuple[Any, BaseException | None]]()
+    tasks = list[asyncio.Task[None]]()
+
+    async def run() -> None:
+        try:
+            outcome.set_result((await work, None))
+        except BaseException as error:  # bulkhead: the caller raises it
+            outcome.set_result((None, error))
+
+    loop.call_soon_threadsafe(lambda: tasks.append(loop.create_task(run())))
+    ended = asyncio.wrap_future(outcome)
+    while not ended.done():
+        try:
+            await asyncio.wait([ended])
+        except asyncio.CancelledError:
+            if loop.is_closed():
+                raise
+            # The second hop lets the task start first, so that `run` sees the cancellation.
+            loop.call_soon_threadsafe(loop.call_soon, lambda: tasks[0].cancel())
+    value, error = ended.result()
+    if error is not None:
+        raise error
+    return value

@@ -1,0 +1,159 @@
+"""Runs a callback once the caller's transactions have committed, however they are managed.
+
+Django's ``on_commit`` covers only ``atomic`` blocks. It rejects manual transaction management,
+ignores manual savepoints, and runs callbacks after a commit that PostgreSQL turned into a rollback.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from typing import Any, TypeVar
+
+from asgiref.sync import AsyncToSync
+from django.db import connections
+
+T = TypeVar("T")
+_IN_TRANSACTION, _FAILED = 2, 3  # libpq's transaction statuses
+_log = logging.getLogger("perdure.django")
+
+
+def find_transactions(database: str, *, includes_others: bool) -> list[Any]:
+    """Returns this thread's connections that are in a transaction managed through Django."""
+    own = connections[database]
+    found = [own] if own.in_atomic_block or _is_manual(own) else []
+    for other in connections.all(initialized_only=True) if includes_others else ():
+        # Nothing may ever commit in a TestCase, or on a database that has AUTOCOMMIT off.
+        blocks = [each for each in other.atomic_blocks if not each._from_testcase]
+        is_open = blocks if other.in_atomic_block else _is_manual(other)
+        if other is not own and other.settings_dict["AUTOCOMMIT"] and is_open:
+            found.append(other)
+    return found
+
+
+def has_raw_transaction(database: str) -> bool:
+    """Returns whether a transaction was begun without Django, for example with SQL's ``BEGIN``."""
+    connection = connections[database]
+    is_managed = connection.in_atomic_block or _is_manual(connection)
+    return not is_managed and _status(connection) in (_IN_TRANSACTION, _FAILED)
+
+
+def after_commit(transactions: Sequence[Any], callback: Callable[[], object]) -> None:
+    """Calls ``callback`` once all these connections have committed, or now if there are none."""
+    waiting = {connection.alias for connection in transactions}
+
+    def on_committed(alias: str) -> None:
+        waiting.discard(alias)
+        if not waiting:
+            callback()
+
+    if not transactions:
+        callback()
+    for connection in transactions:
+        _on_commit(connection, partial(on_committed, connection.alias))
+
+
+def call_outside_loop(database: str, function: Callable[[], T]) -> T:
+    """Calls a function that uses the database, even from a coroutine, where Django forbids that.
+
+    If synchronous code has called the coroutine within a transaction, the function joins it.
+    """
+    if asyncio._get_running_loop() is None or connections[database].connection is not None:
+        return function()  # in a loop, only with DJANGO_ALLOW_ASYNC_UNSAFE
+    work = partial(copy_context().run, function)
+    if (caller := getattr(AsyncToSync.executors, "current", None)) is not None:
+        transactions = None
+        with suppress(RuntimeError):  # the coroutine has outlived its caller
+            transactions = caller.submit(find_transactions, database, includes_others=True).result()
+        if transactions:
+            result: T = caller.submit(work).result()
+            return result
+    with ThreadPoolExecutor(1) as thread:
+        try:
+            return thread.submit(work).result()
+        finally:
+            thread.submit(connections.close_all)
+
+
+class _EarlierSavepoints:
+    """The savepoints whose rollback discards a callback: all that were created before it."""
+
+    def __init__(self, connection: Any) -> None:
+        self._last: int = connection.savepoint_state
+        self.is_manual = _is_manual(connection)
+
+    def __contains__(self, savepoint_id: str) -> bool:
+        number = savepoint_id.rpartition("_x")[2]
+        return not number.isdecimal() or int(number) <= self._last
+
+
+def _on_commit(connection: Any, callback: Callable[[], object]) -> None:
+    """Adds a callback to Django's own list, which Django clears at every kind of rollback."""
+    connection.ensure_connection()  # connecting clears the list, too
+    if not hasattr(connection, "is_watched_by_perdure"):
+        connection.is_watched_by_perdure = True
+        connection.commit = partial(_commit, connection, connection.commit)
+        connection.close = partial(_close, connection, connection.close)
+    savepoints = _EarlierSavepoints(connection)
+    connection.run_on_commit.append((savepoints, callback, False))
+    if savepoints.is_manual:
+        connection.run_commit_hooks_on_set_autocommit_on = True  # turning it on commits
+
+
+def _commit(connection: Any, commit: Callable[[], None]) -> None:
+    if _status(connection) == _FAILED and not connection.in_atomic_block:
+        _take_callbacks(connection)  # PostgreSQL will roll back, and report success
+    try:
+        commit()
+    except BaseException:
+        if not connection.in_atomic_block and _status(connection) != _IN_TRANSACTION:
+            _take_callbacks(connection)
+        raise
+    for callback in _take_callbacks(connection, only_manual=True):
+        callback()
+
+
+def _close(connection: Any, close: Callable[[], None]) -> None:
+    if unsent := _take_callbacks(connection, only_manual=True):
+        _log.warning(
+            "%d enqueued tasks were discarded: autocommit is off, and the connection to %r was "
+            "closed without a commit",
+            len(unsent),
+            connection.alias,
+        )
+    close()
+
+
+def _take_callbacks(connection: Any, *, only_manual: bool = False) -> list[Callable[[], object]]:
+    taken, kept = [], []
+    for entry in connection.run_on_commit:
+        savepoints, callback, _ = entry
+        if isinstance(savepoints, _EarlierSavepoints) and (savepoints.is_manual or not only_manual):
+            taken.append(callback)
+        else:
+            kept.append(entry)
+    connection.run_on_commit = kept
+    return taken
+
+
+def _is_manual(connection: Any) -> bool:
+    """Returns whether the program has to call ``commit`` itself."""
+    if connection.in_atomic_block:
+        return not connection.commit_on_exit
+    if connection.connection is None:
+        return not connection.settings_dict["AUTOCOMMIT"]
+    return not connection.autocommit
+
+
+def _status(connection: Any) -> int | None:
+    """Returns the driver's transaction status, for PostgreSQL and SQLite."""
+    driver = connection.connection
+    if driver is not None and connection.vendor == "postgresql":
+        return int(driver.info.transaction_status)
+    if driver is not None and connection.vendor == "sqlite":
+        with suppress(connection.Database.ProgrammingError):  # it is closed
+            return _IN_TRANSACTION if driver.in_transaction else None
+    return None

@@ -1,0 +1,67 @@
+"""Describes a task's errors so that the server can store them, and reads them back.
+
+The server keeps the message and stack trace of each failed attempt as an event of the invocation.
+The message of ``AttemptFailed`` is therefore a stored format.
+"""
+
+import re
+from collections.abc import Mapping
+from traceback import format_exception
+from typing import Any, NamedTuple
+
+from perdure.core.limits import DJANGO_TRACEBACK_CHARACTERS_MAX
+from perdure.django.tasks_api import TaskError
+from perdure.sdk.errors import text_of
+from perdure.sdk.source_location import find_raising_line
+
+_MESSAGE = re.compile(r"AttemptFailed: attempt \d+ on (\S+) raised (([^\s:]+).*)", re.DOTALL)
+_CAUSED = "\nThe above exception was the direct cause of the following exception:\n"
+
+
+class AttemptFailed(Exception):
+    """An attempt of a task has failed, and the task will be retried.
+
+    The message includes the attempt's number, because the server merges identical failures.
+    """
+
+    @classmethod
+    def of(cls, error: BaseException, attempt: int, worker: str) -> "AttemptFailed":
+        place = find_raising_line(error)
+        text = f"{class_path(error)}: {storable(text_of(error))}{place and f' ({place})'}"
+        return cls(f"attempt {attempt} on {worker} raised {text}")
+
+
+class FailedAttempt(NamedTuple):
+    worker: str
+    error: Any
+
+
+def read_failed_attempt(failure: Mapping[str, Any]) -> FailedAttempt | None:
+    """Returns the task's error in an event, or None for other failures, such as a lost worker."""
+    found = _MESSAGE.match(failure.get("message", ""))
+    if found is None:
+        return None
+    worker, summary, path = found.groups()
+    stack = failure.get("stacktrace", "")
+    if f"{AttemptFailed.__module__}.AttemptFailed: " in stack:
+        traceback = stack.rpartition(_CAUSED)[0]
+    else:  # the server has cut off its end
+        traceback = f"{stack}\n...\n{summary}\n"
+    return FailedAttempt(worker, TaskError(exception_class_path=path, traceback=traceback))
+
+
+def to_task_error(error: BaseException) -> Any:
+    traceback = storable("".join(format_exception(error)))
+    return TaskError(exception_class_path=class_path(error), traceback=traceback)
+
+
+def class_path(error: BaseException) -> str:
+    return f"{type(error).__module__}.{type(error).__qualname__}"
+
+
+def storable(text: str) -> str:
+    """Escapes lone surrogates, and leaves out the middle of a very long text."""
+    if len(text) > DJANGO_TRACEBACK_CHARACTERS_MAX:
+        half = DJANGO_TRACEBACK_CHARACTERS_MAX // 2
+        text = f"{text[:half]}\n...\n{text[-half:]}"
+    return text.encode(errors="backslashreplace").decode()

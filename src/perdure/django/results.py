@@ -1,0 +1,135 @@
+"""Reads a task's ``TaskResult`` from the server."""
+
+from datetime import datetime
+from typing import Any, NamedTuple, TypeVar
+from urllib.parse import quote
+
+import msgspec
+from django.conf import settings
+from django.utils import timezone
+
+from perdure.django.execution import DjangoTask, Enqueued, Outcome, TaskFailed, make_result
+from perdure.django.failures import class_path, read_failed_attempt
+from perdure.django.lookup import restore_task
+from perdure.django.tasks_api import TaskError, TaskResultDoesNotExist, TaskResultStatus, set_fields
+from perdure.sdk.client.sync_client import SyncClient
+from perdure.sdk.errors import TerminalError
+from perdure.sdk.serialization.codecs import codec_for
+
+T = TypeVar("T")
+_NOT_FOUND = (400, 404)
+_WAITING = ("scheduled", "pending", "ready", "backing-off")
+
+
+class Stored(NamedTuple):
+    """An invocation as the admin API describes it, and its input if the server still has that."""
+
+    details: dict[str, Any]
+    input: bytes | None
+
+
+def fetch(admin: SyncClient, id: str) -> Stored | None:
+    """Returns an invocation, or None if the server has none with this id."""
+    path = f"/perdure/invocations/{quote(str(id), safe='')}"
+    details = _get(admin, f"{path}?limit=1")
+    if details is None:
+        return None
+    return Stored(msgspec.json.decode(details), _get(admin, f"{path}/journal/0?part=value"))
+
+
+def decode(content: bytes, kind: type[T]) -> T:
+    """Decodes a payload as a handler would. Unlike msgspec, that accepts NaN."""
+    found: T = codec_for(kind).decode(content)
+    return found
+
+
+def read_result(id: str, stored: Stored, ingress: SyncClient, backend: str) -> Any:
+    """Returns the result of a task's invocation.
+
+    Raises:
+        TaskResultDoesNotExist: the invocation isn't a task, or has just expired.
+    """
+    details = stored.details
+    if details["service"].partition(".")[0] != DjangoTask.service_name:
+        raise TaskResultDoesNotExist(id)
+    try:
+        call = decode(stored.input, Enqueued) if stored.input else _guess_call(details, backend)
+    except ValueError as error:
+        raise TaskResultDoesNotExist(id) from error
+    result = make_result(details["key"], id, call)
+    for event in details.get("events", ()):
+        if failed := read_failed_attempt(event.get("failure", {})):
+            result.worker_ids.append(failed.worker)
+            result.errors.append(failed.error)
+            set_fields(result, last_attempted_at=_as_moment(event["at"]))
+    if "started_at" in details:
+        set_fields(result, started_at=_as_moment(details["started_at"]))
+    if details["status"] == "completed":
+        _add_outcome(result, details, ingress)
+        set_fields(result, finished_at=_as_moment(details["completed_at"]))
+    elif details["status"] not in _WAITING and result.started_at is not None:
+        last = _as_moment(details.get("last_attempt_at", details["started_at"]))
+        set_fields(result, status=TaskResultStatus.RUNNING, last_attempted_at=last)
+        result.worker_ids.append(
+            details.get("last_attempt_server") or details.get("deployment", "")
+        )
+    return result
+
+
+def _get(admin: SyncClient, path: str) -> bytes | None:
+    try:
+        return admin.request("GET", path, b"", {})
+    except TerminalError as error:
+        if error.code in _NOT_FOUND:
+            return None
+        raise
+
+
+def _guess_call(details: dict[str, Any], backend: str) -> Enqueued:
+    """Stands in for an input that the server has dropped, because the journal was purged."""
+    task = restore_task(details["key"])
+    return Enqueued(
+        args=[],
+        kwargs={},
+        backend=backend,
+        queue=task.queue_name,
+        priority=task.priority,
+        enqueued_at=_as_moment(details["created_at"]),
+    )
+
+
+def _add_outcome(result: Any, details: dict[str, Any], ingress: SyncClient) -> None:
+    last: Outcome | TaskFailed
+    try:
+        output = ingress.request("GET", f"/restate/invocation/{result.id}/output", b"", {})
+    except TaskFailed as error:
+        last = error
+        result.errors.append(
+            TaskError(exception_class_path=error.exception, traceback=error.traceback)
+        )
+        set_fields(result, status=TaskResultStatus.FAILED)
+    except TerminalError as error:
+        if error.code != details.get("result", {}).get("code"):  # it was the request that failed
+            if error.code in _NOT_FOUND:
+                raise TaskResultDoesNotExist(result.id) from error
+            raise
+        # The task was cancelled, has crashed its workers, or has raised a TerminalError.
+        result.errors.append(
+            TaskError(exception_class_path=class_path(error), traceback=str(error))
+        )
+        set_fields(result, status=TaskResultStatus.FAILED)
+        if result.started_at is not None and not result.worker_ids:
+            result.worker_ids.append(details.get("deployment", ""))
+        return
+    else:
+        last = decode(output, Outcome)
+        set_fields(result, status=TaskResultStatus.SUCCESSFUL, _return_value=last.value)
+    # The last worker knows the number of attempts, but not who made the earlier ones.
+    result.worker_ids.extend(last.workers[len(result.worker_ids) :] or last.workers[-1:])
+    set_fields(result, last_attempted_at=last.started_at)
+
+
+def _as_moment(text: str) -> datetime:
+    """Converts a time of the server to Django's form, which may have no time zone."""
+    moment = datetime.fromisoformat(text)
+    return moment if settings.USE_TZ else timezone.make_naive(moment)

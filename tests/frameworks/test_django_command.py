@@ -1,0 +1,44 @@
+"""How ``manage.py perdure`` reads its options, up to the point where it becomes the server."""
+
+import os
+import sys
+
+import pytest
+from django.conf import settings
+from django.test import override_settings
+
+from perdure.django.management.commands.perdure import Command
+
+
+@pytest.fixture
+def run(monkeypatch):
+    def run(*options: str) -> tuple[list[str], dict[str, str]]:
+        Command().run_from_argv(["manage.py", "perdure", *options])
+        return started.pop()
+
+    started = []
+    monkeypatch.setattr(os, "environ", dict(os.environ))
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    monkeypatch.setattr(os, "execve", lambda _, *rest: started.append(rest))
+    return run
+
+
+def test_server_options_are_not_abbreviations_of_django_options(run):
+    arguments, environment = run("--set", "a=1", "--set=b=2")
+    assert arguments[-3:] == ["--set", "a=1", "--set=b=2"]
+    assert environment["DJANGO_SETTINGS_MODULE"] == settings.SETTINGS_MODULE
+
+
+def test_pythonpath_adds_to_the_project(run, tmp_path):
+    project = os.path.abspath(sys.path[0])
+    _, environment = run("--pythonpath", str(tmp_path))
+    assert environment["PYTHONPATH"].split(os.pathsep)[:2] == [str(tmp_path), project]
+
+
+def test_system_checks_run_unless_skipped(run):
+    backend = {**settings.TASKS["default"], "OPTIONS": {"tires": 3}}
+    with override_settings(TASKS={"default": backend}):
+        with pytest.raises(SystemExit, match=r"perdure\.E002"):
+            run()
+        assert "--skip-checks" not in run("--skip-checks")[0]
+        assert "--help" in run("--help")[0]
