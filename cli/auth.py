@@ -27,6 +27,7 @@ from perdure.cli.rights_options import rights_document, rights_options
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.limits import API_KEY_EXPIRES_SOON_MS, LOGIN_LINK_MS, SESSION_MS
+from perdure.core.text_files import decode_text
 from perdure.node.access.keys import PREFIX
 from perdure.node.access.rights import Role, make_grant
 
@@ -377,7 +378,10 @@ def _read_secret() -> str:
     if sys.stdin and sys.stdin.isatty():
         text = str(click.prompt("API key or token", hide_input=True, err=True))
     else:
-        text = sys.stdin.read() if sys.stdin else ""
+        try:
+            text = decode_text(sys.stdin.buffer.read()) if sys.stdin else ""
+        except ValueError as error:
+            raise click.UsageError(f"standard input {error}") from error
     if not text.strip():
         raise click.UsageError("standard input is empty: perdure auth explain < FILE")
     return text.strip()

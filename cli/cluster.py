@@ -123,7 +123,7 @@ def certificate(loaded: Loaded, out: Path, as_json: bool) -> None:
             "issue the certificate"
         )
     secret = read_secret(config.cluster.secret_file)
-    made = make_certificates(config.cluster_name, secret.reveal())
+    made = make_certificates(config.cluster_name, secret.value.reveal(), verbatim=secret.verbatim)
     out.mkdir(parents=True, exist_ok=True)
     files = {"key": "key.pem", "certificate": "certificate.pem", "authority": "authority.pem"}
     contents = (made.key, made.certificate, made.trusted)

@@ -17,12 +17,14 @@ from perdure.cli.local_node import find_socket
 from perdure.cli.output import Columns, emit_json, emit_rows, print_error, print_message
 from perdure.cli.tls_trust import trusting
 from perdure.core.http_urls import complete_http_url
+from perdure.core.text_files import explain_unreadable, read_text
 
 T = TypeVar("T")
 ClientT = TypeVar("ClientT", bound=AdminClient)
 
 ADMIN_VARIABLES = ["PERDURE_ADMIN_URL", "RESTATE_ADMIN_URL"]
 _TOKEN_VARIABLES = ("PERDURE_AUTH_TOKEN", "RESTATE_AUTH_TOKEN")
+_TOKEN_FILE_VARIABLE = "PERDURE_AUTH_TOKEN_FILE"
 
 
 class CommandGroup(click.Group):
@@ -200,12 +202,18 @@ def read_token() -> str | None:
     """Reads the token for a proxy in front of the node from the environment.
 
     Raises:
-        click.UsageError: the token has characters that a header can't have.
+        click.UsageError: the token can't be read, or has characters that a header can't have.
     """
     for name in _TOKEN_VARIABLES:
-        # A token that was read from a file may end with a newline.
-        if token := os.environ.get(name, "").strip():
+        # A token that was read from a file may have a byte order mark and a newline.
+        if token := os.environ.get(name, "").removeprefix("\ufeff").strip():
             return check_token(token, name)
+    if file := os.environ.get(_TOKEN_FILE_VARIABLE):
+        try:
+            return check_token(read_text(Path(file)).strip(), file) or None
+        except (OSError, ValueError) as error:
+            reason = explain_unreadable(error)
+            raise click.UsageError(f"{_TOKEN_FILE_VARIABLE}: {file} {reason}") from error
     return None
 
 

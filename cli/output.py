@@ -11,6 +11,7 @@ from typing import TypeVar
 import click
 
 from perdure.core.colours import are_colours_allowed
+from perdure.core.escaping import escape
 
 Row = TypeVar("Row", bound=Mapping[str, object])
 Columns = Mapping[str, str | Callable[[Row], object]]
@@ -29,9 +30,7 @@ def plain(value: object) -> str:
     text = (
         value if isinstance(value, str) else json.dumps(value) if _is_nested(value) else f"{value}"
     )
-    return "".join(
-        character if character.isprintable() else repr(character)[1:-1] for character in text
-    )
+    return escape(text)
 
 
 def style(text: str, colour: str | None = None, *, bold: bool = False) -> str:
@@ -106,6 +105,11 @@ def emit_facts(facts: Iterable[tuple[str, object]]) -> None:
 def print_message(message: str) -> None:
     """Prints a message for people to stderr."""
     click.echo(message, err=True)
+
+
+def print_warning(message: str) -> None:
+    """Prints a warning to stderr."""
+    print_message(f"{style('warning:', 'yellow', bold=True)} {plain(message)}")
 
 
 def print_error(

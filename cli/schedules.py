@@ -19,7 +19,8 @@ from perdure.cli.options import (
     identifier,
     pairs,
 )
-from perdure.cli.output import Columns, emit_facts, emit_table, print_message
+from perdure.cli.output import Columns, emit_facts, emit_table, print_message, print_warning
+from perdure.core.text_files import explain_unreadable, read_text
 from perdure.node.schedules.fields import OVERLAPS
 from perdure.node.schedules.zones import find_zone
 
@@ -206,7 +207,7 @@ def apply(context: CliContext, file: Path, prune: bool, dry_run: bool) -> None:
     If the file has a mistake, nothing is changed. Schedules that deployments declare are left
     alone.
     """
-    wanted = _read_schedules(file)
+    wanted = _read_schedules(file, is_pruning=prune)
     known = [row for row in _read_all(context, "") if not row.get("is_from_code")]
     surplus = [str(row["name"]) for row in known if row["name"] not in wanted] if prune else []
     changes = {
@@ -280,16 +281,25 @@ def _json(text: str) -> object:
         ) from error
 
 
-def _read_schedules(file: Path) -> dict[str, Document]:
+def _read_schedules(file: Path, *, is_pruning: bool) -> dict[str, Document]:
     """Returns the fields of each schedule in a TOML or JSON file, by name.
 
     Raises:
         click.ClickException: the file can't be read.
     """
     try:
-        text = file.read_text(encoding="utf-8")
-        found: Any = json.loads(text) if file.suffix == ".json" else tomllib.loads(text)
-    except (ValueError, OSError) as error:
+        text = read_text(file)
+    except (OSError, ValueError) as error:
+        raise click.ClickException(f"{file} {explain_unreadable(error)}") from error
+    if is_pruning and not text.strip():
+        raise click.ClickException(
+            f"{file} is empty, so --prune would remove every schedule. If you mean that, put a "
+            "comment in a TOML file, or {} in a JSON file"
+        )
+    try:
+        is_json = file.suffix.lower() == ".json"
+        found: Any = json.loads(text, object_pairs_hook=_merge) if is_json else tomllib.loads(text)
+    except ValueError as error:
         raise click.ClickException(f"{file} can't be read: {error}") from error
     if not isinstance(found, dict):
         raise click.ClickException(f"{file} has no table of schedules")
@@ -302,7 +312,17 @@ def _file_fields(file: Path, name: str, fields: object) -> Document:
             f'{file}: {name!r} is no schedule. Write a table such as [{name}] with call = "…". '
             f'A name with a dot or slash needs quotes: ["{name}"]'
         )
-    return {str(key).replace("-", "_"): _plain(value) for key, value in fields.items()}
+    return _merge((str(key).replace("-", "_"), _plain(value)) for key, value in fields.items())
+
+
+def _merge(pairs: Iterable[tuple[str, object]]) -> Document:
+    """Builds an object from its fields, and warns about any that occurs twice."""
+    merged: Document = {}
+    for name, value in pairs:
+        if name in merged:
+            print_warning(f"{name!r} occurs twice in the file, so its first value is ignored")
+        merged[name] = value
+    return merged
 
 
 def _plain(value: Any) -> object:

@@ -1017,6 +1017,8 @@ IDENTITY_TOKEN_REUSED_S = 20
 IDENTITY_TOKENS_MAX = 4_096
 # Files with keys, secrets and certificates. A private key has some hundred bytes.
 KEY_FILE_BYTES_MAX = 64 * KIB
+# Any other file that a user writes. Thousands of schedules or trusted certificates fit.
+TEXT_FILE_BYTES_MAX = 64 * MIB
 
 # --- Invoker: AWS Lambda ------------------------------------------------------------------------
 # Concurrent calls. Each needs a thread while the function runs.

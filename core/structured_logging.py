@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from typing import Final, Literal
 
 from perdure.core.colours import is_coloured
+from perdure.core.escaping import escape, format_traceback
 
 ROOT: Final = "perdure"
 LogFormat = Literal["pretty", "compact", "json"]
@@ -108,10 +109,11 @@ class _LineFormatter(logging.Formatter):
         if self._colours:
             level = f"\x1b[{_LEVEL_COLOURS.get(record.levelname, '0')}m{level}\x1b[0m"
         pairs = "".join(f" {name}={_plain(value)}" for name, value in _fields(record).items())
-        line = f"{_time(record)} {level} {record.getMessage()}{pairs}"
-        if record.exc_info:
-            trace = self.formatException(record.exc_info)
-            line += f" exception={_plain(trace)}" if self._is_compact else f"\n{trace}"
+        line = f"{_time(record)} {level} {escape(record.getMessage())}{pairs}"
+        if record.exc_info and self._is_compact:
+            line += f" exception={_plain(self.formatException(record.exc_info))}"
+        elif record.exc_info and (error := record.exc_info[1]) is not None:
+            line += f"\n{format_traceback(error, record.exc_info[2])}"
         return line
 
 
@@ -136,4 +138,4 @@ def _time(record: logging.LogRecord) -> str:
 
 def _plain(value: object) -> str:
     text = value.hex() if isinstance(value, bytes) else str(value)
-    return json.dumps(text) if " " in text or "\n" in text or not text else text
+    return json.dumps(text) if " " in text or not text.isprintable() or not text else text

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from perdure.core.entropy import Entropy
 from perdure.core.errors import InvalidConfiguration, ObjectStoreRefused, SnapshotDamaged
+from perdure.core.text_files import explain_unreadable, read_text
 from perdure.storage.object_store import Condition, ListedObject, ObjectStore, StoredObject
 
 _MAGIC = b"\x89perdure-sealed\x01"
@@ -85,10 +86,10 @@ def read_sealing_keys(path: Path) -> list[bytes]:
         InvalidConfiguration: the file can't be read, or has something else.
     """
     try:
-        lines = path.read_text().splitlines()
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is no text"
-        raise InvalidConfiguration(f"snapshots.key-file {path} can't be read: {reason}") from error
+        lines = read_text(path).splitlines()
+    except (OSError, ValueError) as error:
+        reason = explain_unreadable(error)
+        raise InvalidConfiguration(f"snapshots.key-file {path} {reason}") from error
     keys = list[bytes]()
     for number, line in enumerate(lines, start=1):
         text = line.strip()

@@ -51,7 +51,7 @@ LAYERS = {
     ),
     "sdk": (
         *("serving", "client", "api", "runtime", "protocol", "serialization"),
-        *("retries", "errors", "options", "source_location", "strict_mode"),
+        *("retries", "errors", "options", "source_location", "strict_mode", "own_log"),
     ),
     "cluster": ("control", "log", "metadata", "transport", "protocol"),
 }

@@ -1,13 +1,16 @@
 """Certificates, keys and authorities for TLS, in files that may be replaced at any time."""
 
+import os
 import ssl
-from collections.abc import Callable, Iterable
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import BinaryIO
 
 from perdure.core.errors import InvalidConfiguration
-from perdure.core.limits import KEY_FILE_BYTES_MAX
 from perdure.core.structured_logging import logger
-from perdure.core.text_encoding import check_no_mark
+from perdure.core.text_files import read_bytes, read_utf8, to_utf8
 
 log = logger("tls")
 
@@ -82,10 +85,9 @@ def load_pair(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
     Raises:
         InvalidConfiguration: a file can't be read or isn't PEM, or the key is another one's.
     """
-    check_pem(key, "PRIVATE KEY")
-    check_pem(certificate, "CERTIFICATE")
     try:
-        context.load_cert_chain(certificate, key, password="")  # otherwise it asks for one
+        with _open_pem(key, "PRIVATE KEY") as secret, _open_pem(certificate, "CERTIFICATE") as own:
+            context.load_cert_chain(own, secret, password="")  # otherwise it asks for one
     except ssl.SSLError as failure:
         raise InvalidConfiguration(
             f"{certificate} can't be used with the key {key} ({failure.reason}): "
@@ -99,9 +101,9 @@ def load_authority(context: ssl.SSLContext, authority: Path) -> None:
     Raises:
         InvalidConfiguration: the file can't be read or isn't PEM.
     """
-    check_pem(authority, "CERTIFICATE")
     try:
-        context.load_verify_locations(authority)
+        with _open_pem(authority, "CERTIFICATE") as trusted:
+            context.load_verify_locations(trusted)
     except ssl.SSLError as failure:
         raise InvalidConfiguration(
             f"{authority} can't be used as the certificate of an authority ({failure.reason}): "
@@ -110,16 +112,24 @@ def load_authority(context: ssl.SSLContext, authority: Path) -> None:
 
 
 def read_file(path: Path) -> bytes:
-    """Returns the contents of a file with keys, certificates or secrets.
+    """Returns the contents of a file with keys, certificates or tokens, in UTF-8.
 
     Raises:
         InvalidConfiguration: the file can't be read.
     """
+    with explaining_failures(path):
+        return read_utf8(path)
+
+
+@contextmanager
+def explaining_failures(path: Path) -> Iterator[None]:
+    """Turns the failure to read a file into ``InvalidConfiguration``."""
     try:
-        with path.open("rb") as file:
-            return file.read(KEY_FILE_BYTES_MAX)
+        yield
     except OSError as failure:
         raise _unreadable(path, failure) from failure
+    except ValueError as failure:
+        raise InvalidConfiguration(f"{path} {failure}") from failure
 
 
 def read_stamps(paths: Iterable[Path]) -> tuple[FileStamp, ...]:
@@ -131,20 +141,37 @@ def read_stamps(paths: Iterable[Path]) -> tuple[FileStamp, ...]:
     return tuple(map(_read_stamp, paths))
 
 
-def check_pem(path: Path, mark: str) -> None:
-    """Checks that a file has a section such as ``CERTIFICATE``.
+@contextmanager
+def _open_pem(path: Path, section: str) -> Iterator[Path]:
+    """Yields a path from which OpenSSL can read a PEM file: its own, or that of a converted copy.
 
     Raises:
-        InvalidConfiguration: the file can't be read or isn't PEM.
+        InvalidConfiguration: the file can't be read, or lacks the section.
     """
-    try:
-        data = check_no_mark(read_file(path))
-    except ValueError as error:
-        raise InvalidConfiguration(f"{path} {error}") from error
-    if b"-----BEGIN" not in data or mark.encode() not in data:
+    with explaining_failures(path):
+        original = read_bytes(path)
+        content = to_utf8(original)
+    if b"-----BEGIN" not in content or section.encode() not in content:
         raise InvalidConfiguration(
-            f"{path} holds no {mark.lower()} in PEM form: check that it is the right file"
+            f"{path} holds no {section.lower()} in PEM form: check that it is the right file"
         )
+    if content == original:
+        yield path
+        return
+    with _open_unnamed_file() as copy:
+        copy.write(content)
+        copy.flush()
+        copy.seek(0)
+        yield Path(f"/dev/fd/{copy.fileno()}")
+
+
+def _open_unnamed_file() -> BinaryIO:
+    """Returns a temporary file. On Linux it is in memory, so a private key reaches no disk."""
+    if sys.platform == "linux" and hasattr(os, "memfd_create"):
+        return open(os.memfd_create("pem"), "w+b")
+    from tempfile import TemporaryFile
+
+    return TemporaryFile()
 
 
 def _read_stamp(path: Path) -> FileStamp:

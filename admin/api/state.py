@@ -22,6 +22,7 @@ from perdure.engine.tables.invocations import Flow
 from perdure.engine.tables.objects import StateEntry
 from perdure.node.access.gate import check_right
 from perdure.node.access.rights import Right
+from perdure.node.registry.callee import find_long_key
 from perdure.node.registry.model import ServiceType
 
 _Octet = Annotated[int, msgspec.Meta(ge=0, le=255)]
@@ -81,6 +82,9 @@ async def edit_state(context: Context, request: Request) -> None:
         raise ServiceNotFound(f"there is no service {name!r}")
     if service is not None and not service.type.is_keyed:
         raise BadRequest(f"{name!r} is a plain service: it has no state")
+    # Earlier releases stored state under such keys, and it can still be cleared.
+    if body.new_state and (problem := find_long_key(body.object_key, None)):
+        raise BadRequest(f"no call can have this key: {problem}")
     flow = None
     if body.scope is not None:
         try:

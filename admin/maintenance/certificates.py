@@ -14,7 +14,7 @@ import msgspec
 
 from perdure.core.clock import Clock
 from perdure.core.errors import InvalidConfiguration
-from perdure.core.limits import KEY_FILE_BYTES_MAX
+from perdure.core.text_files import read_utf8
 from perdure.node.config.model import Config
 from perdure.web.tls_files import FileStamp, load_pair, read_stamps
 
@@ -84,8 +84,7 @@ def read_deciding(file: CertificateFile) -> "x509.Certificate":
     """
     from cryptography import x509
 
-    with file.path.open("rb") as opened:
-        found = x509.load_pem_x509_certificates(opened.read(KEY_FILE_BYTES_MAX))
+    found = x509.load_pem_x509_certificates(read_utf8(file.path))
     choose = max if file.is_authority else min
     return choose(found, key=lambda each: each.not_valid_after_utc)
 

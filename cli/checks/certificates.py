@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives.serialization import (
 from perdure.admin.maintenance.certificates import CertificateFile, certificate_files, read_deciding
 from perdure.cli.checks.findings import Finding, Level, ok
 from perdure.core.clock import Clock
-from perdure.core.limits import CERTIFICATE_EXPIRY_DAYS, KEY_FILE_BYTES_MAX
-from perdure.core.text_encoding import without_mark
+from perdure.core.limits import CERTIFICATE_EXPIRY_DAYS
+from perdure.core.text_files import read_utf8
 from perdure.node.bootstrap.own_certificate import is_signed, read_certificates
 from perdure.node.config.model import Config
 
@@ -62,11 +62,11 @@ def _check_dates(file: CertificateFile, now: datetime) -> Iterator[Finding]:
 
 def _check_pair(where: str, certificate: Path, key_file: Path) -> Iterator[Finding]:
     try:
-        first = x509.load_pem_x509_certificates(_read(certificate))[0]
+        first = x509.load_pem_x509_certificates(read_utf8(certificate))[0]
     except (OSError, ValueError):
         return  # reported by _check_dates
     try:
-        key = load_pem_private_key(_read(key_file), None)
+        key = load_pem_private_key(read_utf8(key_file), None)
     except (OSError, ValueError, TypeError, ssl.SSLError) as error:
         yield _unreadable(where, error)
         return
@@ -101,8 +101,3 @@ def _unreadable(where: str, error: Exception) -> Finding:
     reason = getattr(error, "strerror", None) or str(error)
     what = f"it can't be read: {reason}"
     return Finding(Level.CRITICAL, "certificates", what, where, "set the path of a PEM file")
-
-
-def _read(path: Path) -> bytes:
-    with path.open("rb") as file:
-        return without_mark(file.read(KEY_FILE_BYTES_MAX))

@@ -25,7 +25,6 @@ from perdure.core.limits import (
     SYNC_PROBES,
     SYNC_SLOW_MS,
 )
-from perdure.core.text_encoding import check_no_mark
 from perdure.node.bootstrap.advertised_address import advertised_cluster_address
 from perdure.node.bootstrap.metadata_member_config import listen_address
 from perdure.node.config.model import Config, advertised
@@ -121,13 +120,6 @@ def _secret(setting: str, path: Path | None) -> Iterator[Finding]:
         read_secret(path)
     except PerdureError as error:
         yield _failed("settings", error, setting)
-        return
-    try:
-        check_no_mark(path.read_bytes())
-    except ValueError as error:  # it may be so on all nodes, and then they accept each other
-        what = f"the cluster's secret {str(error).partition(':')[0]}, which counts as a part of it"
-        advice = "use a copy of the same file on all nodes, or save it as UTF-8 on all of them"
-        yield Finding(Level.WARNING, "settings", what, str(path), advice)
 
 
 def _tls(config: Config) -> Iterator[Finding]:

@@ -65,6 +65,7 @@ class Hello(Message, frozen=True, tag=16):
     purpose: Purpose
     has_secret: bool
     nonce: bytes
+    normalizes_secret: bool = False  # False: the dialler uses its secret file verbatim
 
 
 class Welcome(Message, frozen=True, tag=17):
@@ -109,11 +110,15 @@ class Failed(Message, frozen=True, tag=20):
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
-    """Values that all nodes of a cluster share. Without a ``secret``, only TLS can authenticate."""
+    """Values that all nodes of a cluster share. Without a ``secret``, only TLS can authenticate.
+
+    ``verbatim_secret`` is how releases before 0.6.0 read the secret's file, if that differs.
+    """
 
     name: str
     fingerprint: bytes
     secret: Secret[bytes] | None
+    verbatim_secret: Secret[bytes] | None = None
 
     def __post_init__(self) -> None:
         shortest, longest = limits.FABRIC_SECRET_BYTES_MIN, limits.FABRIC_SECRET_BYTES_MAX
@@ -137,6 +142,7 @@ class Handshake:
         self._admission = admission
         self._nonce = nonce
         self._nonces = b""
+        self._secret = cluster.secret  # the form that is used with the other side
         self._expected: NodeId | None = None
         self._hello: Hello | None = None  # of the other side
 
@@ -158,6 +164,7 @@ class Handshake:
                 purpose=purpose,
                 has_secret=own.secret is not None,
                 nonce=self._nonce,
+                normalizes_secret=True,
             )
         )
 
@@ -176,6 +183,8 @@ class Handshake:
                 f"the other node uses protocol version {message.version}, this one {VERSION}"
             )
         self._accept_nonce(message.nonce)
+        if not self._is_proven(b"listener", message.proof):
+            self._use_verbatim_secret()  # the listener may run an older release
         if not self._is_proven(b"listener", message.proof):
             raise NotAuthenticated("the node that responds doesn't know this node's cluster secret")
         self._check_cluster(message.cluster, message.fingerprint, message.peer)
@@ -203,6 +212,8 @@ class Handshake:
         if hello.has_secret != (self._cluster.secret is not None):
             side = "only the dialling node has" if hello.has_secret else "only this node has"
             raise NotAuthenticated(f"{side} a cluster secret")
+        if not hello.normalizes_secret:
+            self._use_verbatim_secret()
         self._check_cluster(hello.cluster, hello.fingerprint, hello.peer)
         me = self._admission.me
         if me.node == GUEST and hello.expected != GUEST:
@@ -249,8 +260,12 @@ class Handshake:
         text = reason.decode(errors="ignore")
         return _pack(HandshakeRefused(failure.code, text, proof))
 
+    def _use_verbatim_secret(self) -> None:
+        if self._cluster.verbatim_secret is not None:
+            self._secret = self._cluster.verbatim_secret
+
     def _prove(self, role: bytes) -> bytes:
-        secret = self._cluster.secret
+        secret = self._secret
         if secret is None:
             return b""
         return hmac.digest(secret.reveal(), b"perdure handshake 2 " + role + self._nonces, sha256)

@@ -11,7 +11,8 @@ import msgspec
 from perdure.core import limits
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.secret import Secret
-from perdure.web.tls_files import load_authority, load_pair, read_file, read_stamps
+from perdure.core.text_files import read_bytes, to_utf8
+from perdure.web.tls_files import explaining_failures, load_authority, load_pair, read_stamps
 
 NODE_NAME = "node.perdure.internal"
 """The name in all certificates that are made from a secret: the handshake says which node it is."""
@@ -103,19 +104,43 @@ def make_context(certificates: Certificates, protocol: int) -> ssl.SSLContext:
     return context
 
 
-def read_secret(path: Path) -> Secret[bytes]:
+class ClusterSecret(msgspec.Struct, frozen=True):
+    """The secret in a file.
+
+    ``value`` doesn't depend on how an editor saved the file. ``verbatim`` is what releases before
+    0.6.0 use, including any byte order mark and carriage returns. It is None if both are the same.
+    """
+
+    value: Secret[bytes]
+    verbatim: Secret[bytes] | None = None
+
+    def reveal_forms(self) -> list[bytes]:
+        """Returns the value, followed by the verbatim form if there is one."""
+        return [each.reveal() for each in (self.value, self.verbatim) if each is not None]
+
+
+def read_secret(path: Path) -> ClusterSecret:
     """Returns the cluster secret from a file, without surrounding white space.
 
     Raises:
         InvalidConfiguration: the file can't be read, or the secret is too short.
     """
-    secret = read_file(path).strip()
-    if len(secret) < limits.FABRIC_SECRET_BYTES_MIN:
+    with explaining_failures(path):
+        content = read_bytes(path)[: limits.KEY_FILE_BYTES_MAX]
+    verbatim = content.strip()
+    if len(verbatim) < limits.FABRIC_SECRET_BYTES_MIN:
         raise InvalidConfiguration(
-            f"the cluster secret in {path} has {len(secret)} bytes, the minimum is "
+            f"the cluster secret in {path} has {len(verbatim)} bytes, the minimum is "
             f"{limits.FABRIC_SECRET_BYTES_MIN}: make one with `openssl rand -base64 32`"
         )
-    return Secret(secret)
+    try:
+        value = to_utf8(content).replace(b"\r\n", b"\n").strip()
+    except ValueError:
+        value = verbatim  # random bytes, not text
+    # A secret that is long enough only with its mark was accepted, and has to keep working.
+    if value == verbatim or len(value) < limits.FABRIC_SECRET_BYTES_MIN:
+        return ClusterSecret(Secret(verbatim))
+    return ClusterSecret(Secret(value), Secret(verbatim))
 
 
 def check_exposure(bind: str, *, tls: TlsFiles | None, is_trusted: bool) -> None:

@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from perdure.cluster.transport.authentication import NODE_NAME, MadeCertificates
+from perdure.core.secret import Secret
 
 _PURPOSE = b"perdure node authority 1"
 _ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551  # of P-256
@@ -24,15 +25,30 @@ _FROM, _UNTIL = datetime.datetime(2000, 1, 1), datetime.datetime(9999, 12, 31)
 
 
 def make_certificates(
-    cluster: str, secret: bytes, others: Sequence[bytes] = (), *, password: str = ""
+    cluster: str,
+    secret: bytes,
+    others: Sequence[bytes] = (),
+    *,
+    password: str = "",
+    verbatim: Secret[bytes] | None = None,
 ) -> MadeCertificates:
     """Returns a new key and its certificate, made from the cluster secret.
 
     The authorities of ``others`` are trusted, too, so that a secret can be replaced without a stop.
     ``password``: encrypts the key.
+
+    With ``verbatim``, which is how older nodes read the same file, that authority signs the
+    certificate, and is itself signed by the authority of ``secret``. Nodes that know either form
+    accept this chain. Both authorities have the same name, so the path length limit allows it.
     """
     authority_key, authority = _make_authority(cluster, secret)
     trusted = [authority, *(_make_authority(cluster, other)[1] for other in others)]
+    link = ""
+    if verbatim is not None:
+        old_key, old = _make_authority(cluster, verbatim.reveal())
+        link = _pem(_cross_sign(old_key.public_key(), authority, authority_key))
+        authority_key, authority = old_key, old
+        trusted.append(old)
     key = ec.generate_private_key(ec.SECP256R1())
     encryption = (
         serialization.BestAvailableEncryption(password.encode())
@@ -45,7 +61,7 @@ def make_certificates(
     return MadeCertificates(
         key=key_pem.decode(),
         password=password,
-        certificate=_pem(_sign(key.public_key(), authority, authority_key)),
+        certificate=_pem(_sign(key.public_key(), authority, authority_key)) + link,
         trusted="".join(map(_pem, trusted)),
     )
 
@@ -69,6 +85,23 @@ def _make_authority(
         .sign(key, hashes.SHA256(), ecdsa_deterministic=True)
     )
     return key, certificate
+
+
+def _cross_sign(
+    public: ec.EllipticCurvePublicKey,
+    authority: x509.Certificate,
+    authority_key: ec.EllipticCurvePrivateKey,
+) -> x509.Certificate:
+    name, serial = authority.subject, x509.random_serial_number()
+    identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key())
+    return (
+        x509.CertificateBuilder(name, name, public, serial, _FROM, _UNTIL)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_usage(is_authority=True), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
+        .add_extension(identifier, critical=False)
+        .sign(authority_key, hashes.SHA256())
+    )
 
 
 def _sign(

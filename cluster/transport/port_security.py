@@ -8,6 +8,7 @@ import msgspec
 from perdure.cluster.protocol.handshake import ClusterIdentity
 from perdure.cluster.transport.authentication import (
     Certificates,
+    ClusterSecret,
     MadeCertificates,
     TlsFiles,
     check_exposure,
@@ -18,7 +19,6 @@ from perdure.cluster.transport.grpc_network import GrpcNetwork
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import InvalidConfiguration
-from perdure.core.secret import Secret
 
 
 class PortSecurity(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,9 +73,15 @@ class ProtectedPort:
             # Imported only if needed: it costs memory and time.
             from perdure.cluster.transport.certificates import make_certificates
 
-            others = [other.reveal()] if other is not None else []
+            others = other.reveal_forms() if other is not None else []
             password = f"{entropy.bits(128):032x}"
-            made = make_certificates(cluster_name, self._secret.reveal(), others, password=password)
+            made = make_certificates(
+                cluster_name,
+                self._secret.value.reveal(),
+                others,
+                password=password,
+                verbatim=self._secret.verbatim,
+            )
             security = PortSecurity(made=made)
             self._secret = None  # the certificates prove it
         self.security = security
@@ -92,13 +98,17 @@ class ProtectedPort:
 
     def identity(self, fingerprint: bytes) -> ClusterIdentity:
         """Returns what the handshake proves beside the certificates."""
+        secret = self._secret
         return ClusterIdentity(
-            name=self._cluster_name, fingerprint=fingerprint, secret=self._secret
+            name=self._cluster_name,
+            fingerprint=fingerprint,
+            secret=secret.value if secret is not None else None,
+            verbatim_secret=secret.verbatim if secret is not None else None,
         )
 
     def network(self) -> GrpcNetwork:
         return GrpcNetwork(self.bind, self._certificates, self._clock, self._entropy)
 
 
-def _read(path: str | None) -> Secret[bytes] | None:
+def _read(path: str | None) -> ClusterSecret | None:
     return read_secret(Path(path)) if path is not None else None

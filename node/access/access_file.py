@@ -14,6 +14,7 @@ import msgspec
 
 from perdure.core.errors import InvalidConfiguration, UnreadableConfiguration
 from perdure.core.limits import ACCESS_FILE_BYTES_MAX
+from perdure.core.text_files import explain_unreadable, read_text
 from perdure.node.access.keys import parse_digest
 from perdure.node.access.register import Access, ApiKey, Door, KeyDigest, check_name
 from perdure.node.access.rights import make_grant
@@ -81,11 +82,15 @@ class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AccessFile:
-    """An access file that is read again when it has changed. ``content``: its last good one."""
+    """An access file that is read again when it has changed.
+
+    ``content`` is its last valid text. ``is_empty`` is true if that text sets nothing.
+    """
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.content = b""
+        self.is_empty = False
         self._stamp: object = None
 
     def read_if_changed(self) -> Access | None:
@@ -99,19 +104,14 @@ class AccessFile:
             stamp = found.st_mtime_ns, found.st_size, found.st_ino
             if stamp == self._stamp:
                 return None
-            if found.st_size > ACCESS_FILE_BYTES_MAX:
-                raise UnreadableConfiguration(
-                    f"{self.path} has {found.st_size} bytes, {ACCESS_FILE_BYTES_MAX} are allowed"
-                )
-            content = self.path.read_bytes()
-            text = content.decode("utf-8-sig")
-        except (OSError, UnicodeDecodeError) as error:
-            reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
+            text = read_text(self.path, ACCESS_FILE_BYTES_MAX)
+        except (OSError, ValueError) as error:
             raise UnreadableConfiguration(
-                f"auth.access-file {self.path} can't be read: {reason}"
+                f"auth.access-file {self.path} {explain_unreadable(error)}"
             ) from error
         access = parse_access(text, str(self.path))
-        self._stamp, self.content = stamp, content
+        self._stamp, self.content = stamp, text.encode()
+        self.is_empty = access == Access() and not tomllib.loads(text).get("doors")
         return access
 
 

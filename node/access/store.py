@@ -18,13 +18,15 @@ from perdure.core.structured_logging import logger
 from perdure.node.access import sessions
 from perdure.node.access.file_digests import FileDigests
 from perdure.node.access.gate import AccessTable, compile_access
-from perdure.node.access.register import BEFORE_DOORS, KEY, Access, overlay
+from perdure.node.access.register import BEFORE_DOORS, KEY, Access, Door, Port, overlay
 from perdure.node.access.sessions import Sessions
 
 if TYPE_CHECKING:  # few nodes have an access file
     from perdure.node.access.access_file import AccessFile
 
 log = logger("access")
+
+_DOORS = (Port.INGRESS, Port.ADMIN)
 
 
 async def create_access(metadata: MetadataStore) -> None:
@@ -54,11 +56,14 @@ class AccessStore:
         self.sessions = Sessions()
         self._register = BEFORE_DOORS
         self._from_file = Access()
+        # The ports that stay closed if the file is empty. At startup, it may have closed either.
+        self._closed_by_file = _DOORS
         self.file_problem = ""
         """Why the present access file isn't in effect; empty if it is."""
         # Returns when the other nodes know a change. A single node has none.
         self.announce: Callable[[], Awaitable[None]] = _announce_to_none
         self.on_change: Callable[[Access], None] = lambda _: None
+        self.on_file_change: Callable[[Access], None] = lambda _: None
         self.table = AccessTable()
         self._compile()
 
@@ -82,9 +87,7 @@ class AccessStore:
             self.sessions = msgspec.msgpack.decode(signing.value, type=Sessions)
         changed = self._read_file()
         if changed is not None:
-            self._from_file = changed
-            self._compile()
-            log.info("access.file.read", keys=len(changed.keys))
+            self._use_file(changed)
         if self._digests is not None:
             await self._digests.exchange(self._file.content if self._file is not None else None)
 
@@ -186,8 +189,37 @@ class AccessStore:
         except PerdureError as failure:
             self.file_problem = str(failure)
             raise
-        self.file_problem = ""
+        self.file_problem = self._describe_empty_file() if self._file.is_empty else ""
         return changed
+
+    def _use_file(self, access: Access) -> None:
+        """Applies new content. An empty file is usually an accident, so it opens no port."""
+        assert self._file is not None
+        if self._file.is_empty:
+            closed = {port.value: Door.CLOSED for port in self._closed_by_file}
+            access = msgspec.structs.replace(access, **closed)
+            log.warning("access.file.empty", reason=self.file_problem)
+        else:
+            self._closed_by_file = tuple(p for p in _DOORS if access.door(p) is Door.CLOSED)
+            log.info("access.file.read", keys=len(access.keys))
+        before, self._from_file = self.table.access, access
+        self._compile()
+        for port in _DOORS:
+            was_closed = before.door(port) is Door.CLOSED
+            if was_closed and self.table.access.door(port) is not Door.CLOSED:
+                log.warning("access.file.opened", port=port.value)
+        self.on_file_change(access)
+
+    def _describe_empty_file(self) -> str:
+        assert self._file is not None
+        problem = f"{self._file.path} is empty, so no keys or rules from it are valid"
+        if not self._closed_by_file:
+            return problem
+        ports = " and ".join(port.value for port in self._closed_by_file)
+        return (
+            f"{problem}, and callers need credentials for: {ports}. Restore the file, or write "
+            '`doors.ingress = "auto"` in it if it is meant to be empty'
+        )
 
     def _replace(self, version: int, register: Access) -> None:
         if version > self._version:

@@ -10,11 +10,9 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.secret import Secret
-from perdure.core.text_encoding import without_mark
+from perdure.core.text_files import read_utf8
 from perdure.node.access.store import create_access
 from perdure.node.config.model import Config
-
-_FILE_BYTES_MAX = 1024 * 1024
 
 
 def open_etcd(config: Config, clock: Clock) -> EtcdMetadata:
@@ -102,8 +100,7 @@ def _read(key: str, path: Path | None) -> bytes | None:
     if path is None:
         return None
     try:
-        with path.open("rb") as file:
-            return without_mark(file.read(_FILE_BYTES_MAX))
+        return read_utf8(path)
     except OSError as error:
         raise InvalidConfiguration(f"{key}: {path} can't be read: {error.strerror}") from error
     except ValueError as error:

@@ -9,8 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from perdure.cluster.transport.authentication import TlsFiles
-from perdure.core.limits import KEY_FILE_BYTES_MAX
-from perdure.core.text_encoding import without_mark
+from perdure.core.text_files import read_utf8
 
 if TYPE_CHECKING:  # imported only by nodes that have certificates
     from cryptography import x509
@@ -50,8 +49,7 @@ def read_certificates(path: Path) -> "list[x509.Certificate]":
     """
     from cryptography import x509
 
-    with path.open("rb") as file:
-        return x509.load_pem_x509_certificates(without_mark(file.read(KEY_FILE_BYTES_MAX)))
+    return x509.load_pem_x509_certificates(read_utf8(path))
 
 
 def is_signed(chain: "list[x509.Certificate]", authorities: "list[x509.Certificate]") -> bool:

@@ -7,7 +7,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from perdure.core.errors import InvalidConfiguration, UnreadableConfiguration
-from perdure.core.text_encoding import without_mark
+from perdure.core.text_files import explain_unreadable, read_text
 from perdure.node.config.resolution import (
     FOREIGN_PREFIX,
     OWN_PREFIX,
@@ -53,24 +53,12 @@ def read_file(path: Path) -> File:
     import tomllib  # most nodes have no file
 
     try:
-        with path.open("rb") as file:
-            content = file.read(_FILE_BYTES_MAX + 1)
-        if len(content) > _FILE_BYTES_MAX:
-            raise UnreadableConfiguration(f"{path} is larger than 1 MiB: is it the right file?")
-        text = without_mark(content).decode()
+        text = read_text(path, _FILE_BYTES_MAX)
         return File(path.name, text, tomllib.loads(text))
-    except OSError as error:
-        reason = error.strerror or str(error)
-        raise UnreadableConfiguration(f"{path} can't be read: {reason}") from error
-    except UnicodeDecodeError as error:
-        line = error.object.count(b"\n", 0, error.start) + 1
-        raise UnreadableConfiguration(
-            f"{path} isn't UTF-8 text (line {line}): save it as UTF-8"
-        ) from error
     except tomllib.TOMLDecodeError as error:
         raise UnreadableConfiguration(f"{path} isn't valid TOML: {error}") from error
-    except ValueError as error:
-        raise UnreadableConfiguration(f"{path} {error}") from error
+    except (OSError, ValueError) as error:
+        raise UnreadableConfiguration(f"{path} {explain_unreadable(error)}") from error
 
 
 def _read_zone(loaded: Loaded) -> Loaded:
@@ -79,7 +67,7 @@ def _read_zone(loaded: Loaded) -> Loaded:
     if cluster.zone is not None or cluster.zone_file is None:
         return loaded
     try:
-        text = without_mark(cluster.zone_file.read_bytes()).decode().strip()
+        text = read_text(cluster.zone_file).strip()
         zone = NAME.parse(text) if text else None
     except OSError as error:
         raise UnreadableConfiguration(

@@ -19,9 +19,8 @@ from perdure.core.limits import (
     IDENTITY_LEEWAY_S,
     IDENTITY_TOKEN_REUSED_S,
     IDENTITY_TOKENS_MAX,
-    KEY_FILE_BYTES_MAX,
 )
-from perdure.core.text_encoding import without_mark
+from perdure.core.text_files import read_utf8
 from perdure.web.codec_interface import Headers
 
 if TYPE_CHECKING:
@@ -100,8 +99,7 @@ def read_signing_key(path: Path) -> SigningKey:
         InvalidConfiguration: the file can't be read, or contains something else.
     """
     try:
-        with path.open("rb") as file:
-            pem = without_mark(file.read(KEY_FILE_BYTES_MAX))
+        pem = read_utf8(path)
     except OSError as error:
         raise InvalidConfiguration(
             f"the identity key {path} can't be read ({error.strerror or error}): create one with "

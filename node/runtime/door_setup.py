@@ -1,18 +1,25 @@
 """Makes the doors of a node's ports from its configuration."""
 
+from collections.abc import Iterator
+from functools import partial
+
 from perdure.cluster.metadata.register_store import Registers
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
+from perdure.core.structured_logging import logger
 from perdure.node.access.doors import Doors
 from perdure.node.access.file_digests import FileDigests
 from perdure.node.access.gate import Gate
 from perdure.node.access.key_use import KeyUse
 from perdure.node.access.lazy_identities import LazyIdentities, Start
 from perdure.node.access.recorded_headers import RecordedHeaders
-from perdure.node.access.register import Door, Port
+from perdure.node.access.register import Access, Door, Port
+from perdure.node.access.rules import Issuer
 from perdure.node.access.store import AccessStore
 from perdure.node.config.enums import MetricsAccess
 from perdure.node.config.model import Config
+
+log = logger("access")
 
 
 def make_doors(
@@ -29,6 +36,7 @@ def make_doors(
         from perdure.node.access.access_file import AccessFile
 
         store = AccessStore(metadata, AccessFile(config.auth.access_file), digests)
+        store.on_file_change = partial(_warn_about_ignored_entries, config)
     use = KeyUse(metadata, config.node_name, clock)
     ingress = Gate(
         Port.INGRESS,
@@ -62,3 +70,23 @@ def make_doors(
     store.on_change = identities.replace
     headers = RecordedHeaders(config.ingress.headers_not_recorded)
     return Doors(store, use, ingress, admin, identities, headers, metrics)
+
+
+def _warn_about_ignored_entries(config: Config, access: Access) -> None:
+    for notice in _find_ignored_entries(config, access):
+        log.warning("access.file.ignored", notice=notice)
+
+
+def _find_ignored_entries(config: Config, access: Access) -> Iterator[str]:
+    for port, setting in ((Port.INGRESS, config.ingress.access), (Port.ADMIN, config.admin.access)):
+        if setting is not Door.AUTO and access.door(port) not in (Door.AUTO, setting):
+            yield f"doors.{port} is ignored: the setting {port}.access = {setting} overrides it"
+    if access.certificates and config.tls.client_authority_file is None:
+        yield "certificates.rules is ignored: it needs the setting tls.client-authority-file"
+    for name, issuer in access.issuers.items():
+        if issuer.client_id is not None:
+            continue
+        if issuer.client_secret_file is not None:
+            yield f"issuers.{name}.client-secret-file is ignored: it needs client-id"
+        if issuer.scope != Issuer(url="", audience="").scope:
+            yield f"issuers.{name}.scope is ignored: it needs client-id"

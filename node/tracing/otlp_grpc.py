@@ -12,6 +12,7 @@ from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.limits import TRACE_EXPORT_MS
+from perdure.core.text_files import explain_unreadable, read_utf8
 from perdure.node.tracing.collector_address import CollectorAddress
 
 _METHOD = "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
@@ -61,9 +62,9 @@ def _read_authority() -> bytes | None:
     if path is None:
         return None
     try:
-        return Path(path).read_bytes()
-    except OSError as error:
+        return read_utf8(Path(path))
+    except (OSError, ValueError) as error:
         raise InvalidConfiguration(
-            f"can't read the collector's certificate {path} ({error.strerror}): correct "
+            f"the collector's certificate {path} {explain_unreadable(error)}. Correct "
             "OTEL_EXPORTER_OTLP_CERTIFICATE"
         ) from error

@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 from perdure.core.secret import Secret
-from perdure.core.text_encoding import without_mark
+from perdure.core.text_files import read_utf8
 
 SYNTAX = "env:NAME or file:/path"
 _REFERENCE = re.compile(r"env:[A-Za-z_][A-Za-z0-9_]*|file:/.+", re.ASCII | re.DOTALL)
@@ -37,7 +37,7 @@ def read_secret(reference: str) -> Secret[str]:
             raise ValueError(f"this node has no environment variable {place}: set it, and restart")
         return Secret(found.strip())
     try:
-        found = without_mark(Path(place).read_bytes()).decode().strip()
+        found = read_utf8(Path(place)).decode().strip()
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not a text in UTF-8"
         raise ValueError(f"this node can't read {place}: {reason}") from error

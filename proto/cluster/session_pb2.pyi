@@ -241,7 +241,7 @@ class StreamEnd(_message.Message):
     def __init__(self) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("version", "version_min", "cluster", "fingerprint", "peer", "expected", "purpose", "has_secret", "nonce")
+    __slots__ = ("version", "version_min", "cluster", "fingerprint", "peer", "expected", "purpose", "has_secret", "nonce", "normalizes_secret")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     VERSION_MIN_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
@@ -251,6 +251,7 @@ class Hello(_message.Message):
     PURPOSE_FIELD_NUMBER: _ClassVar[int]
     HAS_SECRET_FIELD_NUMBER: _ClassVar[int]
     NONCE_FIELD_NUMBER: _ClassVar[int]
+    NORMALIZES_SECRET_FIELD_NUMBER: _ClassVar[int]
     version: int
     version_min: int
     cluster: str
@@ -260,7 +261,8 @@ class Hello(_message.Message):
     purpose: Purpose
     has_secret: bool
     nonce: bytes
-    def __init__(self, version: _Optional[int] = ..., version_min: _Optional[int] = ..., cluster: _Optional[str] = ..., fingerprint: _Optional[bytes] = ..., peer: _Optional[_Union[_membership_pb2.Peer, _Mapping]] = ..., expected: _Optional[int] = ..., purpose: _Optional[_Union[Purpose, str]] = ..., has_secret: _Optional[bool] = ..., nonce: _Optional[bytes] = ...) -> None: ...
+    normalizes_secret: bool
+    def __init__(self, version: _Optional[int] = ..., version_min: _Optional[int] = ..., cluster: _Optional[str] = ..., fingerprint: _Optional[bytes] = ..., peer: _Optional[_Union[_membership_pb2.Peer, _Mapping]] = ..., expected: _Optional[int] = ..., purpose: _Optional[_Union[Purpose, str]] = ..., has_secret: _Optional[bool] = ..., nonce: _Optional[bytes] = ..., normalizes_secret: _Optional[bool] = ...) -> None: ...
 
 class Welcome(_message.Message):
     __slots__ = ("version", "cluster", "fingerprint", "peer", "nonce", "proof")

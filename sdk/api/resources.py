@@ -13,7 +13,6 @@ async def charge(card: str, cents: int) -> str:
 import asyncio
 import atexit
 import inspect
-import logging
 import os
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
@@ -22,13 +21,13 @@ from contextvars import copy_context
 from functools import update_wrapper
 from typing import Any, Generic, TypeVar, overload
 
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.serialization.hints import has_parameters
 from perdure.sdk.source_location import describe_function
 
 T = TypeVar("T")
 _CLOSE_S = 10.0
-_log = logging.getLogger("perdure.handlers")
 
 
 class Resource(Generic[T]):

@@ -1,6 +1,5 @@
 """State of objects and workflows: fields of the class, recorded with the invocation."""
 
-import logging
 from collections.abc import Callable, Iterable
 from math import inf
 from typing import (
@@ -20,6 +19,7 @@ from perdure.core.limits import STATE_WARNING_BYTES, STATE_WARNING_INTERVAL_MS
 from perdure.proto.frames import MessageType
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import OutsideHandler
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.wire import VALUE, read_value
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Object
 
 T = TypeVar("T")
-_log = logging.getLogger("perdure.handlers")
 
 
 class StateField(Generic[T]):

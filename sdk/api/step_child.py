@@ -13,7 +13,6 @@ import socket
 import struct
 import sys
 import threading
-import traceback
 from collections.abc import Coroutine
 from contextlib import suppress
 from importlib import import_module
@@ -23,6 +22,7 @@ from typing import Any, NamedTuple
 
 from perdure.core.child_process import arm_lifeline, reset_signals_in_forks
 from perdure.core.clock import SystemClock
+from perdure.core.escaping import format_traceback
 from perdure.sdk.api.current_step import CurrentStep, running_step
 from perdure.sdk.errors import PauseForPeople
 
@@ -100,13 +100,17 @@ def main() -> None:
     try:
         value = _call(job, step)
     except BaseException as error:  # bulkhead: the worker raises it
-        step.send(Reply.RAISED, (_make_picklable(error), traceback.format_exc()))
+        step.send(
+            Reply.RAISED, (_make_picklable(error), format_traceback(error, error.__traceback__))
+        )
         return
     try:
         step.send(Reply.RETURNED, value)
     except Exception as error:  # bulkhead: pickling runs the program's code
         text = f"step {step.name} has run, but its result can't be pickled: {error}"
-        step.send(Reply.RAISED, (PauseForPeople(text), traceback.format_exc()))
+        step.send(
+            Reply.RAISED, (PauseForPeople(text), format_traceback(error, error.__traceback__))
+        )
 
 
 def _call(job: Job, step: _Step) -> Any:

@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import logging
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
@@ -42,6 +41,7 @@ from perdure.sdk.errors import (
     StepFailed,
 )
 from perdure.sdk.options import to_seconds
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.sizes import check_size
 from perdure.sdk.retries import TRIES_OF_MISTAKES, tries_before
@@ -73,7 +73,6 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 _NOTHING: Any = object()
-_log = logging.getLogger("perdure.handlers")
 
 
 class StepResult(DurableFuture[R]):

@@ -15,6 +15,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from perdure.core.child_process import Child, describe_exit, start_child
+from perdure.core.escaping import QuotedTraceback
 from perdure.core.limits import STEP_PROCESS_EXIT_MS, STEP_PROCESSES_MAX
 from perdure.sdk.api.step_attempt import StepAttempt
 from perdure.sdk.api.step_child import LENGTH, MAIN_ALIAS, Job, Reply
@@ -24,7 +25,7 @@ _MAIN = "from perdure.sdk.api.step_child import main; main()"
 _slots = WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
 
 
-class ProcessTraceback(Exception):
+class ProcessTraceback(QuotedTraceback):
     """The cause of an exception from a step's process. Its message is the original traceback."""
 
 

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from perdure.core.limits import FAULTS_NOTED_MAX
 from perdure.sdk.errors import NeedsCorrection, PauseForPeople, RetryLater, text_of
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime.causes import find_fault, find_root, name_error
 from perdure.sdk.source_location import find_last_line, find_raising_line, skip_to_users
@@ -17,7 +18,6 @@ NEEDS_CORRECTION = 572
 _PAUSE = 1
 _UNAWAITED = re.compile(r"('|of type )(StepResult|Call|DurableFuture|coroutine)\b")
 """What Python says if something is used before it was awaited."""
-_log = logging.getLogger("perdure.handlers")
 
 
 class CommandPlace(NamedTuple):

@@ -12,7 +12,6 @@ Tasks, futures and timers work as usual, and a replay repeats what they did:
 """
 
 import asyncio
-import logging
 import sys
 from asyncio import events
 from collections import deque
@@ -26,6 +25,7 @@ from typing import Any, NoReturn, Protocol, TypeVar
 
 from perdure.core.limits import HANDLER_CALLBACKS_MAX
 from perdure.sdk.errors import AttemptOver, OutsideStep, TerminalError
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.causes import drop_failure, drop_tracebacks
 from perdure.sdk.runtime.coroutines import pass_as_coroutine
 from perdure.sdk.source_location import (
@@ -37,7 +37,6 @@ from perdure.sdk.source_location import (
 )
 
 T = TypeVar("T")
-_log = logging.getLogger("perdure.handlers")
 _UNWIND_TURNS_MAX = 100
 _IS_TASK_PER_THREAD = sys.version_info >= (3, 14)  # before, each loop had its own current task
 _GROUP_EXITS = ("__aexit__", "_aexit")  # methods of task groups, also those of anyio

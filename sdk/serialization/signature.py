@@ -6,7 +6,6 @@ may also be its value, as callers send it that don't know the others yet.
 """
 
 import inspect
-import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -17,6 +16,7 @@ import msgspec
 
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import TerminalError
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.serialization.codec_interface import (
     BINARY,
     JSON,
@@ -38,7 +38,6 @@ PLAIN_RULES = {"required": False, "contentType": "*/*"}
 """The input rules for ``bytes``: whatever a client sends, also nothing."""
 _NO_LOCALS: dict[str, Any] = {}
 """Without separate locals, ``Optional["Order"]`` keeps the class of the first module to use it."""
-_log = logging.getLogger("perdure.handlers")
 
 
 class Signature(NamedTuple):

@@ -19,6 +19,7 @@ from uuid import uuid4
 import msgspec
 
 from perdure.core import limits
+from perdure.core.escaping import escape
 from perdure.core.process_identity import pid_namespace
 from perdure.proto.supervision import IsolationRequest
 from perdure.sdk.runtime.failures import describe_error
@@ -164,7 +165,7 @@ class Connector:
                 is_reported = not (is_known or self._is_draining)
                 if is_reported and reason != problem and pause > _REPORTED_PAUSE_S:
                     where = " to all nodes" if is_connected else ""
-                    line = f"Not connected{where}, trying again: {reason}"
+                    line = f"Not connected{where}, trying again: {escape(reason)}"
                     self._report(logging.WARNING, line)
                     problem = reason
                 self.has_tried.set()

@@ -1,7 +1,6 @@
 """Serves an application over HTTP/1.1 and HTTP/2 on one port, without another web server."""
 
 import asyncio
-import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
@@ -15,6 +14,7 @@ from perdure.proto import stream_frames
 from perdure.proto.step_reports import CLAIMS_PATH, STOP_PATH
 from perdure.proto.worker_slots import SLOTS_PATH, STATUS_PATH, encode
 from perdure.sdk.api.handlers import Handler, ServiceLike
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.output import Output
 from perdure.sdk.runtime.failures import describe_error
 from perdure.sdk.runtime.invocation import Invocation
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 
 INVOCATION_TYPE = "application/vnd.restate.invocation.v{}"
 SERVER = "perdure-sdk-python"
-_log = logging.getLogger("perdure.handlers")
 _DISCOVER, _INVOKE, _HEALTH = "/discover", "/invoke/", "/health"
 CREDENTIALS = "/credentials"
 """The server asks for them again and again over connections that this process has opened."""

@@ -6,6 +6,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from perdure.core.text_files import explain_unreadable, read_text
 from perdure.web.codec_interface import Headers
 from perdure.web.upgrade import UNIX, Answer, send_alone, socket_path, upgrade_to_websocket
 
@@ -124,11 +125,19 @@ class ServerRoute:
 
 
 def credentials() -> Headers:
-    """Returns the header with the current key or token. A token file may change at any time."""
+    """Returns the header with the current key or token. A token file may change at any time.
+
+    Raises:
+        OSError: the token file can't be read.
+    """
     token, file = os.environ.get("PERDURE_AUTH_TOKEN"), os.environ.get("PERDURE_AUTH_TOKEN_FILE")
     if not token and file:
-        token = Path(file).read_text()
-    return [(b"authorization", f"Bearer {token.strip()}".encode())] if token else []
+        try:
+            token = read_text(Path(file))
+        except ValueError as error:
+            raise OSError(f"{file} {explain_unreadable(error)}") from error
+    token = (token or "").removeprefix("\ufeff").strip()  # `$(cat file)` keeps a byte order mark
+    return [(b"authorization", f"Bearer {token}".encode())] if token else []
 
 
 def refusal(answer: Answer) -> Refused:

@@ -6,7 +6,6 @@ The process needs no mount, port or registration, and there may be any number of
 """
 
 import asyncio
-import logging
 import os
 import sys
 from collections.abc import AsyncIterator
@@ -15,6 +14,7 @@ from typing import Any
 
 from perdure.core.limits import STEP_GRACE_MS
 from perdure.sdk.api.resources import close_resources
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.logs import filter_all_handlers
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.connecting import Connector, Program, check_url
@@ -26,7 +26,6 @@ _PYTEST_PLUGIN = "perdure.embed.testing.plugin"
 """Only pytest imports it, at the start of each run."""
 _FIRST_TRY_S = 3.0
 """So long the application waits for its handlers, as its first request may call one."""
-_log = logging.getLogger("perdure.handlers")
 
 
 def connected(

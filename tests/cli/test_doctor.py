@@ -249,15 +249,6 @@ def test_operating_system_message_is_not_advice(tmp_path: Path, variables: dict[
     assert "path" in found[0].advice
 
 
-def test_mark_in_secret_is_reported(tmp_path: Path) -> None:
-    secret = tmp_path / "secret"
-    secret.write_text("0123456789abcdef0123", encoding="utf-8-sig")
-    secret.chmod(0o600)
-    settings = config(tmp_path, CLUSTER__SECRET_FILE=str(secret))
-    (what,) = only(list(machine.check_settings(settings)), Level.WARNING)
-    assert what.startswith("the cluster's secret begins with a byte-order mark, which counts")
-
-
 @pytest.mark.parametrize(
     "name",
     [

@@ -101,6 +101,8 @@ def test_invalid_body_is_rejected(
         ("Keyed", {"object_key": "a", "new_state": {"x": [256]}}, 422),
         ("Keyed", {"object_key": "a", "new_state": {"x": [-1]}}, 422),
         ("Keyed", {"object_key": "a", "new_state": {}, "scope": "s s"}, 400),
+        ("Keyed", {"object_key": "é" * 8193, "new_state": {"x": "1"}}, 400),
+        ("Keyed", {"object_key": "é" * 8193, "new_state": {}}, 202),
     ],
 )
 def test_status_of_state_edit(server: RunningNode, service: str, body: object, status: int) -> None:

@@ -1,5 +1,6 @@
 """Certificates and keys as people save them."""
 
+import ssl
 from pathlib import Path
 
 import pytest
@@ -8,17 +9,14 @@ from tests.cluster.transport.certificates import Authority
 from perdure.core.errors import InvalidConfiguration
 
 
-def test_file_with_byte_order_mark_is_refused(tmp_path: Path) -> None:
-    """TLS libraries don't read it: the first line has to begin with ``-----BEGIN``."""
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_files_with_byte_order_mark_are_loaded(tmp_path: Path, encoding: str) -> None:
     files = Authority("ours").issue(tmp_path, "node-1")
-    files.check()
-    text = files.certificate.read_text()
-    files.certificate.write_text(text, encoding="utf-8-sig")
-    with pytest.raises(InvalidConfiguration, match="begins with a byte-order mark"):
-        files.check()
-    files.certificate.write_text(text, encoding="utf-16")
-    with pytest.raises(InvalidConfiguration, match="is in UTF-16"):
-        files.check()
+    for file in (files.certificate, files.key, files.authority):
+        file.write_text(file.read_text(), encoding=encoding, newline="\r\n")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    files.load(context)
+    assert len(context.get_ca_certs()) == 1
 
 
 def test_key_of_another_certificate_is_refused(tmp_path: Path) -> None:

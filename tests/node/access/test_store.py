@@ -1,13 +1,16 @@
 """The register and the access file, as a node follows them."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 
 import pytest
 
 from perdure.cluster.metadata.file_store import FileMetadata
+from perdure.core.clock import SystemClock
+from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import Conflict, InvalidConfiguration, UnreadableConfiguration
+from perdure.core.structured_logging import EventLogger
 from perdure.node.access.access_file import AccessFile, parse_access
 from perdure.node.access.file_digests import FileDigests
 from perdure.node.access.keys import digest_of, format_digest, make_key
@@ -23,6 +26,8 @@ from perdure.node.access.register import (
 )
 from perdure.node.access.rights import make_grant
 from perdure.node.access.store import AccessStore, create_access
+from perdure.node.config.model import AuthConfig, Config, IngressConfig
+from perdure.node.runtime.door_setup import make_doors
 from perdure.storage.disk import OsDisk
 
 DEADLINE_SECONDS = 20.0
@@ -175,3 +180,56 @@ def test_nodes_compare_their_access_files(tmp_path: Path) -> None:
         assert one.file_digests["two"] == b""
 
     asyncio.run(work())
+
+
+@pytest.mark.parametrize("empty", ["", "\ufeff\r\n", "# Generated\n", "[doors]\n[keys]\n"])
+def test_empty_file_revokes_keys_and_opens_no_port(
+    tmp_path: Path, empty: str, events: list[str]
+) -> None:
+    async def work() -> None:
+        file, metadata = tmp_path / "access.toml", FileMetadata(OsDisk(tmp_path))
+        file.write_text(FILE)
+        await create_access(metadata)
+        store = AccessStore(metadata, AccessFile(file))
+        await store.load()
+        file.write_text(empty)
+        await store.load()
+        assert store.table.access == Access(ingress=Door.CLOSED)
+        assert "is empty" in store.file_problem
+        assert events == ["access.file.empty"]
+
+        restarted = AccessStore(metadata, AccessFile(file))
+        await restarted.load()
+        assert restarted.table.access == Access(ingress=Door.CLOSED, admin=Door.CLOSED)
+
+        file.write_text('doors.ingress = "auto"')
+        await store.load()
+        assert (store.table.access, store.file_problem) == (Access(), "")
+        assert events[2:] == ["access.file.opened"]
+
+    asyncio.run(work())
+
+
+def test_entries_that_settings_override_draw_a_warning(tmp_path: Path, events: list[str]) -> None:
+    file = tmp_path / "access.toml"
+    file.write_text(f'{FILE}[[certificates.rules]]\nrole = "viewer"\nwhen = {{ name = "a" }}\n')
+    config = Config(auth=AuthConfig(access_file=file), ingress=IngressConfig(access=Door.OPEN))
+
+    async def work() -> None:
+        metadata = FileMetadata(OsDisk(tmp_path))
+        await make_doors(config, metadata, SystemClock(), SystemEntropy(), _discard).store.load()
+
+    asyncio.run(work())
+    assert events == ["access.file.ignored"] * 2
+
+
+@pytest.fixture
+def events(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The names of the warnings that are logged."""
+    names: list[str] = []
+    monkeypatch.setattr(EventLogger, "warning", lambda _, event, **fields: names.append(event))
+    return names
+
+
+def _discard(work: Coroutine[None, None, None]) -> None:
+    work.close()

@@ -40,11 +40,10 @@ def test_uses_process_environment_by_default(monkeypatch: pytest.MonkeyPatch) ->
     [
         (None, "can't be read: No such file"),
         (b"a = 1\n# gr\xfcn\n", r"isn't UTF-8 text \(line 2\)"),
-        ("a = 1".encode("utf-16"), "is in UTF-16"),
         ("a = 1".encode("utf-16-le"), "is in UTF-16"),
-        ("a = 1".encode("utf-32"), "is in UTF-32"),
+        ("a = 1".encode("utf-16")[:-1], "isn't valid UTF-16"),
         (b"a = \n", "isn't valid TOML: .*line 1"),
-        (b"#" * (1024 * 1024 + 1), "larger than 1 MiB"),
+        (b"#" * (1024 * 1024 + 1), "larger than 1048576 bytes"),
     ],
 )
 def test_unreadable_file_error_names_reason(

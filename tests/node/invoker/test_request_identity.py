@@ -175,8 +175,7 @@ def test_public_form_is_base58_of_the_public_key(tmp_path: Path) -> None:
     file.write_text(pem_of(private).decode(), encoding="utf-8-sig")
     assert read_signing_key(file).public_form == form
     file.write_text(pem_of(private).decode(), encoding="utf-16")
-    with pytest.raises(InvalidConfiguration, match="is in UTF-16"):
-        read_signing_key(file)
+    assert read_signing_key(file).public_form == form
 
 
 def test_invalid_key_files_are_refused(tmp_path: Path) -> None:

@@ -1,0 +1,35 @@
+"""Makes text from callers safe for terminals and line-based logs."""
+
+from traceback import TracebackException
+from types import TracebackType
+
+
+class QuotedTraceback(Exception):
+    """An exception whose message is the result of ``format_traceback``, and keeps its lines."""
+
+
+def escape(text: str) -> str:
+    """Replaces line breaks and other unprintable characters with escape sequences."""
+    if text.isprintable():
+        return text
+    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
+
+
+def format_traceback(error: BaseException, trace: TracebackType | None) -> str:
+    """Formats a traceback in which each message and note is escaped, and so takes one line."""
+    root = TracebackException(type(error), error, trace, compact=True)
+    pending: list[tuple[TracebackException | None, BaseException | None]] = [(root, error)]
+    while pending:
+        each, raised = pending.pop()
+        if each is None or raised is None or isinstance(raised, QuotedTraceback):
+            continue
+        fields = vars(each)  # the message has no public attribute
+        for name in ("_str", "msg"):
+            if isinstance(fields.get(name), str):
+                fields[name] = escape(fields[name])
+        if isinstance(notes := fields.get("__notes__"), list):
+            fields["__notes__"] = [escape(n) if isinstance(n, str) else n for n in notes]
+        pending += [(each.__cause__, raised.__cause__), (each.__context__, raised.__context__)]
+        if isinstance(raised, BaseExceptionGroup):
+            pending += zip(each.exceptions or (), raised.exceptions, strict=False)
+    return "\n".join(map(escape, "".join(root.format()).rstrip("\n").split("\n")))

@@ -1,0 +1,90 @@
+"""Reads the text files that users write: settings, schedules, keys, tokens and certificates.
+
+Editors and PowerShell add byte order marks, save as UTF-16 and end lines with CRLF. Every such file
+is read through this module, so that none of this changes its meaning. The message of a
+``ValueError`` completes the sentence "The file …".
+"""
+
+import codecs
+from pathlib import Path
+
+from perdure.core.limits import TEXT_FILE_BYTES_MAX
+
+# The little-endian mark of UTF-32 starts with that of UTF-16, so it has to come first.
+_MARKS = (
+    (codecs.BOM_UTF32_LE, "UTF-32"),
+    (codecs.BOM_UTF32_BE, "UTF-32"),
+    (codecs.BOM_UTF16_LE, "UTF-16"),
+    (codecs.BOM_UTF16_BE, "UTF-16"),
+)
+
+
+def read_text(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> str:
+    """Returns the text of a file, with ``\\n`` as its line ending.
+
+    Raises:
+        OSError: the file can't be read.
+        ValueError: it is too large, or isn't text in a supported encoding.
+    """
+    return decode_text(read_bytes(path, bytes_max))
+
+
+def read_utf8(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> bytes:
+    """Returns the content of a file as ``to_utf8`` converts it.
+
+    Raises:
+        OSError, ValueError: as for ``read_text``.
+    """
+    return to_utf8(read_bytes(path, bytes_max))
+
+
+def read_bytes(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> bytes:
+    """Returns the content of a file unchanged.
+
+    Raises:
+        OSError: the file can't be read.
+        ValueError: it is too large.
+    """
+    with path.open("rb") as file:
+        content = file.read(bytes_max + 1)
+    if len(content) > bytes_max:
+        raise ValueError(f"is larger than {bytes_max} bytes: is it the right file?")
+    return content
+
+
+def decode_text(content: bytes) -> str:
+    """Decodes the content of a file, and converts its line endings to ``\\n``.
+
+    Raises:
+        ValueError: it isn't text in a supported encoding.
+    """
+    try:
+        text = to_utf8(content).decode()
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise ValueError(f"isn't UTF-8 text (line {line}): save it as UTF-8") from None
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def to_utf8(content: bytes) -> bytes:
+    """Converts text with a byte order mark to UTF-8 without one.
+
+    Other content isn't validated, because the comments of a PEM file may be in any encoding.
+
+    Raises:
+        ValueError: it is damaged UTF-16 or UTF-32, or lacks the mark that they need.
+    """
+    for mark, encoding in _MARKS:
+        if content.startswith(mark):
+            try:
+                return content.decode(encoding).encode()
+            except UnicodeDecodeError:
+                raise ValueError(f"isn't valid {encoding}: save it as UTF-8") from None
+    if b"\0" in content[:2]:
+        raise ValueError("is in UTF-16 without a byte order mark: save it as UTF-8")
+    return content.removeprefix(codecs.BOM_UTF8)
+
+
+def explain_unreadable(error: OSError | ValueError) -> str:
+    """Returns the words that follow a file's name in a message about a failed read."""
+    return f"can't be read: {error.strerror or error}" if isinstance(error, OSError) else str(error)

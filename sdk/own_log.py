@@ -1,0 +1,40 @@
+"""The logger for the SDK's own messages, which often quote text from callers."""
+
+import logging
+
+from perdure.core.escaping import escape, format_traceback
+
+
+def _escape_record(record: logging.LogRecord) -> bool:
+    """Escapes arguments and traceback, so that they are safe with any handler and formatter.
+
+    The template and the exception stay as they are, because error trackers group records by them.
+    """
+    if isinstance(record.args, tuple):
+        record.args = tuple(map(_escape_argument, record.args))
+    if record.exc_info and (error := record.exc_info[1]) is not None:
+        record.exc_text = format_traceback(error, record.exc_info[2])
+    return True
+
+
+def _escape_argument(value: object) -> object:
+    if isinstance(value, str):
+        return escape(value)
+    return _EscapedError(value) if isinstance(value, BaseException) else value
+
+
+class _EscapedError:
+    """Formats lazily, so that ``logging`` handles an exception whose ``__str__`` fails."""
+
+    def __init__(self, error: BaseException) -> None:
+        self._error = error
+
+    def __str__(self) -> str:
+        return escape(str(self._error))
+
+    def __repr__(self) -> str:
+        return escape(repr(self._error))
+
+
+log = logging.getLogger("perdure.handlers")
+log.addFilter(_escape_record)
