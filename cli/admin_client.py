@@ -17,6 +17,7 @@ import msgspec
 import perdure
 from perdure.cli.connecting import connect, connect_unix
 from perdure.cli.errors import AdminApiError
+from perdure.cli.output import print_warning
 from perdure.cli.tls_trust import explain_tls
 from perdure.core.errors import NodeUnreachable, UnexpectedAnswer
 from perdure.core.secret import mask_credentials
@@ -38,6 +39,7 @@ _RESPONSE_BYTES_MAX = 256 * 1024 * 1024
 # Errors of the ingress have this as their source.
 _INGRESS = "ingress"
 _CODE_PREFIX = re.compile(r"\[([A-Z]{2,5}[0-9]{4})\]\s*", re.ASCII)
+_WARNING = re.compile(r'299 - "(.*)"')
 
 
 class AdminResponse(msgspec.Struct, frozen=True):
@@ -61,6 +63,7 @@ class AdminClient:
         shown = mask_credentials(url.rstrip("/"))  # it is in messages, and isn't sent
         self.url = shown if socket_path is None else f"unix:{socket_path}"
         self._token = token
+        self._warned: set[str] = set()
         self._socket_path = socket_path
         self._make_tls = make_tls
         self._connection: http.client.HTTPConnection | None = None
@@ -192,6 +195,10 @@ class AdminClient:
         except (OSError, http.client.HTTPException) as error:
             self.close()
             raise NodeUnreachable(f"nothing answers at {self.url} ({_reason(error)})") from error
+        for header in response.headers.get_all("warning", []):
+            if (found := _WARNING.fullmatch(header)) and found[1] not in self._warned:
+                self._warned.add(found[1])
+                print_warning(found[1])
         return response.status, data
 
     def _connect(self) -> tuple[http.client.HTTPConnection, str]:

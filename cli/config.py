@@ -4,6 +4,7 @@ import click
 
 from perdure.cli.config_options import settings_options
 from perdure.cli.output import emit_json, emit_table, print_message
+from perdure.node.config.ignored_settings import find_ignored, server_mode
 from perdure.node.config.resolution import Loaded, SourceKind
 
 
@@ -34,5 +35,6 @@ def config(loaded: Loaded, changed: bool, as_json: bool) -> None:
         )
     else:
         print_message("All settings have their defaults.")
-    for notice in loaded.notices:
+    ignored = find_ignored(loaded, server_mode(loaded.config))
+    for notice in (*loaded.notices, *(each.notice for each in ignored)):
         print_message(f"note: {notice}")

@@ -1,7 +1,8 @@
 """Options of commands that read the configuration, such as ``--base-dir`` and ``--set``."""
 
 import functools
-from collections.abc import Callable
+import os
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import click
@@ -9,7 +10,14 @@ from msgspec.structs import replace
 
 from perdure.core.limits import WORKERS_MAX
 from perdure.node.config.loader import load
-from perdure.node.config.resolution import SETTINGS, Loaded, SourceKind, ValueSource
+from perdure.node.config.resolution import (
+    DEFAULT,
+    PLATFORM_PORT,
+    SETTINGS,
+    Loaded,
+    SourceKind,
+    ValueSource,
+)
 from perdure.node.config.restate_keys import KeyPath
 
 # Settings with their own option. All others are set with ``--set``.
@@ -24,36 +32,111 @@ FLAGS: dict[str, KeyPath] = {
     "--log-level": ("log-level",),
     "--log-format": ("log-format",),
 }
+_ENGINE_PROCESSES = "--engine-processes"
+# `perdure dev` has no port for metrics and no names. It still accepts its former flags.
+_DEV_FLAGS = {
+    "--base-dir": ("--data",),
+    "--bind-ip": (),
+    "--ingress-address": ("--ingress",),
+    "--admin-address": ("--admin",),
+    "--log-level": (),
+    "--log-format": (),
+}
+
+Command = Callable[..., int | None]
+Flags = Mapping[KeyPath, tuple[str, str]]
 
 
-def settings_options(command: Callable[..., int | None]) -> Callable[..., int | None]:
+def settings_options(command: Command) -> Command:
     """Adds the options. The command gets the ``Loaded`` configuration as first argument."""
+    return _add_options(command, dict.fromkeys(FLAGS, ()), load)
+
+
+def dev_settings_options(command: Command) -> Command:
+    """Like ``settings_options``, for ``perdure dev``.
+
+    A developer's shell often has variables for other programs, so ``PORT`` doesn't move the
+    ingress, and an invalid variable is only a warning.
+    """
+
+    def load_for_dev(file: Path | None, flags: Flags) -> Loaded:
+        environment = {name: text for name, text in os.environ.items() if name != PLATFORM_PORT}
+        return load(file, flags, environment, is_lenient=True)
+
+    return _add_options(command, _DEV_FLAGS, load_for_dev)
+
+
+def engine_processes_option(command: Command) -> Command:
+    """Adds ``--engine-processes`` below ``settings_options``, where it overrides the setting."""
+
+    @functools.wraps(command)
+    def wrapped(loaded: Loaded, engine_processes: int | None, **arguments: object) -> int | None:
+        if engine_processes is not None:
+            before = loaded.sources.get("engine-processes", DEFAULT)
+            if (
+                before.kind is SourceKind.FLAG
+                and loaded.config.engine_processes != engine_processes
+            ):
+                loaded = add_notice(loaded, _overridden(before.name, _ENGINE_PROCESSES))
+            config = replace(loaded.config, engine_processes=engine_processes)
+            source = ValueSource(SourceKind.FLAG, _ENGINE_PROCESSES)
+            sources = {**loaded.sources, "engine-processes": source}
+            loaded = replace(loaded, config=config, sources=sources)
+        return command(loaded, **arguments)
+
+    return click.option(
+        _ENGINE_PROCESSES,
+        "--workers",
+        "engine_processes",
+        type=click.IntRange(1, WORKERS_MAX),
+        help="Number of server processes on this machine, each of which uses one CPU core. "
+        "--workers is the former name; --processes sets the number of workers for a program.  "
+        "[default: 1]",
+    )(wrapped)
+
+
+def add_notice(loaded: Loaded, notice: str) -> Loaded:
+    """Returns the configuration with another warning to log at startup."""
+    return replace(loaded, notices=(*loaded.notices, notice))
+
+
+def _add_options(
+    command: Command,
+    names: Mapping[str, tuple[str, ...]],
+    load_with: Callable[[Path | None, Flags], Loaded],
+) -> Command:
+    """Adds ``--config-file``, ``--set``, and the flags in ``names`` with their former names."""
 
     @functools.wraps(command)
     def wrapped(
         config_file: Path | None, assignments: tuple[str, ...], **arguments: object
     ) -> int | None:
-        given = {name: arguments.pop(_parameter(name)) for name in FLAGS}
+        given = {name: arguments.pop(_parameter(name)) for name in names}
         flags = {FLAGS[name]: (str(raw), name) for name, raw in given.items() if raw is not None}
+        notices = []
         for text in assignments:
-            key, equals, raw = text.partition("=")
+            key, equals, raw = map(str.strip, text.partition("="))
             if not equals:
                 raise click.UsageError(f"--set {text}: write --set key=value")
-            flags[_path(key.strip())] = raw.strip(), f"--set {key.strip()}"
-        return command(load(config_file, flags), **arguments)
+            path = _path(key)
+            if path in flags and flags[path][0] != raw:
+                notices.append(_overridden(flags[path][1], f"a later --set {key}"))
+            flags[path] = raw, f"--set {key}"
+        loaded = functools.reduce(add_notice, notices, load_with(config_file, flags))
+        return command(loaded, **arguments)
 
-    decorated: Callable[..., int | None] = click.option(
+    decorated: Command = click.option(
         "--set",
         "assignments",
         multiple=True,
         metavar="KEY=VALUE",
         help="Sets any setting, such as invoker.abort-timeout=5m. May be repeated.",
     )(wrapped)
-    for name in reversed(FLAGS):
+    for name, former in reversed([*names.items()]):
         setting = SETTINGS[FLAGS[name]]
-        decorated = click.option(name, metavar=setting.kind.name.upper(), help=setting.meaning)(
-            decorated
-        )
+        decorated = click.option(
+            name, *former, _parameter(name), metavar=setting.kind.name.upper(), help=setting.meaning
+        )(decorated)
     return click.option(
         "--config-file",
         type=click.Path(path_type=Path),
@@ -62,27 +145,8 @@ def settings_options(command: Callable[..., int | None]) -> Callable[..., int | 
     )(decorated)
 
 
-def engine_processes_option(command: Callable[..., int | None]) -> Callable[..., int | None]:
-    """Adds ``--engine-processes`` below ``settings_options``, where it overrides the setting."""
-
-    @functools.wraps(command)
-    def wrapped(loaded: Loaded, engine_processes: int | None, **arguments: object) -> int | None:
-        if engine_processes is not None:
-            config = replace(loaded.config, engine_processes=engine_processes)
-            source = ValueSource(SourceKind.FLAG, "--engine-processes")
-            sources = {**loaded.sources, "engine-processes": source}
-            loaded = replace(loaded, config=config, sources=sources)
-        return command(loaded, **arguments)
-
-    return click.option(
-        "--engine-processes",
-        "--workers",
-        "engine_processes",
-        type=click.IntRange(1, WORKERS_MAX),
-        help="Number of server processes on this machine, each of which uses one CPU core. "
-        "--workers is the former name; --processes sets the number of workers for a program.  "
-        "[default: 1]",
-    )(wrapped)
+def _overridden(loser: str, winner: str) -> str:
+    return f"{loser} is ignored: {winner} overrides it"
 
 
 def _parameter(flag: str) -> str:

@@ -9,10 +9,16 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from perdure.cli.browser import ui_url
+from perdure.cli.browser import open_page, ui_url
 from perdure.cli.completion import complete_file
-from perdure.cli.output import print_message, style
+from perdure.cli.config_options import dev_settings_options
+from perdure.cli.dev_settings import configure_dev
+from perdure.cli.output import print_message, print_warning, style
+from perdure.cli.program_options import concurrency_option
 from perdure.core.clock import SystemClock
+from perdure.node.config import resolution
+from perdure.node.config.enums import UiMode
+from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE
 
 if TYPE_CHECKING:  # loaded when it runs: other commands start sooner without it
     from perdure.embed.dev_process import Report, Started
@@ -22,25 +28,17 @@ _MEMORY = "/dev/shm"
 
 @click.command()
 @click.argument("program", metavar="FILE|MODULE[:APP]", shell_complete=complete_file)
-@click.option(
-    "--data",
-    default=Path(".perdure"),
-    show_default=True,
-    type=click.Path(path_type=Path, file_okay=False),
-    help="Folder for the data.",
-)
-@click.option("--ingress", default="127.0.0.1:8080", show_default=True, help="Address for calls.")
-@click.option(
-    "--admin", default="127.0.0.1:9070", show_default=True, help="Address of the admin API."
-)
+@click.option("--open", "is_opened", is_flag=True, help="Open the web UI in a browser.")
+@concurrency_option
 @click.option("--memory", is_flag=True, help="Keep the data only until this stops.")
 @click.option("--no-reload", is_flag=True, help="Run in one process, as debuggers need it.")
 @click.option("--json", "as_json", is_flag=True, help="Print a line of JSON for each version.")
+@dev_settings_options
 def dev(
+    loaded: resolution.Loaded,
     program: str,
-    data: Path,
-    ingress: str,
-    admin: str,
+    is_opened: bool,
+    concurrency: int | None,
     memory: bool,
     no_reload: bool,
     as_json: bool,
@@ -50,19 +48,27 @@ def dev(
     PROGRAM is a file (shop.py) or a module (shop), and may name an App in it (shop:app). After each
     change of its files the new code continues what was running. Before that, it is tried with what
     is in flight, and you see what doesn't fit.
+
+    It has the settings of `perdure up`, except those for clusters, snapshots and metrics. The data
+    is stored in ./.perdure unless you pass --base-dir.
     """
     from perdure.embed.dev import Reloader
     from perdure.embed.dev_process import Options, run_here
-    from perdure.node.config.values import parse_address
 
-    for address in (ingress, admin):
-        try:
-            parse_address(address)
-        except ValueError as error:
-            raise click.ClickException(f"{address!r} is no address: {error}") from None
-    printer = _Printer(as_json, "in memory" if memory else f"{data}/", not no_reload)
-    with _memory_folder() if memory else nullcontext(data) as folder:
-        options = Options(program=program, folder=Path(folder), ingress=ingress, admin=admin)
+    config, notices = configure_dev(loaded, is_in_memory=memory)
+    has_pages = config.ui.mode is not UiMode.OFF
+    if is_opened and not has_pages:
+        notices.append("--open is ignored: ui.mode is off")
+    for notice in notices:
+        print_warning(notice)
+    if concurrency is not None:
+        os.environ[CONCURRENCY_VARIABLE] = str(concurrency)
+    place = "in memory" if memory else f"{config.base_dir}/"
+    printer = _Printer(as_json, place, not no_reload)
+    printer.has_pages, printer.opens_browser = has_pages, is_opened and has_pages
+    with _memory_folder() if memory else nullcontext(config.base_dir) as folder:
+        config = msgspec.structs.replace(config, base_dir=Path(folder))
+        options = Options(program=program, config=config)
         try:
             if no_reload:
                 run_here(options, printer.tell)
@@ -81,6 +87,7 @@ class _Printer:
     def __init__(self, as_json: bool, place: str, is_reloading: bool) -> None:
         self._as_json, self._place, self._is_reloading = as_json, place, is_reloading
         self._is_running = False
+        self.has_pages, self.opens_browser = True, False
         self._clock = SystemClock()
         self._began = self._clock.monotonic()
 
@@ -88,6 +95,9 @@ class _Printer:
         """Prints a report about a version of the program."""
         from perdure.embed.dev_process import Blocked, Failed, Loaded, Started
 
+        if isinstance(report, Started) and self.opens_browser:
+            self.opens_browser = False
+            open_page(ui_url(report.admin_url))
         if self._as_json:
             click.echo(msgspec.json.encode(report))
             return
@@ -120,6 +130,7 @@ class _Printer:
         title = style(f"{', '.join(report.services)} can be called", "green", bold=True)
         kept = "kept when this stops" if self._place.endswith("/") else "gone when this stops"
         changes = ["  Changes of the code are applied at once.", ""] if self._is_reloading else []
+        pages = f"  Web UI   {ui_url(report.admin_url):<32} why something waits or fails"
         return "\n".join(
             [
                 "",
@@ -127,7 +138,7 @@ class _Printer:
                 "",
                 f"  Ingress  {report.ingress_url:<32} call services here",
                 f"  Admin    {report.admin_url:<32} `perdure invocations list` and others use it",
-                f"  Web UI   {ui_url(report.admin_url):<32} why something waits or fails",
+                *([pages] if self.has_pages else []),
                 f"  Data     {self._place:<32} {kept}",
                 "",
                 *([f"  Try      {report.example}"] if report.example else []),

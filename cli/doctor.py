@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 
 import click
+from msgspec.structs import replace
 
 from perdure.cli.admin_client import AdminClient, Document
 from perdure.cli.checks.file_system import check_file_system
@@ -26,6 +27,7 @@ from perdure.core.errors import (
     UnexpectedAnswer,
 )
 from perdure.core.limits import WORKERS_MAX
+from perdure.node.config.ignored_settings import find_ignored, server_mode
 from perdure.node.config.model import Config, advertised
 from perdure.node.config.resolution import Loaded
 from perdure.server.machine_config import needed_processes
@@ -71,7 +73,13 @@ def doctor(
     """
     processes = _processes(loaded.config, workers)
     # Workers share some ports, which gives the same findings.
-    found = worst_first(dict.fromkeys(_examine(loaded.config, processes, admin_url, ca_file)))
+    examined = dict.fromkeys(_examine(loaded.config, processes, admin_url, ca_file))
+    mode = server_mode(replace(loaded.config, engine_processes=len(processes)))
+    ignored = (
+        Finding(Level.NOTE, "settings", each.notice, each.key, "remove the setting")
+        for each in find_ignored(loaded, mode)
+    )
+    found = worst_first([*examined, *ignored])
     if as_json:
         emit_json({"findings": [finding_row(each) for each in found]})
     else:

@@ -28,6 +28,12 @@ def _check_grace(_: click.Context, __: click.Parameter, seconds: float | None) -
     return seconds
 
 
+concurrency_option = click.option(
+    "--concurrency",
+    metavar="N",
+    type=click.IntRange(1),
+    help="Steps that each worker runs at once.  [default: 64 threads, unlimited async steps]",
+)
 _OPTIONS = (
     click.argument(
         "program", metavar="[FILE|MODULE[:APP]]", required=False, shell_complete=complete_file
@@ -44,12 +50,7 @@ _OPTIONS = (
         callback=lambda _, __, values: values or None,
         help="Serve only these services, separated by commas. The others need workers elsewhere.",
     ),
-    click.option(
-        "--concurrency",
-        metavar="N",
-        type=click.IntRange(1),
-        help="Steps that each worker runs at once.  [default: 64 threads, unlimited async steps]",
-    ),
+    concurrency_option,
     click.option(
         "--grace",
         metavar="SECONDS",

@@ -4,7 +4,7 @@ import json
 import os
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -21,17 +21,23 @@ from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import PerdureError
 from perdure.core.limits import LOCK_TIMEOUT_MS
 from perdure.core.unix_sockets import ADMIN_SOCKET
+from perdure.node.config.ignored_settings import Ignored, check_ignored, find_too_late, server_mode
+from perdure.node.config.logging_setup import start_logging
 from perdure.node.config.model import Config
+from perdure.node.config.modes import Mode, Risk
 from perdure.node.config.resolution import DEFAULT, PLATFORM_PORT, Loaded
+from perdure.server.first_start import has_data, restore_single_node
 from perdure.server.handler_processes import HandlerOptions
 from perdure.server.lock_wait import wait_until_unlocked
-from perdure.server.process import run, start_logging
+from perdure.server.process import run
 from perdure.server.ready_info import ReadyInfo
-from perdure.server.workers.worker_config import prepare_workers, process_configs
+from perdure.server.workers.worker_config import prepare_workers, process_configs, worker_count
 from perdure.storage.data_directory import lock_folder
 
 if TYPE_CHECKING:  # only machines with several engine processes load it
     from perdure.server.machine_status import MachineStatus
+
+log = structured_logging.logger("config")
 
 
 def serve(
@@ -45,16 +51,42 @@ def serve(
         PerdureError: they can't start.
     """
     _log_configuration(loaded)
-    config = loaded.config
-    count = config.engine_processes
-    if count > 1 and not config.is_clustered:
-        return _serve_divided(config, on_ready, handlers)
-    configs = process_configs(config, count)
+    config, mode = loaded.config, server_mode(loaded.config)
+    exposure = Risk.DATA if _creates_data(config, mode) else Risk.NONE
+    _warn(check_ignored(loaded, mode, exposure, has_program=handlers is not None))
+
+    def report_ready(infos: list[ReadyInfo]) -> None:
+        _warn(each.notice for each in find_too_late(loaded, infos[0].fixed_settings, mode))
+        on_ready(infos)
+
+    if mode is Mode.PROCESSES:
+        return _serve_divided(config, report_ready, handlers)
+    configs = process_configs(config, config.engine_processes)
     if not all(_wait_for_lock(config, each.base_dir / each.node_name) for each in configs):
         return 0
-    if count == 1:
-        return run(config, lambda info: on_ready([info]), handlers=handlers)
-    return _serve_machine(config, on_ready, handlers)
+    if mode is Mode.SINGLE and (source := config.cluster.restore_from) is not None:
+        if has_data(config):
+            key = "cluster.restore-from"
+            where = loaded.sources.get(key, DEFAULT).name
+            _warn([Ignored(key, where, "the data directory already has data").notice])
+        else:
+            restore_single_node(config, source)
+    if config.engine_processes == 1:
+        return run(config, lambda info: report_ready([info]), handlers=handlers)
+    return _serve_machine(config, report_ready, handlers)
+
+
+def _creates_data(config: Config, mode: Mode) -> bool:
+    """Returns whether this start creates a new node or cluster, as far as it can tell."""
+    if mode is Mode.PROCESSES:
+        return worker_count(config.base_dir) is None
+    first = config.cluster.members[0][0] if config.cluster.members else None
+    return (mode is Mode.SINGLE or first == config.node_name) and not has_data(config)
+
+
+def _warn(notices: Iterable[str]) -> None:
+    for notice in notices:
+        log.warning("config.key.ignored", notice=notice)
 
 
 def _serve_divided(
@@ -101,6 +133,9 @@ def _supervise(
 
     if handlers is not None:
         share = max(handlers.process_count // len(configs), 1)
+        if handlers.count not in (None, total := share * len(configs)):
+            reason = f"each engine process runs the same number of workers, so there are {total}"
+            _warn([f"--processes {handlers.count} is ignored: {reason}"])
         handlers = msgspec.structs.replace(handlers, count=share)
     names = [each.node_name for each in configs]
     work = partial(_run_worker, names=names, handlers=handlers, machine=machine)
@@ -140,11 +175,8 @@ def _wait_for_lock(config: Config, folder: Path) -> bool:
 
 def _log_configuration(loaded: Loaded) -> None:
     start_logging(loaded.config)
-    log = structured_logging.logger("config")
     if loaded.file is not None:
         log.info("config.file.read", file=str(loaded.file))
-    for notice in loaded.notices:
-        log.warning("config.key.ignored", notice=notice)
     address = loaded.config.ingress.bind_address
     if (
         loaded.sources.get("ingress.bind-address", DEFAULT).name == PLATFORM_PORT

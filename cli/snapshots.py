@@ -158,7 +158,7 @@ def restore(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: b
 
     config = loaded.config
     check_not_for_workers(config.base_dir)  # a single node couldn't start there
-    document = find_set(store, set_name)
+    document = find_set(store, set_name or config.cluster.restore_set)
     target = Target(
         folder=config.base_dir / config.node_name,
         cluster=config.cluster_name,
@@ -172,7 +172,8 @@ def restore(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: b
         as_json,
         f"{target.folder} has the state of {set_json(document).created_at}, and nothing that was "
         "recorded later. Before you start the node: make sure that the old one never runs again, "
-        "and set snapshots.destination to another prefix.",
+        "and set snapshots.destination to another prefix. To inspect the data before anything "
+        "runs, start the node with --set read-only=true.",
     )
 
 

@@ -7,7 +7,7 @@ import msgspec
 
 import perdure
 from perdure.cli.browser import open_page, ui_url
-from perdure.cli.config_options import engine_processes_option, settings_options
+from perdure.cli.config_options import add_notice, engine_processes_option, settings_options
 from perdure.cli.output import print_message, style
 from perdure.cli.program_options import program_options
 from perdure.cli.run_node import emit_ready, serve
@@ -40,6 +40,8 @@ def up(
     """
 
     has_pages = loaded.config.ui.mode is not UiMode.OFF
+    if is_opened and not has_pages:
+        loaded = add_notice(loaded, "--open is ignored: ui.mode is off")
 
     def on_ready(infos: list[ReadyInfo]) -> None:
         if as_json:

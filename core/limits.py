@@ -1075,6 +1075,11 @@ DELAY_MS_MAX = 36_500 * 24 * 3600 * 1000
 # --- Admin API ----------------------------------------------------------------------------------
 # Request body. Admin requests are small documents.
 ADMIN_BODY_BYTES_MAX = 2 * MIB
+# Warnings about ignored parts of an admin request. Proxies limit the size of response headers.
+WARNINGS_SENT_MAX = 8
+WARNING_CHARACTERS_MAX = 200
+# So that a client that polls doesn't fill the log, a node remembers what it has logged.
+WARNINGS_LOGGED_MAX = 1000
 # Invocations that one request can change. Each change is a log record.
 BATCH_INVOCATIONS_MAX = 1_000
 # Deployments that one request can remove. All go with one change of the registry.

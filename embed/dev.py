@@ -52,7 +52,8 @@ class Reloader:
 
     def __init__(self, options: Options, on_report: Callable[[Report], None]) -> None:
         """``on_report``: called with the reports about each version."""
-        self._ports = _open_ports(options.ingress, options.admin)
+        ingress, admin = options.config.ingress, options.config.admin
+        self._ports = _open_ports(str(ingress.bind_address), str(admin.bind_address))
         numbers = tuple(port.fileno() for port in self._ports)
         self._options = msgspec.structs.replace(options, ports=numbers)
         self._on_report = on_report

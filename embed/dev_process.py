@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from perdure.core.errors import AddressInUse, DataDirectoryLocked, PerdureError
-from perdure.core.structured_logging import configure
 from perdure.embed.source_times import SourceTimes, is_installed
+from perdure.node.config.logging_setup import start_logging
+from perdure.node.config.model import Config
 
 if TYPE_CHECKING:
     from perdure.sdk.serving.app import App
@@ -37,24 +38,22 @@ _NEEDED = (
     "perdure.server.administration",
 )
 _COMPARE_S = 5.0
-# The messages of the engine name its settings. These options set them here.
+# The engine's messages name settings, for which these flags are shorter.
 _OPTIONS: dict[type[PerdureError], str] = {
-    AddressInUse: "--ingress ADDRESS, --admin ADDRESS",
-    DataDirectoryLocked: "--data FOLDER",
+    AddressInUse: "--ingress-address ADDRESS, --admin-address ADDRESS",
+    DataDirectoryLocked: "--base-dir FOLDER",
 }
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """The program to run, as for ``load_app``, and its addresses, as ``host:port``.
+    """The program to run, as for ``load_app``, and the configuration of its engine.
 
     ``running``: URL of the admin API of the version that runs now. ``ports``: sockets for both
     addresses, which the parent process keeps open between two versions.
     """
 
     program: str
-    folder: Path
-    ingress: str
-    admin: str
+    config: Config
     running: str = ""
     ports: tuple[int, ...] = ()
 
@@ -107,7 +106,6 @@ def main(pipe_number: int, trace_number: int) -> None:
     """
     for number in (pipe_number, trace_number):
         os.set_inheritable(number, False)
-    configure("warning", "pretty")
     if isinstance(sys.stdout, TextIOWrapper):  # what steps print is seen at once, also in a file
         sys.stdout.reconfigure(line_buffering=True)
     for name in _NEEDED:  # while the version before is running
@@ -116,6 +114,7 @@ def main(pipe_number: int, trace_number: int) -> None:
 
     with Connection(pipe_number) as pipe, suppress(EOFError, BrokenPipeError):
         options: Options = pipe.recv()
+        start_logging(options.config)
         for number in options.ports:
             os.set_inheritable(number, False)
         read = SourceTimes(pipe.send)
@@ -140,6 +139,7 @@ def main(pipe_number: int, trace_number: int) -> None:
 
 def run_here(options: Options, on_report: Callable[[Report], None]) -> None:
     """Loads the program in this process, and serves it until Ctrl-C."""
+    start_logging(options.config)
     report = _load(options.program)
     if isinstance(report, Failed):
         on_report(report)
@@ -209,11 +209,11 @@ async def _serve(
     from socket import socket
 
     from perdure.admin.metrics.listener_statistics import Listener
-    from perdure.embed.engine import Embedded
+    from perdure.embed.engine import ConfiguredEngine
     from perdure.sdk.api.resources import close_resources
     from perdure.sdk.serving.sample_call import sample_call
 
-    engine = Embedded(options.folder, app, ingress=options.ingress, admin=options.admin)
+    engine = ConfiguredEngine(options.config, app)
     for name, number in zip((Listener.INGRESS, Listener.ADMIN), options.ports, strict=False):
         engine._shared[name] = socket(fileno=number)
     try:

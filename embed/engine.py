@@ -13,8 +13,10 @@ from msgspec.structs import replace
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core.errors import DataDirectoryLocked
 from perdure.embed.embedded_node import URL, EmbeddedNode
+from perdure.embed.environment import check_environment
 from perdure.embed.thread_runner import ThreadRunner
-from perdure.node.config.model import Config
+from perdure.node.config.model import AdminConfig, Config, IngressConfig
+from perdure.node.config.modes import Risk
 from perdure.node.config.values import parse_address
 from perdure.sdk.api.step_loops import step_loops
 from perdure.sdk.client.async_client import Client
@@ -22,6 +24,7 @@ from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import Unreachable
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.endpoint import Endpoint
+from perdure.server.first_start import has_data
 from perdure.server.host_process import HostProcess
 from perdure.storage.memory import MemoryStorage
 from perdure.web.in_process import InProcessServer
@@ -60,6 +63,9 @@ class Embedded(Client):
         ``127.0.0.1:8080``, at which other programs can call the services, and the command line tool
         works. ``on_failure`` is called if the engine fails, for instance because the disk does.
         After that, calls raise ``Unreachable``.
+
+        A node's settings in the environment aren't applied. They draw a warning, or raise
+        ``InvalidConfiguration`` if ignoring them would lose data or leave a port unprotected.
         """
         app = services[0] if services and isinstance(services[0], App) else App(*services)
         super().__init__(URL, codec=app.payloads)
@@ -69,7 +75,7 @@ class Embedded(Client):
         self._endpoint = Endpoint(app)
         self._endpoint.is_worker = True
         self._engine = EmbeddedNode(
-            _configure(folder, ingress, admin),
+            replace(self._configure(folder, ingress, admin), shutdown_timeout_ms=_CALLS_END_MS),
             InProcessServer(self._endpoint, self._endpoint.on_head),
             wanted,
             HostProcess(storage=MemoryStorage() if folder is None else None),
@@ -190,18 +196,30 @@ class Embedded(Client):
             self.on_failure(self.failure)
         await self._engine.abandon()
 
+    def _configure(
+        self, folder: str | PathLike[str] | None, ingress: str | None, admin: str | None
+    ) -> Config:
+        config = Config() if folder is None else Config(base_dir=Path(folder))
+        exposure = Risk.NONE if folder is not None and has_data(config) else Risk.DATA
+        if ingress is not None:
+            config = replace(config, ingress=IngressConfig(bind_address=parse_address(ingress)))
+            exposure |= Risk.INGRESS
+        if admin is not None:
+            config = replace(config, admin=AdminConfig(bind_address=parse_address(admin)))
+            exposure |= Risk.ADMIN
+        check_environment(exposure)
+        return config
 
-def _configure(
-    folder: str | PathLike[str] | None, ingress: str | None, admin: str | None
-) -> Config:
-    plain = Config()
-    config = replace(plain, shutdown_timeout_ms=_CALLS_END_MS)
-    if folder is not None:
-        config = replace(config, base_dir=Path(folder))
-    if ingress is not None:
-        config = replace(
-            config, ingress=replace(plain.ingress, bind_address=parse_address(ingress))
-        )
-    if admin is not None:
-        config = replace(config, admin=replace(plain.admin, bind_address=parse_address(admin)))
-    return config
+
+class ConfiguredEngine(Embedded):
+    """The engine of ``perdure dev``, which has both ports and a complete configuration."""
+
+    def __init__(self, config: Config, app: App) -> None:
+        self._config = config
+        ingress, admin = config.ingress.bind_address, config.admin.bind_address
+        super().__init__(config.base_dir, app, ingress=str(ingress), admin=str(admin))
+
+    def _configure(
+        self, folder: str | PathLike[str] | None, ingress: str | None, admin: str | None
+    ) -> Config:
+        return self._config

@@ -148,7 +148,21 @@ class Node:
         assert self.workers is not None
         self.workers.on_listening()
         took_ms = round((self._clock.monotonic() - self._started_at) * 1000)
-        return report_ready(self._listeners.urls, self._folder, took_ms, runtime, self.doors)
+        if self.config.read_only:
+            log.warning("node.read_only", advice="restart without `read-only` to resume")
+        fixed = self._fixed_settings(identity)
+        return report_ready(self._listeners.urls, self._folder, took_ms, runtime, self.doors, fixed)
+
+    def _fixed_settings(self, identity: Identity) -> dict[str, str]:
+        """Returns the actual values of the settings that are read only when data is created."""
+        fixed = {"worker.partition-count": str(identity.partition_count)}
+        if self._bootstrapped is not None and self._snapshots is not None:
+            cluster, origin = self._bootstrapped.joined.cluster, self._snapshots.origin
+            fixed["cluster.replication"] = str(cluster.replication)
+            fixed["cluster.partition-replicas"] = str(cluster.partition_replicas)
+            fixed["cluster.restore-from"] = origin.destination if origin else "none"
+            fixed["cluster.restore-set"] = origin.document.name if origin else "none"
+        return fixed
 
     # --- Steps of the start -----------------------------------------------------------------------
 

@@ -18,7 +18,7 @@ from perdure.core.errors import PerdureError
 from perdure.core.limits import REPEATED_SIGNAL_MS
 from perdure.core.output_queue import queue_stderr
 from perdure.core.task_supervisor import Supervisor
-from perdure.node.config.enums import LogColours
+from perdure.node.config.logging_setup import start_logging
 from perdure.node.config.model import Config
 from perdure.node.process_setup import (
     HeapTrimmer,
@@ -140,9 +140,3 @@ async def _start_unless_stopped(
         if explained is None:
             raise
         raise explained from error
-
-
-def start_logging(config: Config) -> None:
-    """Writes log lines in the configured format from now on."""
-    colours = {LogColours.ALWAYS: True, LogColours.NEVER: False}.get(config.log_colours)
-    structured_logging.configure(config.log_level.value, config.log_format.value, colours)

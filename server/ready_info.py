@@ -18,7 +18,10 @@ log = structured_logging.logger("node")
 
 
 class ReadyInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """Addresses of a started node, and how long its start took."""
+    """Addresses of a started node, and how long its start took.
+
+    ``fixed_settings`` has, by key, the values that were fixed when the data was created.
+    """
 
     ingress_url: str
     admin_url: str
@@ -26,6 +29,7 @@ class ReadyInfo(msgspec.Struct, frozen=True, kw_only=True):
     data_directory: Path
     started_in_ms: int
     records_replayed: int
+    fixed_settings: dict[str, str] = {}
 
 
 def report_ready(
@@ -34,6 +38,7 @@ def report_ready(
     took_ms: int,
     runtime: "SingleNodeRuntime | ClusterRuntime",
     doors: Doors,
+    fixed_settings: dict[str, str],
 ) -> ReadyInfo:
     """Logs the start, and what an operator should know of it."""
     boot = runtime.boot_statistics
@@ -44,6 +49,7 @@ def report_ready(
         data_directory=folder,
         started_in_ms=took_ms,
         records_replayed=boot.records_replayed,
+        fixed_settings=fixed_settings,
     )
     log.info(
         "node.started",

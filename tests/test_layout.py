@@ -36,7 +36,7 @@ BELOW = {
 # The folders and loose modules of a room, top to bottom: each may import those below it.
 LAYERS = {
     "server": (
-        *("workers", "process", "lock_wait", "process_signals", "handler_processes"),
+        *("workers", "process", "first_start", "lock_wait", "process_signals", "handler_processes"),
         *("node", "administration", "ready_info"),
         *("host_process", "engine_process", "machine_config", "machine_status"),
         *("listeners", "admin_socket", "preloading"),

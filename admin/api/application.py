@@ -75,7 +75,9 @@ from perdure.admin.api.leader_forwarding import ForwardRequest, partition_of_req
 from perdure.admin.api.openapi.admin_document import api_document
 from perdure.admin.api.payload_response import RANGE
 from perdure.admin.api.permissions import check_invocation, check_request, names_invocation
+from perdure.admin.api.request_fields import check_fields, check_query
 from perdure.admin.api.request_recorder import RequestRecorder, client_address
+from perdure.admin.api.request_warnings import RequestWarnings
 from perdure.admin.api.requests import (
     Chunks,
     Request,
@@ -190,6 +192,7 @@ class AdminApplication:
         config = context.config
         self._context = context
         self._recorder = RequestRecorder(context.audit)
+        self._warnings = RequestWarnings()
         self._gate = context.doors.admin
         self._guard = browser_guard(config)
         self._router: Router[Endpoint] = Router(ROUTES)
@@ -321,12 +324,14 @@ class AdminApplication:
         partition = partition_of_request(
             path, match.parameters, match.query, gateway.partition_count
         )
+        warnings = _check_unread(match, exchange)
         handle = partial(self._handle, match, request, exchange)
         if partition is None:
-            return await handle()
-        return await forwarder.respond(
-            msgspec.structs.replace(request, partition=partition), handle
-        )
+            response = await handle()
+        else:
+            forwarded = msgspec.structs.replace(request, partition=partition)
+            response = await forwarder.respond(forwarded, handle)
+        return self._warnings.attach(match.route, response, warnings)
 
     async def _serve(self, forwarded: ForwardRequest) -> Response:
         """Handles a request that was forwarded to this node, or that it could have forwarded."""
@@ -351,7 +356,8 @@ class AdminApplication:
         )
         try:
             self._check_invocation(caller, match)
-            return await respond(match.route, self._context, request)
+            response = await respond(match.route, self._context, request)
+            return self._warnings.attach(match.route, response, request.warnings)
         except PerdureError as error:
             return error_response(error)
         except Exception as error:  # bulkhead: one request's bug must not take the node down
@@ -401,6 +407,21 @@ class AdminApplication:
         self._gate.throttle.end(caller)
         if not task.cancelled():
             task.result()  # raises a broken invariant, for the event loop's exception handler
+
+
+def _check_unread(match: Match[Endpoint], exchange: Exchange) -> list[str]:
+    """Returns warnings about the parts of a client's request that its endpoint doesn't read.
+
+    Raises:
+        Unprocessable: one of them must not be ignored.
+    """
+    warnings = check_fields(match.route, exchange.body)
+    if match.route.right is Entry.FREE:  # anyone could fill the log, and issuers add parameters
+        return []
+    query = dict(match.query)
+    if exchange.header(b"range") is not None:
+        query.pop(RANGE.name, None)
+    return warnings + check_query(match.route, query)
 
 
 def _forward_request(exchange: Exchange) -> ForwardRequest:

@@ -5,7 +5,6 @@ from typing import Any, TypeVar, Unpack
 
 import msgspec
 
-from perdure.admin.api.body_fields import check_fields
 from perdure.admin.api.job import JobBoard
 from perdure.admin.api.leader_forwarding import LeaderForwarder
 from perdure.admin.api.requests import Request, Response, empty_response, json_response
@@ -66,7 +65,6 @@ EndpointT = TypeVar("EndpointT", bound=Endpoint)
 
 async def respond(route: Route[Endpoint], context: Context, request: Request) -> Response:
     """Has the endpoint of a route handle a request."""
-    check_fields(route, request.body)
     returned = await route.endpoint(context, request)
     if isinstance(returned, Response):
         return returned

@@ -127,6 +127,7 @@ async def register_deployment(context: Context, request: Request) -> Response:
     """Discover and register the services of an endpoint. A known one changes only if forced."""
     body = request.json(Registration)
     endpoint = _endpoint(body)
+    _warn_about_other_kind(request, body, endpoint)
     is_forced = request.version == _FORCING_VERSION if body.force is None else body.force
     known = find_by_address(context.registry.registry, endpoint.address)
     if known is not None and not is_forced:
@@ -185,6 +186,7 @@ async def update_deployment(context: Context, request: Request) -> DeploymentDet
     if _changes_nothing(body):
         return _detail(context, request, known)
     endpoint = _moved(known, body)
+    _warn_about_other_kind(request, body, endpoint)
     found = await context.discovery.discover(endpoint)
     check_services(request.caller, Right.DEPLOY, _names(found.discovered))
     update = Update(
@@ -239,6 +241,15 @@ def _without_secrets(caller: Caller, found: D) -> D:
     if isinstance(found.additional_headers, dict) and not caller.may(Right.OWN):
         found.additional_headers = dict.fromkeys(found.additional_headers, "***")
     return found
+
+
+def _warn_about_other_kind(
+    request: Request, body: Registration | DeploymentUpdate, endpoint: discovery_protocol.Endpoint
+) -> None:
+    if endpoint.function is None:
+        request.ignore("it applies only to an `arn`", assume_role_arn=body.assume_role_arn)
+    else:
+        request.ignore("it applies only to a `uri`", use_http_11=body.use_http_11)
 
 
 def _endpoint(body: Registration) -> discovery_protocol.Endpoint:

@@ -99,6 +99,14 @@ async def put_source(context: Context, request: Request) -> IdentitySource:
             "tls.client-authority-file names their authority"
         )
     if name == PROXY:
+        request.ignore(
+            "it applies only to an issuer",
+            url=body.url,
+            audience=body.audience,
+            jwks_url=body.jwks_url,
+            client_id=body.client_id,
+            scope=body.scope,
+        )
         known = Proxy()
         proxy = Proxy(
             user_header=(body.user_header or known.user_header).lower(),
@@ -109,6 +117,14 @@ async def put_source(context: Context, request: Request) -> IdentitySource:
     else:
         if not body.url or not body.audience:
             raise Unprocessable("an issuer needs `url` and `audience`, as its tokens have them")
+        request.ignore(
+            "it applies only to the proxy",
+            user_header=body.user_header,
+            groups_header=body.groups_header,
+            address_header=body.address_header,
+        )
+        if not body.client_id:
+            request.ignore("it needs `client_id`", scope=body.scope)
         issuer = Issuer(
             url=body.url,
             audience=body.audience,

@@ -55,6 +55,8 @@ for _path, _id in (
         f"{_CALLED_AT}/{_path}",
         right=Right.CALL,
         is_filtered=True,
+        has_raw_body=True,
+        has_raw_query=True,
         returns=(
             Success(200, meaning="The result of the handler, or the invocation that was sent."),
             Success(202, meaning="The invocation was sent."),

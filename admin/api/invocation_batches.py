@@ -81,6 +81,7 @@ def _add_verb(verb: str) -> None:
     )
     async def endpoint(context: Context, request: Request) -> Response:
         body = request.json(InvocationBatch)
+        warn_about_deployment(request, verb, body.deployment)
         viewer = acting_viewer(request.caller)
         return json_response(
             200, await apply_verb(context, verb, body.deployment, _parse_targets(body), viewer)
@@ -89,6 +90,12 @@ def _add_verb(verb: str) -> None:
 
 for _verb in (*VERBS, _RESUME, _RESTART, _START):
     _add_verb(_verb)
+
+
+def warn_about_deployment(request: Request, verb: str, deployment: str | None) -> None:
+    """Warns if a deployment is given for a verb that doesn't choose one."""
+    if verb not in (_RESUME, _RESTART):
+        request.ignore(f"it applies only to {_RESUME} and {_RESTART}", deployment=deployment)
 
 
 def acting_viewer(caller: Caller) -> Caller | None:

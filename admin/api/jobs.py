@@ -10,7 +10,7 @@ from typing import Annotated, cast
 import msgspec
 
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.invocation_batches import acting_viewer, apply_verb
+from perdure.admin.api.invocation_batches import acting_viewer, apply_verb, warn_about_deployment
 from perdure.admin.api.invocation_filter import CREATED_BEFORE, FILTERS, SERVICE, STATUS, filter_of
 from perdure.admin.api.invocation_json import Invocation
 from perdure.admin.api.invocation_listing import (
@@ -121,6 +121,7 @@ async def create_job(context: Context, request: Request) -> Response:
         return await context.forwarder.forward(
             ForwardRequest(0, "POST", _JOBS_AT, request.content_type, None, request.body, caller)
         )
+    warn_about_deployment(request, body.verb, body.deployment)
     query, viewer = _query(context, body), acting_viewer(request.caller)
     preview = await _preview(context, body, query, viewer)
     if body.dry_run:

@@ -67,6 +67,11 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     headers: Headers = []
     caller: Caller = ANONYMOUS
     address: str = ""
+    warnings: list[str] = []
+
+    def ignore(self, reason: str, **fields: object) -> None:
+        """Warns about those of the fields that have a value, which the endpoint won't use."""
+        self.warnings.extend(f"`{name}` is ignored: {reason}" for name in fields if fields[name])
 
     def json(self, shape: type[T]) -> T:
         """Decodes the body as JSON of a type.

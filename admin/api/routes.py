@@ -56,7 +56,8 @@ class Route(Generic[E_co]):
     responses. ``errors``: statuses of errors besides those that any
     request may get. ``id``: the operation's id, by default the endpoint's name. ``only``: the one
     version of the API that has the route. ``summary``: by default the first line of the endpoint's
-    docstring.
+    docstring. ``has_raw_body``, ``has_raw_query``: the endpoint passes it on, so it has no unknown
+    fields.
     """
 
     method: str
@@ -66,6 +67,8 @@ class Route(Generic[E_co]):
     right: Right | Entry
     is_filtered: bool = False
     body: type | None = None
+    has_raw_body: bool = False
+    has_raw_query: bool = False
     query: tuple[Parameter[Any], ...] = ()
     returns: type | tuple[Success, ...] = ()
     errors: tuple[int, ...] = ()
@@ -96,6 +99,8 @@ class RouteOptions(TypedDict, total=False):
     right: Required[Right | Entry]
     is_filtered: bool
     body: type
+    has_raw_body: bool
+    has_raw_query: bool
     query: tuple[Parameter[Any], ...]
     returns: type | tuple[Success, ...]
     errors: tuple[int, ...]

@@ -53,6 +53,7 @@ for _path, _endpoint, _id in (
         "POST",
         f"/internal/services/{{service}}/serdes/{_path}",
         right=Right.READ,
+        has_raw_body=True,
         query=(DEPLOYMENT,),
         meaning="The converted payload.",
         errors=(400, 404, 500),

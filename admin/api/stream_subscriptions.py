@@ -346,6 +346,11 @@ async def put_stream_subscription(context: Context, request: Request) -> Respons
         spec = read_spec(wanted, root_of(name), find_problem, lambda verb, stream: None)
     except Refusal as error:
         raise BadRequest(str(error)) from error
+    request.ignore(
+        f"the type {wanted.type} doesn't use it",
+        webhook=wanted.webhook and not spec.url,
+        wake_stream=wanted.wake_stream and not spec.wake_stream,
+    )
     address = f"{context.ingress_url.rstrip('/')}{PREFIX}{quote(key)}"
     answer = await service.call(key, "put", Creation(spec, address))
     _check(answer)

@@ -64,6 +64,12 @@ async def put_webhook(context: Context, request: Request) -> WebhookSummary:
     context.gateway.check_version(BOOK, "webhooks")
     name, settings = request.parameters["name"], request.json(WebhookSettings)
     webhook = make_webhook(name, settings, context.registry.catalogue, context.clock.now_ms())
+    if settings.verify is not Scheme.HMAC:
+        request.ignore(
+            "it applies only to the scheme hmac",
+            digest=settings.digest is not Digest.SHA256,
+            encoding=settings.encoding is not Encoding.HEX,
+        )
     try:
         for place in webhook.secrets:
             secret = read_secret(place).reveal()

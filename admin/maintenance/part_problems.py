@@ -221,8 +221,8 @@ PARTS = {
     "read-only": Part(
         _read_only,
         "{} is in read-only mode",
-        "take the final snapshot with `perdure snapshots create --final`, or restart the node "
-        "without the setting `read-only`",
+        "when you have inspected the data or taken the final snapshot, restart the node without "
+        "the setting `read-only`",
     ),
     "sources": Part(
         _sources,

@@ -28,10 +28,13 @@ def load(
     config_file: Path | None = None,
     flags: Mapping[KeyPath, tuple[str, str]] | None = None,
     environment: Mapping[str, str] | None = None,
+    *,
+    is_lenient: bool = False,
 ) -> Loaded:
     """Returns the effective configuration.
 
     Without ``config_file``, ``PERDURE_CONFIG`` or else ``RESTATE_CONFIG`` names the file.
+    ``is_lenient`` is passed to ``resolve``.
 
     Raises:
         InvalidConfiguration: a key is unknown, or a value is not allowed.
@@ -41,7 +44,8 @@ def load(
     named = variables.get(f"{OWN_PREFIX}CONFIG") or variables.get(f"{FOREIGN_PREFIX}CONFIG")
     path = config_file or (Path(named) if named else None)
     file = read_file(path) if path is not None else None
-    return _read_zone(replace(resolve(file, variables, flags or {}), file=path))
+    loaded = resolve(file, variables, flags or {}, is_lenient=is_lenient)
+    return _read_zone(replace(loaded, file=path))
 
 
 def read_file(path: Path) -> File:
@@ -64,8 +68,11 @@ def read_file(path: Path) -> File:
 def _read_zone(loaded: Loaded) -> Loaded:
     """Takes ``cluster.zone`` from ``cluster.zone-file``, unless it is set."""
     cluster = loaded.config.cluster
-    if cluster.zone is not None or cluster.zone_file is None:
+    if cluster.zone_file is None:
         return loaded
+    if cluster.zone is not None:
+        notice = "cluster.zone-file is ignored: cluster.zone overrides it"
+        return replace(loaded, notices=(*loaded.notices, notice))
     try:
         text = read_text(cluster.zone_file).strip()
         zone = NAME.parse(text) if text else None

@@ -7,6 +7,7 @@ from inspect import cleandoc
 
 from perdure.node.config import durations, values
 from perdure.node.config.model import TABLES, Setting, settings
+from perdure.node.config.modes import ALL_NODES, PLACES, Applies, describe_conditions
 from perdure.node.config.restate_keys import CONSEQUENCES, TRANSLATIONS
 
 _HEAD = f"""# Configuration
@@ -18,7 +19,7 @@ A node starts without any configuration. Values come from four sources; later on
 1. the defaults below;
 2. a TOML file, named by `--config-file` or `PERDURE_CONFIG`;
 3. environment variables: `PERDURE_` and the key, with `__` between table and name, and `_` for `-`;
-4. flags of `perdure server` and `perdure up`.
+4. flags of `perdure server`, `perdure up` and `perdure dev`.
 
 `perdure config` prints every value in effect and its source. With an unknown key or a value that
 isn't allowed, the node doesn't start: the error names the key, the file, the line and the allowed
@@ -44,6 +45,14 @@ The same settings as variables: `PERDURE_BASE_DIR=/var/lib/perdure`,
 `PERDURE_INGRESS__ADVERTISED_ADDRESS=https://calls.example.com`,
 `PERDURE_INVOKER__ADDITIONAL_REQUEST_HEADERS='x-tenant=blue'`.
 Values in quotes, brackets or braces are read as TOML.
+
+Files may be in UTF-8, or in UTF-16 with a byte order mark. This includes keys, certificates and
+any other file that a setting refers to.
+
+A setting that has no effect, such as `cluster.replication` on a single node, draws a warning at
+startup. Each entry below lists the cases. If ignoring a setting would lose data or leave a port
+unprotected, the node refuses to start instead. `perdure run` and `Embedded` apply no settings, and
+warn about any that they find in the environment.
 
 Types of values:
 
@@ -96,10 +105,22 @@ def _section(title: str, meaning: str, rows: list[Setting]) -> str:
     for row in rows:
         default = row.kind.show(row.default)
         lines.append(
-            f"\n### `{row.key}`\n\n{row.meaning}\n\n"
+            f"\n### `{row.key}`\n\n{row.meaning}\n\n{_limitations(row.applies)}"
             f"Default `{default}` · {_allowed_values(row)} · `{row.variable}`\n"
         )
     return "".join(lines)
+
+
+def _limitations(applies: Applies) -> str:
+    """Returns a paragraph about the cases in which a setting has no effect, if there are any."""
+    cases = [PLACES[mode] for mode in ALL_NODES.modes & ~applies.modes]
+    if applies.needs:
+        cases.append(f"without {describe_conditions(applies.needs)}")
+    if applies.unless:
+        cases.append(f"with {describe_conditions(applies.unless)}")
+    if not applies.with_program:
+        cases.append("on a node that runs a program")
+    return f"No effect {'; '.join(cases)}.\n\n" if cases else ""
 
 
 def _allowed_values(row: Setting) -> str:

@@ -5,6 +5,7 @@ Each value keeps its source. Errors name the key, the source and what is allowed
 reads the sources.
 """
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
 from pathlib import Path
@@ -15,14 +16,15 @@ from msgspec.structs import replace
 
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.secret import mask_credentials
+from perdure.core.variables import CONFIG_VARIABLE, is_node_variable
 from perdure.node.config.model import TABLES, Config, Setting, settings
+from perdure.node.config.modes import Risk
 from perdure.node.config.restate_keys import (
     TRANSLATIONS,
     KeyPath,
     Precedence,
     consequence,
     is_ignored,
-    is_platform_variable,
     is_setting_variable,
 )
 from perdure.node.config.value_types import Json
@@ -32,19 +34,6 @@ OWN_PREFIX = "PERDURE_"
 FOREIGN_PREFIX = "RESTATE_"
 PLATFORM_PORT = "PORT"
 """The variable in which hosting platforms pass the port that they route to."""
-# Variables with our prefix that aren't settings: the configuration file, and those of the commands.
-NOT_SETTINGS = frozenset(
-    {
-        "CONFIG",
-        "ADMIN_URL",
-        "INGRESS_URL",
-        "AUTH_TOKEN",
-        "CA_FILE",
-        "CONCURRENCY",
-        "HOSTNAME",
-        "ZONE",
-    }
-)
 
 SETTINGS: dict[KeyPath, Setting] = {setting.path: setting for setting in settings()}
 _INGRESS: KeyPath = ("ingress", "bind-address")
@@ -57,6 +46,8 @@ _LISTENERS: tuple[KeyPath, ...] = (
 # A node belongs to a cluster if one of these is set.
 _CLUSTER_KEYS: tuple[KeyPath, ...] = (("cluster", "members"), ("etcd", "endpoints"))
 
+# In such a variable, Kubernetes puts a URL. A bare number must come from a user.
+_PORT_VARIABLE = r"PERDURE_([A-Z]+__?)?(?<!SERVICE_)PORT"
 _TOML_ENDS = frozenset({'""', "''", "[]", "{}"})
 
 
@@ -88,12 +79,16 @@ class File(msgspec.Struct, frozen=True):
 
 
 class Loaded(msgspec.Struct, frozen=True):
-    """The configuration with the source of each value, and ``notices`` to log at the start."""
+    """The configuration with the source of each value, and ``notices`` to log at the start.
+
+    ``given`` has the keys that were set directly, rather than derived from another setting.
+    """
 
     config: Config
     sources: Mapping[str, ValueSource]
     notices: tuple[str, ...] = ()
     file: Path | None = None
+    given: frozenset[str] = frozenset()
 
     def rows(self) -> Iterator[tuple[Setting, object, ValueSource]]:
         """Yields every setting with its value and source, in the order of ``settings()``."""
@@ -135,25 +130,34 @@ class _Layers(msgspec.Struct):
 
 
 def resolve(
-    file: File | None, environment: Mapping[str, str], flags: Mapping[KeyPath, tuple[str, str]]
+    file: File | None,
+    environment: Mapping[str, str],
+    flags: Mapping[KeyPath, tuple[str, str]],
+    *,
+    is_lenient: bool = False,
 ) -> Loaded:
     """Returns the effective configuration. ``flags``: value and name of each flag, by key path.
+
+    With ``is_lenient``, an invalid variable is only a notice, unless ignoring it is a risk.
 
     Raises:
         InvalidConfiguration: a key is unknown, or a value is not allowed.
     """
     layers = _Layers()
+    if is_lenient:
+        environment = _without_invalid(layers, environment)
     if file is not None:
         _apply_file(layers, file)
     _apply_environment(layers, environment)
     for path, (raw, name) in flags.items():
         layers.put(SETTINGS[path], raw, SETTINGS[path].key, ValueSource(SourceKind.FLAG, name))
+    given = frozenset(layers.sources)
     has_ingress_address = _INGRESS in layers.values
     _apply_bind_ip(layers)
     if not has_ingress_address:
         _apply_platform_port(layers, environment.get(PLATFORM_PORT, "").strip())
     _check_listeners(layers)
-    return Loaded(_build(layers.values), layers.sources, tuple(layers.notices))
+    return Loaded(build_config(layers.values), layers.sources, tuple(layers.notices), given=given)
 
 
 # --- File ---------------------------------------------------------------------------------------
@@ -162,6 +166,8 @@ def resolve(
 def _apply_file(layers: _Layers, file: File) -> None:
     from perdure.node.config.toml_lines import lines_of_keys  # most nodes have no file
 
+    if not file.text.strip():
+        layers.notices.append(f"{file.name} is empty, so it sets nothing")
     lines = lines_of_keys(file.text)
     own: dict[KeyPath, ValueSource] = {}
     for path, written, raw in sorted(
@@ -228,11 +234,28 @@ def _apply_environment(layers: _Layers, environment: Mapping[str, str]) -> None:
                 f"{'.'.join(path)} ({name}) is not a setting{_nearest(path)}"
             )
     for name in sorted(environment):
+        if re.fullmatch(_PORT_VARIABLE, name) and environment[name].isdigit():
+            layers.notices.append(f"{name} is ignored: a port is part of a bind-address setting")
         meant = name.upper()
         if name.startswith(OWN_PREFIX) or not meant.startswith(OWN_PREFIX):
             continue
         if _path_of(meant.removeprefix(OWN_PREFIX)) in SETTINGS:
             layers.notices.append(f"{name} is ignored: write {meant}")
+
+
+def _without_invalid(layers: _Layers, environment: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables that can be applied, and adds a notice for each of the others."""
+    valid = dict(environment)
+    risky = {each.variable for each in SETTINGS.values() if each.applies.risk is not Risk.NONE}
+    for name, text in sorted(environment.items()):
+        try:
+            _apply_environment(_Layers(), {name: text})
+        except InvalidConfiguration as error:
+            if name in risky:
+                raise
+            layers.notices.append(f"{name} is ignored: {error.message}")
+            del valid[name]
+    return valid
 
 
 def _variables(
@@ -248,7 +271,7 @@ def _variables(
 
 
 def _is_own_setting(stem: str) -> bool:
-    return stem not in NOT_SETTINGS and not is_platform_variable(stem)
+    return is_node_variable(stem) and OWN_PREFIX + stem != CONFIG_VARIABLE
 
 
 def _path_of(stem: str) -> KeyPath:
@@ -346,7 +369,8 @@ def _check_listeners(layers: _Layers) -> None:
         used[address] = setting.key
 
 
-def _build(found: Mapping[KeyPath, object]) -> Config:
+def build_config(found: Mapping[KeyPath, object]) -> Config:
+    """Returns the configuration with these parsed values, and defaults for the others."""
     top: dict[str, Any] = {}
     tables: dict[str, dict[str, Any]] = {name: {} for name in TABLES}
     for path, value in found.items():

@@ -9,6 +9,7 @@ from enum import IntEnum
 
 import msgspec
 
+from perdure.core.variables import is_platform_variable
 from perdure.node.config.value_types import BOOLEAN
 
 KeyPath = tuple[str, ...]
@@ -211,10 +212,6 @@ _CLIENT_VARIABLES = (
     r"(ADMIN_URL|INGRESS_URL|HOST|HOST_SCHEME|AUTH_TOKEN|ENVIRONMENT|EDITOR|CONFIG|CLI_\w+|API_\w+"
     r"|IDENTITY_\w+|LOGGING|JOURNAL_\w+|CORE_\w+)"
 )
-# Variables that Kubernetes sets for a service with the name of the prefix, such as PERDURE_PORT.
-_PLATFORM_VARIABLES = (
-    r"(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_[0-9]+_(TCP|UDP|SCTP)(_\w+)?)"
-)
 
 
 def is_ignored(path: KeyPath) -> bool:
@@ -238,8 +235,3 @@ def consequence(path: KeyPath) -> str:
 def is_setting_variable(stem: str) -> bool:
     """True if ``RESTATE_<stem>`` is a setting of a server, not of a client or the platform."""
     return not re.fullmatch(_CLIENT_VARIABLES, stem, re.ASCII) and not is_platform_variable(stem)
-
-
-def is_platform_variable(stem: str) -> bool:
-    """True if Kubernetes sets such a variable for a service with the name of the prefix."""
-    return re.fullmatch(_PLATFORM_VARIABLES, stem, re.ASCII) is not None

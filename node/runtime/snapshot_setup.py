@@ -139,7 +139,7 @@ class NodeSnapshots:
         self, config: Config, context: SnapshotContext, origin: RestoredFrom | None
     ) -> None:
         self.scheduler: SnapshotScheduler | None = None
-        self._origin = origin
+        self.origin = origin
         self._config = config
         self._context = context
         self._copies_folder = context.folder / COPIES_FOLDER
@@ -247,7 +247,7 @@ class NodeSnapshots:
         fingerprint = self._context.identity.fingerprint
         if self._store is not None:
             sources.append(SnapshotStore(store=self._store, fingerprint=fingerprint.hex()))
-        origin = self._origin
+        origin = self.origin
         if origin is not None:
             source = msgspec.structs.replace(self._config.snapshots, destination=origin.destination)
             store = open_store(source)

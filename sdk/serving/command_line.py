@@ -10,7 +10,7 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
 from importlib.util import find_spec
@@ -28,6 +28,7 @@ from perdure.core.limits import (
 from perdure.core.memory import parse_memory
 from perdure.core.output_queue import queue_stderr
 from perdure.core.supervisor_link import Report, SupervisorLink
+from perdure.core.variables import find_node_variables
 from perdure.core.worker_group import WorkerFailed, WorkerGroup, WorkerOptions
 from perdure.proto.supervision import FREEZE_LIMIT_PATH, ISOLATE_PATH, IsolationRequest
 from perdure.sdk.api.resources import close_resources
@@ -44,11 +45,15 @@ from perdure.sdk.serving.recycling import RecyclingEndpoint
 from perdure.web.exchange import Exchange
 
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+_HOST, _PORT = "127.0.0.1", 9080
 _FAILED, _INTERRUPTED = 1, 130
 
 
 class _Formatter(argparse.ArgumentDefaultsHelpFormatter):
-    """Writes the usage like the server's commands."""
+    """Writes the usage like the server's commands, and omits defaults of None."""
+
+    def _get_help_string(self, action: argparse.Action) -> str | None:
+        return action.help if action.default is None else super()._get_help_string(action)
 
     def add_usage(
         self,
@@ -72,6 +77,11 @@ def run(arguments: Sequence[str]) -> int:
         if options.connect is None:
             return _fail("--zone needs --connect")
         os.environ[ZONE_VARIABLE] = options.zone
+    if options.worker is None and options.lifeline is None:  # a supervisor has already warned
+        for notice in _find_ignored(options):
+            print(f"warning: {notice}", file=sys.stderr)
+    options.host = _HOST if options.host is None else options.host
+    options.port = _PORT if options.port is None else options.port
     if options.concurrency is not None:
         os.environ[CONCURRENCY_VARIABLE] = str(options.concurrency)  # child processes inherit it
     # The first process of a container ignores signals without a handler.
@@ -100,6 +110,20 @@ def run(arguments: Sequence[str]) -> int:
     return 0
 
 
+def _find_ignored(options: argparse.Namespace) -> Iterator[str]:
+    """Yields a notice for each flag and variable that has no effect."""
+    if options.connect is None:
+        unused = {"--name": options.name, "--version": options.version}
+        unused |= {"--replace": options.replace or None, ZONE_VARIABLE: os.getenv(ZONE_VARIABLE)}
+        reason = "it needs --connect"
+    else:
+        unused = {"--bind-ip (--host)": options.host, "--port": options.port}
+        reason = "with --connect, workers open no port"
+    yield from (f"{name} is ignored: {reason}" for name in unused if unused[name] is not None)
+    if names := find_node_variables(os.environ):
+        yield f"`perdure run` starts no node, so it ignores {', '.join(names)}"
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         "perdure run",
@@ -112,8 +136,17 @@ def _parser() -> argparse.ArgumentParser:
         metavar="FILE|MODULE[:APP]",
         help="a file (shop.py) or a module (shop); it may name an App in it (shop:app)",
     )
-    parser.add_argument("--host", default="127.0.0.1", help="address to listen at")
-    parser.add_argument("--port", default=9080, type=_at_least(int, 0), help="port; 0: a free one")
+    parser.add_argument(
+        "--bind-ip",
+        "--host",
+        dest="host",
+        metavar="HOST",
+        type=_host,
+        help=f"address to listen at, or * for all of IPv4 (default: {_HOST})",
+    )
+    parser.add_argument(
+        "--port", type=_at_least(int, 0), help=f"port, or 0 for a free one (default: {_PORT})"
+    )
     parser.add_argument(
         "--connect",
         metavar="URL",
@@ -136,7 +169,13 @@ def _parser() -> argparse.ArgumentParser:
         "--zone", help="with --connect: the workers' zone, whose nodes prefer them (PERDURE_ZONE)"
     )
     parser.add_argument(
-        "--workers", default=1, type=_at_least(int, 1), help="number of worker processes"
+        "--processes",
+        "--workers",
+        dest="workers",
+        metavar="N",
+        default=1,
+        type=_at_least(int, 1),
+        help="number of worker processes",
     )
     _add_worker_options(parser)
     return parser
@@ -186,6 +225,10 @@ def _at_least(kind: type[int] | type[float], least: int) -> Callable[[str], floa
         return number
 
     return parse
+
+
+def _host(text: str) -> str:
+    return "0.0.0.0" if text == "*" else text
 
 
 def _memory(text: str) -> int:
@@ -262,6 +305,8 @@ async def _supervise(options: argparse.Namespace, group: WorkerGroup) -> None:
         structured_logging.configure("info", "pretty")
         if listeners:
             _announce(options, listeners[0].getsockname()[1], services)
+        elif options.json:
+            print(json.dumps({"services": services}), flush=True)
 
     stopped, loop = _watch_signals(), asyncio.get_running_loop()
     try:

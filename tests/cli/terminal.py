@@ -44,7 +44,9 @@ class Terminal:
 
     def type(self, *arguments: str, answer: str | None = "") -> Done:
         """Runs a command. ``answer`` is the input for its question; None: stdin is closed."""
-        stdin = io.StringIO(answer) if answer is not None else None
+        stdin = None
+        if answer is not None:
+            stdin = io.TextIOWrapper(io.BytesIO(answer.encode()), encoding="utf-8")
         self._monkeypatch.setattr("sys.stdin", stdin)
         self._capture.readouterr()
         code = run(list(arguments))

@@ -21,6 +21,7 @@ from tests.ports import free_port
 
 from perdure import App, Service
 from perdure.embed import dev_process
+from perdure.node.config.model import Config
 
 _DEADLINE_S = 60.0
 _PROGRAM = """
@@ -331,7 +332,7 @@ def test_event_loop_is_idle_while_a_version_stops(monkeypatch: pytest.MonkeyPatc
     pipe, parent = Pipe()
     with pipe, parent:
         parent.send(dev_process.STOP)
-        options = dev_process.Options(program="", folder=Path(), ingress="", admin="")
+        options = dev_process.Options(program="", config=Config())
         asyncio.run(
             dev_process._serve_until_closed(App(Service("Once", elsewhere=True)), options, pipe)
         )

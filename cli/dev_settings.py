@@ -1,0 +1,41 @@
+"""Derives the configuration of ``perdure dev`` from the usual flags, variables and file."""
+
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from perdure.node.config.enums import LogLevel
+from perdure.node.config.ignored_settings import Ignored, check_ignored
+from perdure.node.config.model import Config
+from perdure.node.config.modes import Mode, Risk
+from perdure.node.config.resolution import Loaded, SourceKind, build_config
+from perdure.server.first_start import has_data
+
+_FOLDER = Path(".perdure")
+
+
+def configure_dev(loaded: Loaded, *, is_in_memory: bool) -> tuple[Config, list[str]]:
+    """Returns the engine's configuration, and notices about the settings that it ignores.
+
+    Raises:
+        InvalidConfiguration: ignoring a setting would lose data.
+    """
+    values = {
+        each.path: value for each, value, _ in loaded.rows() if Mode.DEV in each.applies.modes
+    }
+    config = build_config(values)
+    if "log-level" not in loaded.given:
+        config = replace(config, log_level=LogLevel.WARNING)
+    notices = []
+    source = loaded.sources.get("base-dir")
+    if source is None or source.kind is not SourceKind.FLAG or is_in_memory:
+        config = replace(config, base_dir=_FOLDER)
+        # The environment may be a server's, whose invocations must not run unfinished code.
+        reason = "`perdure dev` uses a server's data directory only with --base-dir"
+        if source is not None:
+            reason = "it has no effect with --memory" if is_in_memory else reason
+            notices.append(Ignored("base-dir", source.name, reason).notice)
+    exposure = Risk.INGRESS | Risk.ADMIN
+    if is_in_memory or not has_data(config):
+        exposure |= Risk.DATA
+    return config, [*check_ignored(loaded, Mode.DEV, exposure), *notices]

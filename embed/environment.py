@@ -1,0 +1,31 @@
+"""Reports the settings in the environment, none of which an embedded engine applies."""
+
+import os
+
+from perdure.core.errors import UnreadableConfiguration
+from perdure.core.variables import CONFIG_VARIABLE, find_node_variables
+from perdure.node.config.modes import Mode, Risk
+from perdure.sdk.own_log import log
+
+
+def check_environment(exposure: Risk) -> None:
+    """Logs a warning for each setting.
+
+    Raises:
+        InvalidConfiguration: ignoring one would lose data or open access.
+    """
+    environment = {name: os.environ[name] for name in find_node_variables(os.environ)}
+    if not environment:
+        return
+    from perdure.node.config.ignored_settings import check_ignored
+    from perdure.node.config.loader import load
+
+    try:
+        loaded = load(environment=environment, is_lenient=True)
+    except UnreadableConfiguration as error:
+        log.warning("An embedded engine ignores settings: %s", error.message)
+        for name in (CONFIG_VARIABLE, "PERDURE_CLUSTER__ZONE_FILE"):
+            environment.pop(name, None)
+        loaded = load(environment=environment, is_lenient=True)
+    for notice in check_ignored(loaded, Mode.EMBEDDED, exposure):
+        log.warning("%s", notice)

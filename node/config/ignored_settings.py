@@ -1,0 +1,95 @@
+"""Finds the settings that were given but have no effect on this start. Pure."""
+
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+from perdure.core.errors import InvalidConfiguration
+from perdure.node.config.model import Config, Setting
+from perdure.node.config.modes import PLACES, Mode, Risk, describe_conditions
+from perdure.node.config.resolution import Loaded
+
+_EMPTY = (None, (), False)
+
+
+class Ignored(msgspec.Struct, frozen=True):
+    """A setting without effect. ``risk`` is what that endangers, considering its value."""
+
+    key: str
+    source: str
+    reason: str
+    risk: Risk = Risk.NONE
+
+    @property
+    def notice(self) -> str:
+        return f"{self.key} ({self.source}) is ignored: {self.reason}"
+
+
+def server_mode(config: Config) -> Mode:
+    """Returns the mode in which ``perdure up`` and ``perdure server`` run a configuration."""
+    if config.is_clustered:
+        return Mode.CLUSTER
+    return Mode.PROCESSES if config.engine_processes > 1 else Mode.SINGLE
+
+
+def find_ignored(loaded: Loaded, mode: Mode, *, has_program: bool = False) -> Iterator[Ignored]:
+    """Yields the given settings that have no effect. Those that ask for nothing don't count."""
+    rows = list(loaded.rows())
+    texts = {each.key: each.kind.show(value) for each, value, _ in rows if value not in _EMPTY}
+    for setting, value, source in rows:
+        is_default = value == setting.default
+        if setting.key not in loaded.given or (is_default and value in _EMPTY):
+            continue
+        if reason := _find_reason(setting, mode, texts, has_program):
+            is_harmless = is_default or setting.kind.show(value) == "open"
+            risk = Risk.NONE if is_harmless else setting.applies.risk
+            yield Ignored(setting.key, source.name, reason, risk)
+
+
+def check_ignored(
+    loaded: Loaded, mode: Mode, exposure: Risk, *, has_program: bool = False
+) -> list[str]:
+    """Returns all notices for the start of a node.
+
+    ``exposure`` has ``DATA`` if the node would start empty, and the ports that it opens.
+
+    Raises:
+        InvalidConfiguration: ignoring a setting would lose data or open access.
+    """
+    found = list(find_ignored(loaded, mode, has_program=has_program))
+    for each in found:
+        if risk := each.risk & exposure:
+            danger = "start without its data" if Risk.DATA in risk else "leave a port unprotected"
+            raise InvalidConfiguration(
+                f"{each.key} ({each.source}) can't be applied: {each.reason}. Ignoring it would "
+                f"make the node {danger}. Remove the setting if that is what you want"
+            )
+    return [*loaded.notices, *(each.notice for each in found)]
+
+
+def find_too_late(loaded: Loaded, fixed: Mapping[str, str], mode: Mode) -> Iterator[Ignored]:
+    """Yields the given settings that differ from the ``fixed`` values of existing data."""
+    for setting, value, source in loaded.rows():
+        actual = fixed.get(setting.key)
+        is_wanted = setting.key in loaded.given and value is not None
+        is_read = actual is not None and mode in setting.applies.modes
+        if is_wanted and is_read and actual != setting.kind.show(value):
+            reason = f"it applies only to new data, and the existing data has {actual}"
+            yield Ignored(setting.key, source.name, reason)
+
+
+def _find_reason(setting: Setting, mode: Mode, texts: Mapping[str, str], has_program: bool) -> str:
+    def holds(condition: str) -> bool:
+        key, _, start = condition.partition("=")
+        return key in texts and texts[key].startswith(start)
+
+    applies = setting.applies
+    if mode not in applies.modes:
+        return f"it has no effect {PLACES[mode]}"
+    if applies.needs and not any(map(holds, applies.needs)):
+        return f"it needs {describe_conditions(applies.needs)}"
+    if obstacles := tuple(filter(holds, applies.unless)):
+        return f"it has no effect with {describe_conditions(obstacles)}"
+    if has_program and not applies.with_program:
+        return "it has no effect on a node that runs a program: use --grace"
+    return ""

@@ -1,0 +1,11 @@
+"""Applies the log settings to this process."""
+
+from perdure.core import structured_logging
+from perdure.node.config.enums import LogColours
+from perdure.node.config.model import Config
+
+
+def start_logging(config: Config) -> None:
+    """Writes log lines in the configured format from now on."""
+    colours = {LogColours.ALWAYS: True, LogColours.NEVER: False}.get(config.log_colours)
+    structured_logging.configure(config.log_level.value, config.log_format.value, colours)
