@@ -5,7 +5,7 @@ import os
 from perdure.core.errors import UnreadableConfiguration
 from perdure.core.variables import CONFIG_VARIABLE, find_node_variables
 from perdure.node.config.modes import Mode, Risk
-from perdure.sdk.own_log import log
+from perdure.sdk.own_log import log as _log
 
 
 def check_environment(exposure: Risk) -> None:
@@ -23,9 +23,9 @@ def check_environment(exposure: Risk) -> None:
     try:
         loaded = load(environment=environment, is_lenient=True)
     except UnreadableConfiguration as error:
-        log.warning("An embedded engine ignores settings: %s", error.message)
+        _log.warning("An embedded engine ignores settings: %s", error.message)
         for name in (CONFIG_VARIABLE, "PERDURE_CLUSTER__ZONE_FILE"):
             environment.pop(name, None)
         loaded = load(environment=environment, is_lenient=True)
     for notice in check_ignored(loaded, Mode.EMBEDDED, exposure):
-        log.warning("%s", notice)
+        _log.warning("%s", notice)

@@ -14,7 +14,7 @@ _DEADLINE_SECONDS = 60.0
 _PROGRAM = """
 import os
 from pathlib import Path
-from perdure import Service, step
+from perdure import Schedule, Service, step
 
 effects = Service("Effects")
 
@@ -26,7 +26,7 @@ def touch(name: str) -> None:
 async def delayed() -> None:
     await touch("delayed")
 
-@effects.handler(schedule="every 1s")
+@effects.handler(schedule=Schedule(every="1s"))
 async def scheduled() -> None:
     await touch("scheduled")
 """
@@ -42,7 +42,7 @@ def servers(tmp_path: Path) -> Iterator[list[ServerProcess]]:
         effects.mkdir()
     yield found
     for server in found:
-        server.kill()
+        server.close()
 
 
 async def _start(server: ServerProcess) -> None:

@@ -92,7 +92,7 @@ def test_workers_and_embedded_engines_report_each_setting(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     options = _parser().parse_args(["shop.py"])
-    monkeypatch.setattr("perdure.embed.environment.log.handlers", [caplog.handler])
+    monkeypatch.setattr("perdure.embed.environment._log.handlers", [caplog.handler])
     refused = set()
     for key, setting in _SETTINGS.items():
         caplog.clear()
