@@ -57,7 +57,7 @@ class AccessStore:
         self._register = BEFORE_DOORS
         self._from_file = Access()
         # The ports that stay closed if the file is empty. At startup, it may have closed either.
-        self._closed_by_file = _DOORS
+        self._closed_by_file: tuple[Port, ...] = _DOORS
         self.file_problem = ""
         """Why the present access file isn't in effect; empty if it is."""
         # Returns when the other nodes know a change. A single node has none.

@@ -5,12 +5,11 @@ step's thread would keep a broken connection forever. Nothing here imports Djang
 program has done so.
 """
 
-import logging
 import sys
 from collections.abc import Coroutine
 from typing import Any
 
-_log = logging.getLogger("perdure.handlers")
+from perdure.sdk.own_log import log as _log
 
 
 def is_django_used() -> bool:
