@@ -253,7 +253,7 @@ def test_used_port_is_named_with_the_option_for_another(tmp_path: Path) -> None:
         command += ["--admin", "127.0.0.1:0"]
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert done.returncode == 1
-    assert address in done.stderr and "--ingress ADDRESS" in done.stderr
+    assert address in done.stderr and "--ingress-address ADDRESS" in done.stderr
 
 
 _STEPS = """
