@@ -23,7 +23,8 @@ ones for handlers without `await`.
 _GROUPS = {
     "Declaring": "Service Object Workflow handler Options state State mapping promise App "
     "register_type",
-    "Steps": "step StepOptions Retry current_step CurrentStep resource create_step_table",
+    "Steps": "step StepOptions Retry current_step CurrentStep resource create_step_table "
+    "step_table prune_step_table",
     "In handlers": "awakeable resolve reject signal now sleep_until rng uuid4 changed invocation "
     "running stream logger Saga",
     "Calls of handlers": "Handler Call Sent Started Rewind",

@@ -26,6 +26,7 @@ _MODULES = {
     "tests/ui/test_scripts.py": Suite.CHECK,
     "tests/ui/*": Suite.UI,
     "tests/kafka/*": Suite.ALL,
+    "tests/once/*": Suite.ALL,
     "tests/postgres/*": Suite.ALL,
     # The agent frameworks take seconds to import, in every worker.
     "tests/ai/*": Suite.ALL,

@@ -91,7 +91,7 @@ FENCES = {
     "jwt": ("node/access/tokens.py", "node/invoker/request_identity.py", "sdk/serving/identity.py"),
     "confluent_kafka": ("node/sources/kafka.py", "node/sources/kafka_properties.py"),
     "aws_msk_iam_sasl_signer": ("node/sources/aws_msk.py",),
-    "psycopg": ("node/sources/postgres.py",),
+    "psycopg": ("node/sources/postgres.py", "sdk/api/once/psycopg.py"),
     "sqlalchemy": ("sdk/api/once/sqlalchemy.py",),
     "django": (
         "sdk/api/django_connections.py",

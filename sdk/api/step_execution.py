@@ -30,7 +30,7 @@ from perdure.proto.supervision import RunningStep
 from perdure.sdk import strict_mode
 from perdure.sdk.api.current_step import running_step
 from perdure.sdk.api.django_connections import is_django_used, run_like_request
-from perdure.sdk.api.once.transactions import Record, Recorded, current_record
+from perdure.sdk.api.once.transactions import Record, Recorded, TasksUnsent, current_record
 from perdure.sdk.api.step_attempt import StepAttempt
 from perdure.sdk.api.step_loops import run_on, step_loops
 from perdure.sdk.errors import (
@@ -39,6 +39,7 @@ from perdure.sdk.errors import (
     PauseForPeople,
     RetryLater,
     StepFailed,
+    TerminalError,
 )
 from perdure.sdk.options import to_seconds
 from perdure.sdk.own_log import log as _log
@@ -120,6 +121,8 @@ class StepExecution:
     _is_progress_due = False
     _attempt: StepAttempt | None = None
     _live: LiveSteps | None = None
+    _record: Record | None = None  # of the latest attempt of a `once` step
+    _may_have_run = False  # a `once` step, in an earlier attempt of the invocation
 
     def __init__(
         self,
@@ -150,6 +153,8 @@ class StepExecution:
         self._task: asyncio.Task[None] | None = None
         self.outcome: bytes | Failure | None = None
         self._early: Callable[[], Any] | None = None  # returns what the function already has
+        if step.is_once:  # it starts only after its announcement is recorded
+            self._may_have_run = invocation.journal.has_completion(self.completion - 1)
         live = invocation.steps.live
         earlier = live.steps.get(self.completion) if live is not None else None
         if earlier is not None and earlier.history != self.history:
@@ -336,6 +341,9 @@ class StepExecution:
         if self._step.is_once:
             id = f"{self._start.name}/{self._start.seed:x}/{self.completion}"
             record = Record(id, self.name, self._encode_in_transaction, attempt.begin_commit)
+            earlier, self._record = self._record, record
+            record.may_be_committed = earlier.may_be_committed if earlier else self._may_have_run
+            record.send_failures = earlier.send_failures if earlier else 0
             current_record.set(record)
         on_try(self._start.name, self.name)
 
@@ -381,15 +389,16 @@ class StepExecution:
                 raised = caught
                 if self._is_cancelled:
                     return None
-                result = find_result(caught, options.final, is_replayed=False)
+                is_last = retry.tries is not None and tries >= retry.tries
+                cause = self._pause_if_in_doubt(caught, is_last)
+                result = find_result(cause, options.final, is_replayed=False)
                 if result is not None:
                     return to_failure(result)
-                error = without_results(caught, options.final, is_replayed=False)
+                error = without_results(cause, options.final, is_replayed=False)
                 fault = find_fault(error)
-                is_last = retry.tries is not None and tries >= retry.tries
                 if retry.is_mistake(fault) and (is_last or tries >= TRIES_OF_MISTAKES):
                     error = fault = self._ask_for_correction(error, tries)
-                is_last = is_last and not isinstance(fault, PauseForPeople)
+                is_last = is_last and not isinstance(fault, PauseForPeople | TasksUnsent)
                 subject = f"step {self.name} of {self._start.name}"
                 log_fault(subject, error, is_passing=tries == 1 and not is_last, is_last=is_last)
                 if is_last:
@@ -411,6 +420,22 @@ class StepExecution:
                     drop_tracebacks(raised)
             if self._invocation.is_over:
                 return None
+
+    def _pause_if_in_doubt(self, error: BaseException, is_last: bool) -> BaseException:
+        """Replaces an error that would fail a ``once`` step, if the step may have committed."""
+        record = self._record
+        if record is None or not (record.is_used and record.may_be_committed):
+            return error
+        if isinstance(error, TerminalError | PauseForPeople | TasksUnsent):
+            return error
+        if not is_last and find_result(error, self._step.options.final, is_replayed=False) is None:
+            return error
+        made = NeedsCorrection(
+            f"step {self.name} may have committed, and its row couldn't be read: "
+            f"{describe_error(error)}. Resume the invocation when the database is available"
+        )
+        made.__cause__ = error
+        return made
 
     @property
     def _fails_by_crashing(self) -> bool:

@@ -44,7 +44,8 @@ if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Workflow as Workflow
     from perdure.sdk.api.handlers import handler as handler
     from perdure.sdk.api.mappings import mapping as mapping
-    from perdure.sdk.api.once.transactions import create_step_table as create_step_table
+    from perdure.sdk.api.once.table import create_step_table as create_step_table
+    from perdure.sdk.api.once.table import step_table as step_table
     from perdure.sdk.api.promises import promise as promise
     from perdure.sdk.api.resources import resource as resource
     from perdure.sdk.api.sagas import Saga as Saga
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
     from perdure.sdk.client.async_client import Client as Client
     from perdure.sdk.client.started import Rewind as Rewind
     from perdure.sdk.client.started import Started as Started
+    from perdure.sdk.client.step_pruning import prune_step_table as prune_step_table
     from perdure.sdk.client.sync_client import SyncClient as SyncClient
     from perdure.sdk.errors import AccessRefused as AccessRefused
     from perdure.sdk.errors import InvocationPaused as InvocationPaused
@@ -85,7 +87,7 @@ _MODULES = {
     "sdk.api.gathering": "Gather",
     "sdk.api.handlers": "Handler Object Service Workflow handler",
     "sdk.api.mappings": "mapping",
-    "sdk.api.once.transactions": "create_step_table",
+    "sdk.api.once.table": "create_step_table step_table",
     "sdk.api.promises": "promise",
     "sdk.api.resources": "resource",
     "sdk.api.sagas": "Saga",
@@ -94,6 +96,7 @@ _MODULES = {
     "sdk.api.steps": "step",
     "sdk.client.async_client": "Client",
     "sdk.client.started": "Rewind Started",
+    "sdk.client.step_pruning": "prune_step_table",
     "sdk.client.sync_client": "SyncClient",
     "sdk.errors": "AccessRefused InvocationPaused OutsideHandler OutsideStep PauseForPeople "
     "RetryLater StepFailed TerminalError Unreachable",

@@ -62,7 +62,7 @@ def test_second_try_waits_for_the_first(database: Database) -> None:
 
 
 def test_statements_of_the_page(database: Database) -> None:
-    create, delete = re.findall(r"```sql\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    (create,) = re.findall(r"```sql\n(.*?)```", PAGE.read_text(), re.DOTALL)
 
     async def count(_: Any) -> int:
         return 1
@@ -79,6 +79,5 @@ def test_statements_of_the_page(database: Database) -> None:
         db.execute("drop table if exists perdure_steps")
         db.execute(create)
         asyncio.run(run())
-        assert db.execute(delete).rowcount == 0
-        db.execute("update perdure_steps set created_at = created_at - interval '91 days'")
-        assert db.execute(delete).rowcount == 1
+        indexes = db.execute("select 1 from pg_indexes where tablename = 'perdure_steps'")
+        assert indexes.rowcount == 2  # `create_step_table` has recognized that of the page

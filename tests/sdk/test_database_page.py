@@ -13,7 +13,7 @@ PAGE = Path(__file__).parents[2] / "docs/python/databases.md"
 @pytest.mark.slow
 def test_page_works_as_written(tmp_path: Path) -> None:
     blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
-    names = ("shop", "create_tables", "excerpt", "test_shop")  # the third is an excerpt
+    names = ("shop", "create_tables", "pruning", "opener", "test_shop")  # two are only excerpts
     for name, block in zip(names, blocks, strict=True):
         (tmp_path / f"{name}.py").write_text(block)
     for command in (["create_tables.py"], ["-m", "pytest", "-W", "error", "test_shop.py"]):

@@ -6,13 +6,14 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, nullcontext, suppress
+from contextvars import Context
 from pathlib import Path
 from threading import Barrier
 from typing import Any
 
 import pytest
-from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy import NullPool, create_engine, event, text
 from sqlalchemy.ext.asyncio import (
     AsyncEngine,
     AsyncSession,
@@ -21,7 +22,16 @@ from sqlalchemy.ext.asyncio import (
 )
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
 
-from perdure import Retry, Service, TerminalError, create_step_table, resource, step, sync
+from perdure import (
+    PauseForPeople,
+    Retry,
+    Service,
+    TerminalError,
+    create_step_table,
+    resource,
+    step,
+    sync,
+)
 from perdure.sdk.api.once.transactions import Record, Recorded, current_record, in_transaction
 from perdure.testing import Durable, Stuck
 
@@ -244,7 +254,7 @@ def test_session_refuses_a_commit(durable: Durable) -> None:
     async def use_session() -> None:
         await commit()
 
-    with pytest.raises(TerminalError, match=r"remove `commit\(\)` from it"):
+    with pytest.raises(Stuck, match=r"calls `commit\(\)`.*Remove that call"):
         _ = durable.run(use_session).result
     assert read("id") == read("id", "perdure_steps") == []
 
@@ -259,9 +269,96 @@ def test_commit_of_the_function_pauses_the_invocation(durable: Durable) -> None:
     async def use_connection() -> None:
         await commit()
 
-    with pytest.raises(Stuck, match=r"has committed its transaction itself.*Remove the commit"):
+    with pytest.raises(Stuck, match=r"runs COMMIT.*Remove that call"):
         _ = durable.run(use_connection).result
-    assert calls == ["commit"]
+    assert (calls, read("id", "perdure_steps")) == (["commit"], [])
+
+
+def test_caught_rollback_is_retried_before_it_pauses(durable: Durable) -> None:
+    """The cause may have been a deadlock, which the next attempt doesn't run into."""
+
+    @step(once=connect)
+    def lose(db: sqlite3.Connection, item: str, losses: int) -> None:
+        calls.append(item)
+        for _ in range(2 if calls.count(item) <= losses else 1):
+            with suppress(sqlite3.IntegrityError):
+                db.execute("insert or rollback into orders (item) values (?)", [item])
+        db.execute("insert into orders (item) values (?)", [f"more {item}"])
+
+    @shop.handler
+    async def lose_transaction(item: str, losses: int) -> None:
+        await lose(item, losses)
+
+    assert durable.run(lose_transaction, "tea", 2).result is None
+    with pytest.raises(Stuck, match="rolled back, closed or aborted"):
+        _ = durable.run(lose_transaction, "milk", 3).result
+    assert sorted(read("item")) == ["more tea", "tea"]
+
+
+@pytest.mark.parametrize("options", [{"retry": Retry(tries=1)}, {"final": OSError}])
+def test_step_in_doubt_pauses_instead_of_failing(durable: Durable, options: Any) -> None:
+    """The commit succeeds, but its response is lost, and the database goes down."""
+    outage = list[bool]()
+
+    class Vanishing(sqlite3.Connection):
+        def commit(self) -> None:
+            super().commit()
+            outage.append(True)
+            raise OSError("the connection is lost")
+
+    def connect_unless_down() -> sqlite3.Connection:
+        if outage:
+            raise OSError("the database is down")
+        return sqlite3.connect(files[-1], factory=Vanishing)
+
+    @step(once=connect_unless_down, **options)
+    def note(db: sqlite3.Connection) -> None:
+        db.execute(_INSERT.format("tea")).fetchall()
+
+    @Service("Doubts", elsewhere=True).handler
+    async def main() -> None:
+        await note()
+
+    with pytest.raises(Stuck, match=r"may have committed.*connection is lost"):
+        _ = durable.run(main).result
+    assert read("item") == ["tea"]
+    with pytest.raises(TerminalError, match="the database is down"):  # it has never connected
+        _ = durable.run(main).result
+
+
+def test_error_after_the_commit_is_only_logged(
+    durable: Durable, caplog: pytest.LogCaptureFixture
+) -> None:
+    @step(once=sessions, retry=Retry(tries=1))
+    def note(db: Session) -> int:
+        event.listen(db, "after_commit", lambda _: 1 / 0)
+        found: int = db.execute(text(_INSERT.format("tea"))).scalar_one()
+        return found
+
+    @shop.handler
+    async def fail_after_commit() -> int:
+        return await note()
+
+    assert durable.run(fail_after_commit).result == 1
+    assert read("item") == ["tea"]
+    assert "ZeroDivisionError" in caplog.text
+
+
+def test_shared_connection_is_refused() -> None:
+    """The second step would commit half of the first one."""
+
+    def run(id: str, function: Any) -> Any:
+        current_record.set(Record(id, id, str.encode, lambda: None))
+        return in_transaction(function, lambda: nullcontext(shared))()
+
+    def first(db: sqlite3.Connection) -> str:
+        with pytest.raises(PauseForPeople, match="another step is using its connection"):
+            Context().run(run, "second", lambda _: "second")
+        return "first"
+
+    with closing(connect()) as shared:
+        assert run("first", first) == Recorded(b"first")
+    assert read("id", "perdure_steps") == ["first"]
 
 
 def test_wrong_connections_are_refused() -> None:

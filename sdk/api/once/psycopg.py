@@ -1,49 +1,126 @@
-"""Connections of psycopg, which needs no import: what is called here belongs to its objects."""
+"""The adapter for connections of psycopg 3."""
 
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager
+from functools import cache
 from typing import Any
 
+import psycopg
+from psycopg.pq import TransactionStatus
+from psycopg.rows import tuple_row
 
-class Database:
-    """A plain ``Connection`` of psycopg."""
+from perdure.sdk.api.once.database import Database, Result, fill, resolve
+from perdure.sdk.api.once.guard import Guard
 
-    binary = "bytea"
-
-    def __init__(self, connection: Any) -> None:
-        self.arguments = (connection,)
-        self._connection = connection
-
-    def transaction(self) -> AbstractContextManager[Any]:
-        made: AbstractContextManager[Any] = self._connection.transaction()
-        return made
-
-    def execute(self, statement: str, *values: Any) -> Any:
-        cursor = self._connection.cursor(row_factory=_as_tuple)
-        cursor.execute(_fill(statement, values), values or None)
-        return cursor.fetchone() if cursor.description else None
+_ENDED = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
+_guards: dict[Any, Guard] = {}  # by connection
 
 
-class AsyncDatabase(Database):
-    """An ``AsyncConnection`` of psycopg."""
+class PsycopgDatabase(Database):
+    """A ``Connection`` or an ``AsyncConnection``."""
 
-    def transaction(self) -> AbstractAsyncContextManager[Any]:  # type: ignore[override]
-        made: AbstractAsyncContextManager[Any] = self._connection.transaction()
-        return made
+    dialect = "postgresql"
 
-    async def execute(self, statement: str, *values: Any) -> Any:
-        cursor = self._connection.cursor(row_factory=_as_tuple)
-        await cursor.execute(_fill(statement, values), values or None)
-        return await cursor.fetchone() if cursor.description else None
+    def __init__(self, opened: Any, name: str, is_step: bool) -> None:
+        super().__init__(opened, name, is_step)
+        self.arguments = (opened,)
+        self.connection = opened
+        self._block = AsyncExitStack()
+
+    async def begin(self) -> None:
+        self.claim(self.connection)
+        # This is only a savepoint if the opener has run a statement.
+        await _enter(self._block, self.connection.transaction())
+
+    async def execute(self, statement: str, *values: Any) -> Result:
+        connection = self.connection
+        is_async = isinstance(connection, psycopg.AsyncConnection)
+        # The user's kind of cursor may have other placeholders.
+        kind = psycopg.AsyncCursor if is_async else psycopg.Cursor
+        cursor = kind(connection, row_factory=tuple_row)
+        async with AsyncExitStack() as stack:
+            if connection.pgconn.pipeline_status:  # the end of a nested pipeline waits for results
+                await _enter(stack, connection.pipeline())
+            # PgBouncer may not support prepared statements.
+            query = fill(statement, "%s", values)
+            await resolve(cursor.execute(query, values or None, prepare=False))
+        rows = await resolve(cursor.fetchall()) if cursor.description else []
+        return Result(rows, cursor.rowcount)
+
+    @contextmanager
+    def watch(self, guard: Guard) -> Iterator[None]:
+        connection, factory = self.connection, self.connection.cursor_factory
+        _guards[connection], connection.cursor_factory = guard, _guarded(factory)
+        try:
+            yield
+        finally:
+            connection.cursor_factory = factory
+            del _guards[connection]
+
+    def is_open(self) -> bool:
+        return self.connection.pgconn.transaction_status not in _ENDED
+
+    async def commit(self) -> None:
+        await self._block.aclose()
+        await self._end_outer("commit")
+
+    async def end(self) -> None:
+        if self._claimed is not None:
+            try:
+                await self._block.__aexit__(psycopg.Rollback, psycopg.Rollback(), None)
+            finally:
+                await self._end_outer("rollback")
+
+    async def _end_outer(self, verb: str) -> None:
+        """Ends the transaction that the opener has begun, if there is one."""
+        if self.connection.pgconn.transaction_status == TransactionStatus.IDLE:
+            return
+        try:
+            await resolve(getattr(self.connection, verb)())
+        except psycopg.ProgrammingError as error:
+            if error.sqlstate is not None:
+                raise
+            if self.is_step:  # the opener is in a `transaction()` block, which may never commit
+                await self.execute(verb)
+
+
+def find_class(opened: Any, is_async: bool) -> type[Database] | None:
+    kind = psycopg.AsyncConnection if is_async else psycopg.Connection
+    return PsycopgDatabase if isinstance(opened, kind) else None
 
 
 def enter(connection: Any) -> Any:
     return connection
 
 
-def _fill(statement: str, values: tuple[Any, ...]) -> str:
-    return statement.format(*["%s"] * len(values)) if values else statement
+async def _enter(stack: AsyncExitStack, context: Any) -> None:
+    if hasattr(context, "__aenter__"):
+        await stack.enter_async_context(context)
+    else:
+        stack.enter_context(context)
 
 
-def _as_tuple(_: Any) -> Any:
-    """Replaces a row factory of the user."""
-    return tuple
+@cache
+def _guarded(factory: Any) -> Any:
+    """Returns a kind of cursor that shows its statements to the guard."""
+
+    class GuardedCursor(factory):  # type: ignore[misc]
+        def execute(self, query: Any, *args: Any, **kwargs: Any) -> Any:
+            _check(self.connection, query)
+            return super().execute(query, *args, **kwargs)
+
+        def executemany(self, query: Any, *args: Any, **kwargs: Any) -> Any:
+            _check(self.connection, query)
+            return super().executemany(query, *args, **kwargs)
+
+    return GuardedCursor
+
+
+def _check(connection: Any, query: Any) -> None:
+    if (guard := _guards.get(connection)) is None:
+        return
+    if hasattr(query, "as_string"):
+        query = query.as_string(connection)
+    elif hasattr(query, "strings"):  # a template string
+        query = "?".join(query.strings)
+    guard.check(query.decode(errors="replace") if isinstance(query, bytes) else str(query))

@@ -1,77 +1,185 @@
-"""Sessions and connections of SQLAlchemy."""
+"""The adapter for sessions and connections of SQLAlchemy."""
 
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+import sys
+from collections.abc import Callable
 from typing import Any
 
-from sqlalchemy import event, text
-from sqlalchemy.orm import Session
+import sqlalchemy as sa
+from sqlalchemy import event
+from sqlalchemy.orm import Session, scoped_session
 
-_BINARY = {"postgresql": "bytea", "mysql": "longblob", "mariadb": "longblob"}
+from perdure.sdk.api.once.database import TABLE, Database, Refused, Result
+from perdure.sdk.api.once.guard import CONTROLS, current_guard
+from perdure.sdk.api.once.sqlite import begin_writing
 
-
-class Database:
-    """A ``Session`` or ``Connection``."""
-
-    def __init__(self, session: Any) -> None:
-        self.arguments = (session,)
-        self._session = session
-
-    @property
-    def binary(self) -> str:
-        bind = self._session.get_bind() if hasattr(self._session, "get_bind") else self._session
-        return _BINARY.get(bind.dialect.name, "blob")
-
-    @contextmanager
-    def transaction(self) -> Iterator[None]:
-        with self._session.begin(), _without_commit(self._session):
-            yield
-
-    def execute(self, statement: str, *values: Any) -> Any:
-        return _first(self._session.execute(*_named(statement, values)))
+_AUTOCOMMIT = (
+    "its connection is in autocommit mode, so it has no transaction. Give `once` an engine with "
+    'another isolation level, such as `engine.execution_options(isolation_level="SERIALIZABLE")`'
+)
+_SEVERAL_BINDS = (
+    "its session has no database, or several and no default. Pass the engine that the step writes "
+    "to as the session's `bind`"
+)
+# A session that routes statements chooses its primary database for this one.
+_WRITE = sa.update(sa.table(TABLE))
 
 
-class AsyncDatabase(Database):
-    """An ``AsyncSession`` or ``AsyncConnection``."""
+class SqlAlchemyDatabase(Database):
+    """A ``Session`` or a ``Connection``."""
 
-    @asynccontextmanager
-    async def transaction(self) -> AsyncIterator[None]:  # type: ignore[override]
-        async with self._session.begin():
-            with _without_commit(self._session):
-                yield
+    def __init__(self, opened: Any, name: str, is_step: bool) -> None:
+        super().__init__(opened, name, is_step)
+        self.arguments = (opened,)
+        self._opened = _unscoped(opened)
+        self._owner = self._opened  # the synchronous session or connection
+        self._transaction: Any = None
+        self._driver: Any = None
 
-    async def execute(self, statement: str, *values: Any) -> Any:
-        return _first(await self._session.execute(*_named(statement, values)))
+    def begin(self) -> None:
+        owner = self._owner
+        if not owner.in_transaction():
+            owner.begin()
+        self.connection = owner
+        if isinstance(owner, Session):
+            self.connection = owner.connection(bind_arguments={"bind": self._find_bind()})
+        pooled = self.connection.connection
+        self.claim(pooled.dbapi_connection)
+        self._transaction = self.connection.get_transaction()
+        self._driver = pooled.driver_connection
+        name = self.connection.dialect.name
+        self.dialect = "mysql" if name == "mariadb" else name
+        if self.is_step and self._is_autocommit(pooled.dbapi_connection):
+            raise Refused(self.name, _AUTOCOMMIT)
+        if self.is_step and self.dialect == "sqlite":
+            begin_writing(self, self._driver)
+
+    def execute(self, statement: str, *values: Any) -> Result:
+        names = [f"value{number}" for number in range(len(values))]
+        filled = statement.format(*(f":{name}" for name in names)) if values else statement
+        result = self.connection.execute(sa.text(filled), dict(zip(names, values, strict=True)))
+        return Result(result.all(), 0) if result.returns_rows else Result([], result.rowcount)
+
+    def is_open(self) -> bool:
+        if not self._transaction.is_active or self.connection.invalidated:
+            return False
+        return self.dialect != "sqlite" or bool(self._driver.in_transaction)
+
+    def flush(self, id: str) -> None:
+        if isinstance(self._owner, Session):
+            self._owner.flush()
+
+    def commit(self) -> None:
+        self._owner.commit()
+        if self._has_outer_transaction():
+            self.connection.commit()
+
+    def end(self) -> None:
+        if self._claimed is not None:
+            self._owner.rollback()
+            if self._has_outer_transaction():
+                self.connection.rollback()
+
+    def _has_outer_transaction(self) -> bool:
+        """A session that has joined the transaction of a connection doesn't end it."""
+        return self.is_step and bool(self._transaction.is_active)
+
+    def _find_bind(self) -> Any:
+        try:
+            return self._owner.get_bind(clause=_WRITE)
+        except sa.exc.UnboundExecutionError:
+            attributes = vars(self._owner)  # SQLAlchemy 2.0 keeps `binds` private
+            binds = {*attributes.get("binds", attributes.get("_Session__binds", {})).values()}
+        if len(binds) != 1:
+            raise Refused(self.name, _SEVERAL_BINDS)
+        return binds.pop()
+
+    def _is_autocommit(self, connection: Any) -> bool:
+        if self.dialect == "sqlite":
+            # An explicit BEGIN works in every mode, but `autocommit=True` disables `commit()`.
+            if self._driver.in_transaction:
+                return False
+            self.execute("begin")
+            connection.rollback()
+            if not self._driver.in_transaction:
+                return False
+            self.execute("rollback")
+            return True
+        if hasattr(self._driver, "get_autocommit"):
+            return bool(self._driver.get_autocommit())
+        return getattr(connection, "autocommit", False) in (True, 1)
+
+
+class AsyncSqlAlchemyDatabase(SqlAlchemyDatabase):
+    """An ``AsyncSession`` or an ``AsyncConnection``."""
+
+    def __init__(self, opened: Any, name: str, is_step: bool) -> None:
+        super().__init__(opened, name, is_step)
+        self._owner = getattr(self._opened, "sync_session", None) or self._opened.sync_connection
+
+    async def run(self, method: Callable[..., Any], *arguments: Any) -> Any:
+        return await self._opened.run_sync(lambda _: method(*arguments))
+
+
+def find_class(opened: Any, is_async: bool) -> type[Database] | None:
+    opened = _unscoped(opened)
+    if is_async:
+        return AsyncSqlAlchemyDatabase if hasattr(opened, "run_sync") else None
+    return SqlAlchemyDatabase if isinstance(opened, Session | sa.Connection) else None
 
 
 def enter(session: Any) -> Any:
     return session
 
 
-@contextmanager
-def _without_commit(session: Any) -> Iterator[None]:
-    """Refuses that the function of a step commits the transaction. It may use savepoints."""
-    session = getattr(session, "sync_session", session)
-    if not isinstance(session, Session):  # a connection, which has no event for it
-        yield
+def define_table(metadata: Any, index: str, schema: str | None) -> Any:
+    """Returns the table that ``create_step_table`` creates, as a part of this metadata."""
+    from sqlalchemy.dialects.mysql import LONGBLOB  # importing a dialect is slow
+
+    schema = schema or metadata.schema
+    if (known := metadata.tables.get(f"{schema}.{TABLE}" if schema else TABLE)) is not None:
+        return known
+    binary = sa.LargeBinary().with_variant(LONGBLOB(), "mysql", "mariadb")
+    now = sa.text("current_timestamp")
+    return sa.Table(
+        TABLE,
+        metadata,
+        sa.Column("id", sa.String(200), primary_key=True),
+        sa.Column("name", sa.Text, nullable=False),
+        sa.Column("result", binary),
+        sa.Column("created_at", sa.TIMESTAMP, nullable=False, server_default=now),
+        sa.Index(index, "created_at"),
+        schema=schema,
+        mysql_engine="InnoDB",
+        mariadb_engine="InnoDB",
+    )
+
+
+def _unscoped(opened: Any) -> Any:
+    extension = sys.modules.get("sqlalchemy.ext.asyncio")  # it can't be imported without greenlet
+    kinds = (scoped_session, extension.async_scoped_session) if extension else (scoped_session,)
+    return opened() if isinstance(opened, kinds) else opened
+
+
+def _on_statement(connection: Any, _cursor: Any, statement: str, *_: Any) -> None:
+    guard = current_guard()
+    if guard is None:
         return
-    event.listen(session, "before_commit", _refuse_commit)
-    try:
-        yield
-    finally:
-        event.remove(session, "before_commit", _refuse_commit)
+    if connection is guard.database.connection:
+        guard.check(statement)
+    else:
+        dialect = connection.dialect.name.replace("mariadb", "mysql")
+        place = f"another connection (database {connection.engine.url.database!r})"
+        guard.check_other(statement, dialect, place)
 
 
-def _refuse_commit(session: Any) -> None:
-    if not session.in_nested_transaction():
-        raise RuntimeError("the step commits when its function returns: remove `commit()` from it")
+def _on_commit(connection: Any, *_: Any) -> None:
+    guard = current_guard()
+    if guard is not None and connection is guard.database.connection:
+        # After an error here, SQLAlchemy returns the connection to its pool without a rollback.
+        connection.connection.rollback()
+        guard.refuse(CONTROLS.format("calls `commit()`"))
 
 
-def _named(statement: str, values: tuple[Any, ...]) -> tuple[Any, dict[str, Any]]:
-    names = [f"value{number}" for number in range(len(values))]
-    filled = statement.format(*(f":{name}" for name in names)) if values else statement
-    return text(filled), dict(zip(names, values, strict=True))
-
-
-def _first(result: Any) -> Any:
-    return result.first() if result.returns_rows else None
+# These apply to all engines, because a step may write through any of them.
+event.listen(sa.engine.Engine, "before_cursor_execute", _on_statement)
+event.listen(sa.engine.Engine, "commit", _on_commit)

@@ -1,41 +1,94 @@
-"""Connections of the module ``sqlite3``."""
+"""The adapter for connections of the module ``sqlite3``."""
 
+import sqlite3
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 from typing import Any
 
+from perdure.sdk.api.once.database import Database, Refused, Result, fill
+from perdure.sdk.api.once.guard import CONTROLS, Guard
 
-class Database:
-    """A ``sqlite3.Connection``, in any mode of transactions."""
+_LEGACY_CONTROL = -1  # sqlite3.LEGACY_TRANSACTION_CONTROL, from Python 3.12 on
 
-    binary = "blob"
 
-    def __init__(self, connection: Any) -> None:
-        self.arguments = (connection,)
-        self._connection = connection
+class SqliteDatabase(Database):
+    """A ``sqlite3.Connection``, in any transaction mode."""
+
+    dialect = "sqlite"
+
+    def __init__(self, opened: Any, name: str, is_step: bool) -> None:
+        super().__init__(opened, name, is_step)
+        self.arguments = (opened,)
+        self.connection = opened
+        self._modes: dict[str, Any] = {}
+
+    def begin(self) -> None:
+        connection = self.connection
+        self.claim(connection)
+        # In this mode, a write after a rollback begins a transaction instead of committing.
+        for name, value in (("autocommit", _LEGACY_CONTROL), ("isolation_level", "IMMEDIATE")):
+            if hasattr(connection, name):
+                self._modes[name] = getattr(connection, name)
+                setattr(connection, name, value)
+        begin_writing(self, connection)
+
+    def execute(self, statement: str, *values: Any) -> Result:
+        cursor = self.connection.cursor()
+        cursor.row_factory = None
+        rows = cursor.execute(fill(statement, "?", values), values).fetchall()
+        return Result(rows, cursor.rowcount)
 
     @contextmanager
-    def transaction(self) -> Iterator[None]:
-        """Begins with the lock for writing, because reading first may fail at the first write."""
-        connection = self._connection
-        if not connection.in_transaction:
-            connection.execute("begin immediate")
+    def watch(self, guard: Guard) -> Iterator[None]:
+        self.connection.set_authorizer(partial(_authorize, guard))
         try:
             yield
-            if connection.in_transaction:
-                connection.execute("commit")
         finally:
-            if connection.in_transaction:
-                connection.execute("rollback")
+            with suppress(sqlite3.ProgrammingError):  # the function has closed the connection
+                self.connection.set_authorizer(None)
 
-    def execute(self, statement: str, *values: Any) -> Any:
-        if not self._connection.in_transaction:
-            raise RuntimeError("the step has committed its transaction itself")
-        cursor = self._connection.cursor()
-        cursor.row_factory = None
-        filled = statement.format(*"?" * len(values)) if values else statement
-        return cursor.execute(filled, values).fetchone()
+    def is_open(self) -> bool:
+        return bool(self.connection.in_transaction)
+
+    def commit(self) -> None:
+        self.connection.commit()
+
+    def end(self) -> None:
+        if self._claimed is not None:
+            self.connection.rollback()
+            for name, value in reversed(self._modes.items()):
+                setattr(self.connection, name, value)
+
+
+def find_class(opened: Any, is_async: bool) -> type[Database] | None:
+    return SqliteDatabase if isinstance(opened, sqlite3.Connection) and not is_async else None
 
 
 def enter(connection: Any) -> Any:
     return closing(connection)
+
+
+def begin_writing(database: Database, connection: Any) -> None:
+    """Begins a real transaction in SQLite, whichever library has opened the connection.
+
+    It takes the write lock, because a transaction that reads first may fail at its first write.
+    """
+    if not connection.in_transaction:
+        database.execute("begin immediate")
+    if database.is_step and database.execute("pragma journal_mode").rows[0][0] in ("off", b"off"):
+        raise Refused(
+            database.name, "SQLite can't roll back with `journal_mode = off`. Choose another mode"
+        )
+
+
+def _authorize(guard: Guard, action: int, keyword: str | None, *_: object) -> int:
+    try:
+        guard.check_open()
+        if action == sqlite3.SQLITE_TRANSACTION and keyword != "ROLLBACK":
+            guard.refuse(
+                CONTROLS.format(f"runs {keyword}, as `with connection` and `executescript` also do")
+            )
+    except Refused:
+        return sqlite3.SQLITE_DENY
+    return sqlite3.SQLITE_OK

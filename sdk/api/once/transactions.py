@@ -1,75 +1,54 @@
 """Runs a step in a transaction of the user's database, which also records the result.
 
-If the step runs again, its row is there, and has the result. The row is inserted first. So a second
-try waits until the transaction of the first one has ended, also if that is in another process.
+The step's row is inserted first, so a second attempt waits for the first one's transaction, even in
+another process. After any error, the row decides the outcome, rather than the kind of the error.
 """
 
 import inspect
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
-    asynccontextmanager,
-    contextmanager,
-)
+import logging
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from functools import partial, wraps
-from importlib import import_module
-from typing import Any, NamedTuple, NoReturn, Protocol, overload
+from typing import Any, NamedTuple
 
-from perdure.sdk.errors import PauseForPeople
+import msgspec
 
-TABLE = "perdure_steps"
+from perdure.core.limits import ONCE_SEND_ATTEMPTS, STEP_WAIT_MS
+from perdure.sdk.api.current_step import running_step
+from perdure.sdk.api.once.database import TABLE, Database, Refused
+from perdure.sdk.api.once.guard import Guard, TransactionLost
+from perdure.sdk.api.once.opening import Connect, Opener, run_blocking, transact
+from perdure.sdk.errors import NeedsCorrection, RetryLater
+from perdure.sdk.retries import TRIES_OF_MISTAKES
+
 _INSERT = f"insert into {TABLE} (id, name) values ({{}}, {{}})"
-_FINISH = f"update {TABLE} set result = {{}} where id = {{}}"
+_FINISH = f"update {TABLE} set result = {{}} where id = {{}} and result is null"
 _FIND = f"select result from {TABLE} where id = {{}}"
-_CREATE = f"""create table if not exists {TABLE} (
-    id varchar(200) primary key,
-    name text not null,
-    result {{}},
-    created_at timestamp not null default current_timestamp
-)"""
-_ADAPTERS = {
-    "sqlalchemy": "perdure.sdk.api.once.sqlalchemy",
-    "psycopg": "perdure.sdk.api.once.psycopg",
-    "sqlite3": "perdure.sdk.api.once.sqlite",
-    "django": "perdure.sdk.api.once.django",
-}
 _NO_TABLE = ("no such table", "does not exist", "doesn't exist")
+_log = logging.getLogger("perdure.handlers")
 
-Connect = Callable[[], Any]
-"""Opens a session or connection: the option ``once`` of a step."""
-
-
-class Database(Protocol):
-    """A connection of the user.
-
-    ``arguments``: what the step gets of it. ``binary``: the type of its columns for bytes. If the
-    library works with ``await``, so do the methods.
-    """
-
-    arguments: tuple[Any, ...]
-    binary: str
-
-    def transaction(self) -> Any:
-        """Returns a context that commits at its end, and rolls back after an error."""
-        ...
-
-    def execute(self, statement: str, *values: Any) -> Any:
-        """Runs a statement with a ``{}`` for each value. Returns its first row, if it has any."""
-        ...
+Call = Callable[[Database], Awaitable[Any]]
 
 
-class Record(NamedTuple):
-    """The row of a step that runs. ``encode`` returns a result as the server records it.
+class Record(msgspec.Struct):
+    """The row of a step, during one attempt.
 
-    ``begin_commit`` raises if the step has been cancelled. After that, a timeout can't fail it.
+    Attributes:
+        encode: Returns a result as the server records it.
+        begin_commit: Raises if the step has been cancelled. After that, a timeout can't fail it.
+        may_be_committed: Whether this or an earlier attempt may have committed. While this is true,
+            the handler must not be told that the step has failed.
+        send_failures: The number of attempts that couldn't send the step's tasks.
+        is_used: Whether the step's function has taken the record. A test's stub doesn't.
     """
 
     id: str
     name: str
     encode: Callable[[Any], bytes]
     begin_commit: Callable[[], None]
+    may_be_committed: bool = True
+    send_failures: int = 0
+    is_used: bool = False
 
 
 class Recorded(NamedTuple):
@@ -78,165 +57,145 @@ class Recorded(NamedTuple):
     content: bytes
 
 
+class TasksUnsent(RetryLater):
+    """A step has committed, and runs again only to send its tasks. This is not a failure."""
+
+
 current_record: ContextVar[Record | None] = ContextVar("current_record", default=None)
 """The row for the function of a step. None: it was called outside of handlers."""
 
 
 def in_transaction(function: Callable[..., Any], connect: Connect) -> Callable[..., Any]:
     """Returns a function that gets its session or connection, and commits when it returns."""
-    name = getattr(function, "__name__", "")
+    name, is_async = getattr(function, "__name__", ""), inspect.iscoroutinefunction(function)
 
     @wraps(function)
     async def run_async(*args: Any, **kwargs: Any) -> Any:
-        record = _take_record()
-        async with _open_async(name, connect) as database:
-            call = partial(function, *database.arguments, *args, **kwargs)
-            if record is not None:
-                return await _commit_once_async(database, record, call)
-            async with database.transaction():
-                return await call()
+        async def call(database: Database) -> Any:
+            result = function(*database.arguments, *args, **kwargs)
+            return await result if is_async else result
+
+        record = current_record.get()
+        if record is None:
+            opener = Opener(connect, name, is_async)
+            return await opener.use(lambda db: transact(db, partial(call, db), commit=True))
+        current_record.set(None)  # steps that the function calls have no row
+        record.is_used = True
+        return await _Attempt(Opener(connect, record.name, is_async, True), record, call).run()
 
     @wraps(function)
     def run(*args: Any, **kwargs: Any) -> Any:
-        record = _take_record()
-        with _open(name, connect) as database:
-            call = partial(function, *database.arguments, *args, **kwargs)
-            if record is not None:
-                return _commit_once(database, record, call)
-            with database.transaction():
-                return call()
+        return run_blocking(run_async(*args, **kwargs))
 
-    return run_async if inspect.iscoroutinefunction(function) else run
+    return run_async if is_async else run
 
 
-def _take_record() -> Record | None:
-    """Returns the row of the step. Functions that it calls have none, also if they are steps."""
-    record = current_record.get()
-    current_record.set(None)
-    return record
+class _Attempt:
+    """One attempt to commit a step, or to find the result of an earlier attempt."""
 
+    def __init__(self, opener: Opener, record: Record, call: Call) -> None:
+        self._opener = opener
+        self._record = record
+        self._call = call
+        self._has_connected = self._has_inserted = self._has_begun_commit = False
+        self._unsent = list[str]()
 
-def _commit_once(database: Any, record: Record, call: Callable[[], Any]) -> Recorded:
-    is_first = False
-    try:
-        with database.transaction():
-            database.execute(_INSERT, record.id, record.name)
-            is_first = True
-            content = record.encode(call())
-            database.execute(_FINISH, content, record.id)
-            record.begin_commit()
+    async def run(self) -> Recorded:
+        try:
+            content = await self._opener.use(self._commit)
+        except Exception as error:  # bulkhead: the row decides whether the step has failed
+            found = await self._recover() if self._has_connected else None
+            if found is None:
+                self._explain(error)
+                raise
+            if self._has_begun_commit:
+                _log.error(
+                    "step %s has committed, so this error doesn't fail it",
+                    self._record.name,
+                    exc_info=error,
+                )
+            content = found
+        if self._unsent:
+            self._report_unsent()
         return Recorded(content)
-    except Exception as error:  # bulkhead: the library may be any
-        if is_first or not _is_duplicate(error):
-            raise
-    with database.transaction():
-        return _read(record, database.execute(_FIND, record.id))
 
+    async def _commit(self, database: Database) -> bytes:
+        self._has_connected = True
+        content = await transact(database, partial(self._write, database), commit=True)
+        self._unsent = database.complete(self._record.id)
+        return content
 
-async def _commit_once_async(database: Any, record: Record, call: Callable[[], Any]) -> Recorded:
-    is_first = False
-    try:
-        async with database.transaction():
-            await database.execute(_INSERT, record.id, record.name)
-            is_first = True
-            content = record.encode(await call())
-            await database.execute(_FINISH, content, record.id)
-            record.begin_commit()
-        return Recorded(content)
-    except Exception as error:  # bulkhead: the library may be any
-        if is_first or not _is_duplicate(error):
-            raise
-    async with database.transaction():
-        return _read(record, await database.execute(_FIND, record.id))
+    async def _write(self, database: Database) -> bytes:
+        record, guard = self._record, Guard(database)
+        with guard.watching():
+            await database.run(database.execute, _INSERT, record.id, record.name)
+            self._has_inserted, record.may_be_committed = True, False
+            result = await self._call(database)
+            guard.check_open()
+            content = record.encode(result)
+            await database.run(database.flush, record.id)
+            finished = await database.run(database.execute, _FINISH, content, record.id)
+            if finished.changed != 1:  # the row is gone, so this is another transaction
+                guard.refuse_lost()
+        record.begin_commit()
+        self._has_begun_commit = record.may_be_committed = True
+        return content
 
+    async def _recover(self) -> bytes | None:
+        """Returns the committed result. None: there is none, or the database can't be asked."""
+        try:
+            rows = await self._opener.use(self._look_up)
+        except Exception:  # bulkhead: the caller raises the first error, which says more
+            return None
+        if rows and rows[0][0] is None:
+            raise NeedsCorrection(
+                f"step {self._record.name} has committed its transaction itself, so its result is "
+                "unknown. Remove the commit from it, and check what it has written. To run it "
+                f"again, delete the row {self._record.id} of {TABLE} and resume the invocation"
+            )
+        return bytes(rows[0][0]) if rows else None
 
-def _is_duplicate(error: Exception) -> bool:
-    """Returns whether an earlier try has inserted the row.
+    async def _look_up(self, database: Database) -> list[Any]:
+        record = self._record
 
-    Raises:
-        LookupError: the table is missing.
-    """
-    text = str(getattr(error, "orig", error))
-    if TABLE in text and any(words in text for words in _NO_TABLE):
-        raise LookupError(
-            f"the database has no table {TABLE}. Create it with perdure.create_step_table, or with "
-            "`manage.py migrate`"
-        ) from error
-    # All libraries use this name: PEP 249.
-    return any(kind.__name__ == "IntegrityError" for kind in type(error).__mro__)
+        async def read() -> list[Any]:
+            # In MySQL, a plain read may see uncommitted rows, or an old snapshot.
+            query = f"{_FIND} for update" if database.dialect == "mysql" else _FIND
+            rows: list[Any] = (await database.run(database.execute, query, record.id)).rows
+            if rows:
+                record.may_be_committed = True
+            elif self._has_begun_commit:  # an insert waits for a commit that is still under way
+                await database.run(database.execute, _INSERT, record.id, record.name)
+                record.may_be_committed = False
+            return rows
 
+        rows = await transact(database, read, commit=False)
+        if rows:
+            self._unsent = database.complete(record.id)
+        return rows
 
-def _read(record: Record, row: Any) -> Recorded:
-    if row is None:
-        raise RuntimeError(f"the row of step {record.name} has just been deleted")
-    if row[0] is None:
-        raise PauseForPeople(
-            f"step {record.name} has committed its transaction itself, so its result is unknown. "
-            f"Remove the commit from it. To run it again, delete the row {record.id} of {TABLE}"
+    def _explain(self, error: Exception) -> None:
+        """Raises a more useful error, if there is one."""
+        step = running_step.get()
+        can_retry = step and step.attempt < TRIES_OF_MISTAKES and not step.is_last_attempt
+        if isinstance(error, TransactionLost) and can_retry:
+            raise RetryLater(STEP_WAIT_MS / 1000, "its transaction ended too early") from error
+        if self._has_inserted or isinstance(error, Refused):
+            return
+        text = str(getattr(error, "orig", error))
+        if TABLE in text and any(words in text for words in _NO_TABLE):
+            raise LookupError(
+                f"the database has no table {TABLE}. Create it with perdure.create_step_table, or "
+                "with `manage.py migrate`"
+            ) from error
+
+    def _report_unsent(self) -> None:
+        record, tasks = self._record, ", ".join(self._unsent)
+        record.send_failures += 1
+        if record.send_failures < ONCE_SEND_ATTEMPTS:
+            raise TasksUnsent(STEP_WAIT_MS / 1000, f"it has committed, but couldn't send {tasks}")
+        _log.error(
+            "step %s has committed, but its tasks %s couldn't be sent in %d attempts and are lost. "
+            "Enqueue them again: their arguments are in the row %s/tasks of %s",
+            *(record.name, tasks, record.send_failures, record.id, TABLE),
         )
-    return Recorded(bytes(row[0]))
-
-
-# --- Sessions and connections ---------------------------------------------------------------------
-
-
-@overload
-def create_step_table(connect: Callable[[], AbstractContextManager[Any]]) -> None: ...
-@overload
-def create_step_table(
-    connect: Callable[[], AbstractAsyncContextManager[Any]],
-) -> Coroutine[Any, Any, None]: ...
-def create_step_table(connect: Connect) -> Any:
-    """Creates the table for steps with ``once``, unless it exists.
-
-    Takes what ``once`` takes. Await it if that works with ``await``.
-    """
-    made = connect()
-    if hasattr(made, "__enter__"):
-        with _open("", lambda: made) as database, database.transaction():
-            database.execute(_CREATE.format(database.binary))
-        return None
-    return _create_async(made)
-
-
-async def _create_async(made: Any) -> None:
-    async with _open_async("", lambda: made) as database, database.transaction():
-        await database.execute(_CREATE.format(database.binary))
-
-
-@contextmanager
-def _open(name: str, connect: Connect) -> Iterator[Database]:
-    made = connect()
-    if not hasattr(made, "__enter__"):
-        _refuse(name, made, "a plain function needs a session or connection without `await`")
-    adapter = _find_adapter(made)
-    with made if adapter is None else adapter.enter(made) as entered:
-        adapter = adapter or _find_adapter(entered)  # a pool's connection has to be entered first
-        if adapter is None:
-            _refuse(name, entered, f"it works with {', '.join(_ADAPTERS)}")
-        yield adapter.Database(entered)
-
-
-@asynccontextmanager
-async def _open_async(name: str, connect: Connect) -> AsyncIterator[Any]:
-    made = connect()
-    if not hasattr(made, "__aenter__"):
-        made = await made if inspect.isawaitable(made) else made
-    if not hasattr(made, "__aenter__"):
-        _refuse(name, made, "an async function needs an async session or connection")
-    async with made as entered:
-        adapter = _find_adapter(entered)
-        if adapter is None:
-            _refuse(name, entered, f"it works with {', '.join(_ADAPTERS)}")
-        yield adapter.AsyncDatabase(entered)
-
-
-def _find_adapter(made: Any) -> Any:
-    """Returns the module for the library of an object, or None."""
-    libraries = (kind.__module__.partition(".")[0] for kind in type(made).__mro__)
-    place = next((_ADAPTERS[each] for each in libraries if each in _ADAPTERS), None)
-    return import_module(place) if place is not None else None
-
-
-def _refuse(name: str, made: Any, reason: str) -> NoReturn:
-    raise TypeError(f"the option `once` of step {name} returns {made!r}, but {reason}")

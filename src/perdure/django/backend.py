@@ -45,6 +45,7 @@ from perdure.django.tasks_api import (
     task_backends,
     task_enqueued,
 )
+from perdure.sdk.api.once.django import PendingTask, find_step_connection
 from perdure.sdk.client.async_client import TIMEOUT_S
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import OutsideStep
@@ -185,17 +186,22 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
                 f"{entry.path} can't be enqueued in a transaction that Django didn't begin, "
                 "because its commit can't be detected. Use transaction.atomic(), or the outbox."
             )
+        elif (step := find_step_connection()) is not None:
+            stored = codec_for(outbox.Entry).encode(entry).decode()
+            deliver = partial(self._deliver, entry, result)
+            after_commit([step], PendingTask(result.id, stored, deliver))
         else:
             after_commit(transactions, partial(self._deliver, entry, result))
 
-    def _deliver(self, entry: outbox.Entry, result: Any) -> None:
+    def _deliver(self, entry: outbox.Entry, result: Any, *, is_robust: bool = False) -> None:
         if self._holds_tasks():
             self.results.append(result)
         elif self.has_outbox:
             outbox.write(self.database, result.id, entry)
         else:
             self._send(entry)
-        task_enqueued.send(type(self), task_result=result)
+        notify = task_enqueued.send_robust if is_robust else task_enqueued.send
+        notify(type(self), task_result=result)
 
     def _send(self, entry: outbox.Entry) -> None:
         options = call_options(entry.number, entry.call, timezone.now())
@@ -237,6 +243,13 @@ def find_outboxes() -> list[Backend]:
     """Returns the backends of this project that have an outbox."""
     found = map(task_backends.__getitem__, settings.TASKS)
     return [each for each in found if isinstance(each, Backend) and each.has_outbox]
+
+
+def send_stored(id: str, stored: str) -> None:
+    """Sends a task that a ``once`` step has stored. The server ignores a duplicate."""
+    entry = results.decode(stored.encode(), outbox.Entry)
+    result = make_result(entry.path, id, entry.call)
+    task_backends[entry.call.backend]._deliver(entry, result, is_robust=True)
 
 
 def as_call(task: Any, /, *args: Any, **kwargs: Any) -> tuple[Any, Enqueued]:

@@ -53,7 +53,9 @@ def after_commit(transactions: Sequence[Any], callback: Callable[[], object]) ->
     if not transactions:
         callback()
     for connection in transactions:
-        _on_commit(connection, partial(on_committed, connection.alias))
+        # A `once` step looks for its own callbacks in Django's list.
+        is_alone = len(transactions) == 1
+        _on_commit(connection, callback if is_alone else partial(on_committed, connection.alias))
 
 
 def call_outside_loop(database: str, function: Callable[[], T]) -> T:

@@ -5,7 +5,8 @@ from typing import Any
 
 from django.db import migrations, transaction
 
-from perdure.sdk.api.once.transactions import TABLE, create_step_table
+from perdure.sdk.api.once.database import TABLE
+from perdure.sdk.api.once.table import create_step_table
 
 
 def create(_: Any, editor: Any) -> None:
@@ -19,4 +20,5 @@ def remove(_: Any, editor: Any) -> None:
 class Migration(migrations.Migration):  # type: ignore[misc]  # Django has no types
     """Its table belongs to no model."""
 
-    operations = (migrations.RunPython(create, remove),)
+    # In MySQL, creating a table commits, which would break an enclosing `atomic` block.
+    operations = (migrations.RunPython(create, remove, atomic=False),)

@@ -1,0 +1,156 @@
+"""Checks what a step's function does to its transaction, before the database executes it."""
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from importlib import import_module
+from typing import NoReturn
+
+from perdure.sdk.api.once import statements
+from perdure.sdk.api.once.database import Database, Refused
+
+CONTROLS = (
+    "its function {}. perdure begins the transaction, and commits it when the function returns. "
+    "Remove that call, and use a savepoint for a nested transaction"
+)
+ELSEWHERE = (
+    "it writes to {}, which is outside its transaction. Make `once` open the database that the "
+    "function writes to, or move that write to a step of its own"
+)
+_IMPLICIT = "it runs {}, which commits implicitly in MySQL and MariaDB. Move that to a plain step"
+_ENDED = (
+    "its transaction was rolled back, closed or aborted by an error, but the function continued. "
+    "Raise an exception to roll back, and use a savepoint around a statement whose error you catch"
+)
+_FIND_ENGINE = (
+    "select engine from information_schema.tables join information_schema.engines using (engine) "
+    "where table_schema = {} and table_name = {{}} and transactions <> 'YES'"
+)
+# The libraries enforce some rules themselves, but have no exception classes for them.
+_CONTROL_MESSAGES = (
+    "Explicit commit() forbidden",
+    "Explicit rollback() forbidden",
+    "can't change 'autocommit' now",
+    "A transaction is already begun",
+    "has already initialized a SQLAlchemy Transaction",
+    "This is forbidden when an 'atomic' block is active",
+    "A durable atomic block cannot be nested",
+)
+_ENDED_MESSAGES = (
+    "current transaction is aborted",
+    "Can't operate on closed transaction",
+    "transaction has been rolled back due to a previous exception",
+    "This Connection is closed",
+    "Cannot operate on a closed database",
+    "Cannot open a new connection in an atomic block",
+)
+_ABORTED = "25P02"  # PostgreSQL may translate the message
+
+_current: ContextVar["Guard | None"] = ContextVar("once_guard", default=None)
+
+
+class TransactionLost(Refused):
+    """The transaction ended before the function did. A deadlock can cause this, so retry first."""
+
+
+class Guard:
+    """Refuses statements that would end a step's transaction, or write outside it.
+
+    It remembers its refusal, so the step is rolled back even if the function catches the exception.
+    """
+
+    def __init__(self, database: Database) -> None:
+        self.database = database
+        self.is_active = False
+        self._refusal: Refused | None = None
+        self._checked_tables = set[tuple[str | None, str]]()
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Checks the block's statements, and that the transaction is still open at its end."""
+        _install_hooks()
+        token, self.is_active = _current.set(self), True
+        try:
+            with self.database.watch(self):
+                yield
+                self.check_open()
+        except Exception as error:  # bulkhead: it is raised again, or replaced with its reason
+            refusal = self._refusal or self._explain(error)
+            if refusal is None or refusal is error:
+                raise
+            raise refusal from error
+        finally:
+            self.is_active = False  # tasks that the function has started keep its context
+            _current.reset(token)
+        if self._refusal is not None:
+            raise self._refusal
+
+    def check(self, sql: str) -> None:
+        """Checks a statement on the step's connection."""
+        self.check_open()
+        dialect = self.database.dialect
+        for statement in statements.split(sql, dialect):
+            if keyword := statements.find_control(statement, ""):
+                self.refuse(CONTROLS.format(f"runs {keyword}"))
+            if keyword := statements.find_control(statement, dialect):
+                self.refuse(_IMPLICIT.format(keyword))
+            if dialect == "mysql" and (target := statements.find_target(statement)):
+                self._check_engine(*target)
+
+    def check_other(self, sql: str, dialect: str, place: str) -> None:
+        """Checks a statement on any other connection, which may only read."""
+        if any(map(statements.is_write, statements.split(sql, dialect))):
+            self.check_open()
+            self.refuse(ELSEWHERE.format(place))
+
+    def check_open(self) -> None:
+        if not self.database.is_open():
+            self.refuse_lost()
+
+    def refuse(self, reason: str) -> NoReturn:
+        self._refusal = self._refusal or Refused(self.database.name, reason)
+        raise self._refusal
+
+    def refuse_lost(self) -> NoReturn:
+        self._refusal = self._refusal or TransactionLost(self.database.name, _ENDED)
+        raise self._refusal
+
+    def _check_engine(self, schema: str | None, table: str) -> None:
+        if (schema, table) in self._checked_tables:
+            return
+        self._checked_tables.add((schema, table))
+        query = _FIND_ENGINE.format("{}" if schema else "database()")
+        for (engine,) in self.database.execute(query, *filter(None, (schema, table))).rows:
+            self.refuse(
+                f"the table {table} uses {engine}, which has no transactions. Convert it with "
+                f"`alter table {table} engine = InnoDB`"
+            )
+
+    def _explain(self, error: Exception) -> Refused | None:
+        """Returns a refusal if the error is a library's complaint about the transaction."""
+        original = getattr(error, "orig", None) or error.__cause__ or error
+        text = " ".join(str(each) for each in error.args[:1] if isinstance(each, str))
+        if any(each in text for each in _CONTROL_MESSAGES):
+            reason = CONTROLS.format("begins, commits or rolls back a transaction")
+            return Refused(self.database.name, reason)
+        state = getattr(original, "sqlstate", None) or getattr(original, "pgcode", None)
+        is_aborted = state == _ABORTED or f"'{_ABORTED}'" in text
+        is_rollback = (type(error).__module__, type(error).__name__) == ("psycopg", "Rollback")
+        if is_aborted or is_rollback or any(each in text for each in _ENDED_MESSAGES):
+            return TransactionLost(self.database.name, _ENDED)
+        return None
+
+
+def current_guard() -> Guard | None:
+    """Returns the guard of the step whose function is running in this context."""
+    guard = _current.get()
+    return guard if guard is not None and guard.is_active else None
+
+
+def _install_hooks() -> None:
+    """Watches the libraries that the program has loaded, whichever one the step has opened."""
+    if "sqlalchemy.engine" in sys.modules:
+        import_module("perdure.sdk.api.once.sqlalchemy")
+    if "django.db" in sys.modules:
+        import_module("perdure.sdk.api.once.django").install_hooks()

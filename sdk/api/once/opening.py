@@ -1,0 +1,148 @@
+"""Calls the option ``once`` of a step, and finds the adapter for what it returns.
+
+One implementation serves both kinds of libraries. It is written with ``await``, and never suspends
+if the library is synchronous, so ``run_blocking`` can run it without an event loop.
+"""
+
+import inspect
+import logging
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AsyncExitStack, suppress
+from importlib import import_module
+from typing import Any, NamedTuple, NoReturn, TypeVar
+
+from perdure.sdk.api.once.database import Database, Refused
+from perdure.sdk.api.once.guard import ELSEWHERE, current_guard
+
+T = TypeVar("T")
+Connect = Callable[[], Any]
+"""Opens a session or connection: the option ``once`` of a step."""
+
+_ADAPTERS = {
+    "sqlalchemy": "perdure.sdk.api.once.sqlalchemy",
+    "psycopg": "perdure.sdk.api.once.psycopg",
+    "sqlite3": "perdure.sdk.api.once.sqlite",
+    "django": "perdure.sdk.api.once.django",
+}
+_SUPPORTED = (
+    f"it works with {', '.join(_ADAPTERS)}. Return a session or connection, or "
+    "`transaction.atomic()` without entering it. Use other drivers through SQLAlchemy"
+)
+_NEEDS_SYNC = "a plain function needs a session or connection without `await`"
+_NEEDS_ASYNC = "an async function needs an async session or connection"
+_log = logging.getLogger("perdure.handlers")
+
+
+class WrongConnection(Refused, TypeError):
+    """The option ``once`` has returned something that the step can't use."""
+
+
+class Opener(NamedTuple):
+    """The option ``once`` of the step with this name. ``is_step``: see ``Database``."""
+
+    connect: Connect
+    name: str
+    is_async: bool
+    is_step: bool = False
+
+    async def use(self, work: Callable[[Database], Awaitable[T]]) -> T:
+        """Opens a connection, and returns what ``work`` returns for it.
+
+        The user's context manager can't suppress an error of ``work``, or replace a refusal. Nor
+        can it fail a step whose work is done.
+        """
+        results, errors = list[T](), list[BaseException]()
+        try:
+            async with AsyncExitStack() as stack:
+                database = await self._open(stack)
+                try:
+                    results.append(await work(database))
+                except BaseException as error:  # bulkhead: it is raised again
+                    errors.append(error)
+                    raise
+        except Exception as error:  # bulkhead: closing runs the user's code
+            if results and self.is_step:
+                _log.error("step %s couldn't close its connection", self.name, exc_info=error)
+            elif not (errors and isinstance(errors[0], Refused)):
+                errors.clear()  # its traceback refers to this frame
+                raise
+        if errors:
+            raise errors.pop()
+        return results[0]
+
+    async def _open(self, stack: AsyncExitStack) -> Database:
+        made = self.connect()
+        if self.is_async:
+            if not hasattr(made, "__aenter__") and inspect.isawaitable(made):
+                made = await made
+            if not hasattr(made, "__aenter__"):
+                self._refuse(made, _SUPPORTED if _find_adapter(made) is None else _NEEDS_ASYNC)
+            opened = await stack.enter_async_context(made)
+        else:
+            if not hasattr(made, "__enter__"):
+                is_async = hasattr(made, "__aenter__") or inspect.isawaitable(made)
+                self._refuse(made, _NEEDS_SYNC if is_async else _SUPPORTED)
+            adapter = _find_adapter(made)
+            opened = stack.enter_context(made if adapter is None else adapter.enter(made))
+        adapter = _find_adapter(opened)
+        kind = adapter.find_class(opened, self.is_async) if adapter is not None else None
+        if kind is None:
+            if adapter is not None and adapter.find_class(opened, not self.is_async):
+                self._refuse(opened, _NEEDS_ASYNC if self.is_async else _NEEDS_SYNC)
+            self._refuse(opened, _SUPPORTED)
+        database: Database = kind(opened, self.name, self.is_step)
+        outer = current_guard()
+        if outer is not None and not (outer.database.can_nest and database.can_nest):
+            outer.refuse(ELSEWHERE.format(f"the connection of step {self.name}"))
+        return database
+
+    def _refuse(self, made: Any, reason: str) -> NoReturn:
+        if inspect.iscoroutine(made):
+            made.close()
+        raise WrongConnection(self.name, f"its option `once` returns {made!r}, but {reason}")
+
+
+async def transact(database: Database, work: Callable[[], Awaitable[T]], *, commit: bool) -> T:
+    """Runs ``work`` in a transaction, which is rolled back unless ``commit`` is true."""
+    try:
+        await database.run(database.begin)
+        result = await work()
+        if commit:
+            await database.run(database.commit)
+    except BaseException:  # bulkhead: it is raised again
+        with suppress(Exception):  # a broken connection rolls back by itself
+            await database.run(database.end)
+        raise
+    else:
+        await database.run(database.end)
+        return result
+    finally:
+        database.release()
+
+
+def run_blocking(work: Coroutine[Any, Any, T]) -> T:
+    """Runs a coroutine that never suspends, because its library is synchronous."""
+    try:
+        work.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    work.close()
+    raise TypeError(_NEEDS_SYNC)
+
+
+def run_like(connect: Connect, name: str, work: Callable[[Opener], Coroutine[Any, Any, T]]) -> Any:
+    """Runs ``work`` now, or returns it as a coroutine if the connection is asynchronous."""
+    first = [connect()]
+    is_async = not hasattr(first[0], "__enter__") and (
+        hasattr(first[0], "__aenter__") or inspect.isawaitable(first[0])
+    )
+    running = work(Opener(lambda: first.pop() if first else connect(), name, is_async))
+    return running if is_async else run_blocking(running)
+
+
+def _find_adapter(made: Any) -> Any:
+    """Returns the module for the library of an object, or None."""
+    libraries = (kind.__module__.partition(".")[0] for kind in type(made).__mro__)
+    place = next((_ADAPTERS[each] for each in libraries if each in _ADAPTERS), None)
+    return import_module(place) if place is not None else None

@@ -1,0 +1,67 @@
+"""Classifies SQL statements by their effect on a transaction. It reads keywords, and no grammar."""
+
+import re
+from collections.abc import Iterator
+
+_COMMENT = r"/\*.*?\*/|--[^\n]*"
+_LITERALS = re.compile(
+    rf"{_COMMENT}|(?<!\w)[eE]'(?:[^'\\]|\\.)*'|'[^']*'|(?<![\w$])\$(\w*)\$.*?\$\1\$"
+    r'|(?P<name>"[^"]*"|`[^`]*`)',
+    re.DOTALL,
+)
+_MYSQL_LITERALS = re.compile(
+    rf"""{_COMMENT}|#[^\n]*|'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|(?P<name>`[^`]*`)""", re.DOTALL
+)
+_CONTROL = re.compile(
+    r"(commit|end|abort|begin|start\s+transaction|prepare\s+transaction"
+    r"|rollback(?!\s+((work|transaction)\s+)?to\b))\b"
+)
+_MYSQL_IMPLICIT_COMMIT = re.compile(
+    r"((create|drop)(?!\s+(or\s+replace\s+)?temporary\b|\s+prepare\b)|alter|rename|truncate|lock"
+    r"|grant|revoke|analyze\s+table|check|optimize|repair|flush|reset|xa|set\b.*\bautocommit)\b",
+    re.DOTALL,
+)
+_WRITE = re.compile(
+    r"(insert|update|delete|merge|replace|truncate|create|alter|drop|rename|call|do|load\s+data"
+    r"|with\b.*\b(insert\s+into|merge\s+into|delete\s+from|update\s+\S+(\s+\S+){0,2}\s+set))\b",
+    re.DOTALL,
+)
+_TARGET = re.compile(
+    r"(?:insert|replace|update|delete)\s+(?:(?:low_priority|high_priority|delayed|quick|ignore"
+    r"|into|from)\s+)*(?:`?([\w$-]+)`?\.)?`?([\w$-]+)",
+    re.IGNORECASE,
+)
+
+
+def split(sql: str, dialect: str) -> Iterator[str]:
+    """Yields the statements in a string, without their comments and string literals."""
+    literals = _MYSQL_LITERALS if dialect == "mysql" else _LITERALS
+    bare = literals.sub(lambda found: (found["name"] or " ").replace(";", ""), sql)
+    is_in_body = False  # of a trigger or function, whose END doesn't end the transaction
+    for part in bare.split(";"):
+        statement = part.strip()
+        if is_in_body:
+            is_in_body = statement.lower() != "end"
+        elif statement:
+            is_in_body = re.match(r"(?is)create\s.*\sbegin\s", statement) is not None
+            yield statement
+
+
+def find_control(statement: str, dialect: str) -> str | None:
+    """Returns the keyword of a statement that begins or ends a transaction, even implicitly."""
+    statement = statement.lower()
+    if _CONTROL.match(statement) or (
+        dialect == "mysql" and _MYSQL_IMPLICIT_COMMIT.match(statement)
+    ):
+        return statement.split(maxsplit=1)[0].upper()
+    return None
+
+
+def is_write(statement: str) -> bool:
+    return _WRITE.match(statement.lower()) is not None
+
+
+def find_target(statement: str) -> tuple[str | None, str] | None:
+    """Returns the schema, if it is given, and the first table that a MySQL statement writes to."""
+    found = _TARGET.match(statement)
+    return (found[1], found[2]) if found else None

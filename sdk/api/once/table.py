@@ -1,0 +1,66 @@
+"""Defines and creates the table ``perdure_steps``."""
+
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from functools import partial
+from typing import Any, overload
+
+from perdure.sdk.api.once.database import TABLE, Database
+from perdure.sdk.api.once.opening import Connect, Opener, run_like, transact
+
+INDEX = f"{TABLE}_created_at_idx"
+_CREATE = f"""create table if not exists {TABLE} (
+    id varchar(200) not null primary key,
+    name text not null,
+    result {{}},
+    created_at timestamp not null default current_timestamp
+){{}}"""
+_BINARY = {"postgresql": "bytea", "mysql": "longblob"}
+# MySQL lacks `create index if not exists`, and in PostgreSQL it waits for all running steps.
+_FIND_INDEX = {
+    "postgresql": f"select 1 where to_regclass('{INDEX}') is not null",
+    "mysql": f"show index from {TABLE} where key_name = '{INDEX}'",
+    "sqlite": f"select 1 from sqlite_master where name = '{INDEX}'",
+}
+
+
+@overload
+def create_step_table(connect: Callable[[], AbstractContextManager[Any]]) -> None: ...
+@overload
+def create_step_table(
+    connect: Callable[[], AbstractAsyncContextManager[Any] | Awaitable[Any]],
+) -> Coroutine[Any, Any, None]: ...
+def create_step_table(connect: Connect) -> Any:
+    """Creates the table for steps with ``once`` and its index, unless they exist.
+
+    ``connect`` is the function that you pass as ``once``. If it is asynchronous, await the result.
+    """
+
+    async def create(opener: Opener) -> None:
+        await opener.use(lambda db: transact(db, partial(_create, db), commit=True))
+
+    return run_like(connect, "create_step_table", create)
+
+
+def step_table(metadata: Any, *, schema: str | None = None) -> Any:
+    """Adds the table for steps with ``once`` to SQLAlchemy's ``MetaData``, and returns it.
+
+    Alembic and ``metadata.create_all`` then manage it like your own tables:
+
+        step_table(Base.metadata)
+
+    Steps find the table through the connection's search path, whatever ``schema`` you pass.
+    """
+    from perdure.sdk.api.once.sqlalchemy import define_table  # only some programs have SQLAlchemy
+
+    return define_table(metadata, INDEX, schema)
+
+
+async def _create(database: Database) -> None:
+    dialect = database.dialect
+    engine = " engine = InnoDB" if dialect == "mysql" else ""
+    await database.run(database.execute, _CREATE.format(_BINARY.get(dialect, "blob"), engine))
+    query = _FIND_INDEX.get(dialect)
+    if query is not None and not (await database.run(database.execute, query)).rows:
+        guard = "" if dialect == "mysql" else "if not exists "
+        await database.run(database.execute, f"create index {guard}{INDEX} on {TABLE} (created_at)")

@@ -1,0 +1,127 @@
+"""Deletes the rows of ``perdure_steps`` that no invocation can need again."""
+
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from datetime import timedelta
+from functools import partial
+from typing import Any, overload
+
+import msgspec
+
+from perdure.core.limits import LOOKUP_INVOCATIONS_MAX
+from perdure.sdk.api.once.database import TABLE, Database, resolve
+from perdure.sdk.api.once.opening import Connect, Opener, run_like, transact
+from perdure.sdk.client.async_client import Client
+from perdure.sdk.client.sync_client import SyncClient
+from perdure.sdk.errors import AccessRefused, Unreachable
+from perdure.sdk.options import Duration, to_seconds
+
+_CUTOFF = {
+    "postgresql": "localtimestamp - interval '{} seconds'",
+    "mysql": "current_timestamp - interval {} second",
+    "sqlite": "datetime('now', '-{} seconds')",
+}
+_JSON = {"content-type": "application/json"}
+
+
+@overload
+def prune_step_table(
+    connect: Callable[[], AbstractContextManager[Any]],
+    *,
+    older_than: Duration = ...,
+    admin_url: str = ...,
+    token: str | None = None,
+) -> int: ...
+@overload
+def prune_step_table(
+    connect: Callable[[], AbstractAsyncContextManager[Any] | Awaitable[Any]],
+    *,
+    older_than: Duration = ...,
+    admin_url: str = ...,
+    token: str | None = None,
+) -> Coroutine[Any, Any, int]: ...
+def prune_step_table(
+    connect: Connect,
+    *,
+    older_than: Duration = timedelta(days=30),
+    admin_url: str = "http://localhost:9070",
+    token: str | None = None,
+) -> Any:
+    """Deletes old rows of steps with ``once``, and returns their number.
+
+    It asks the server about each row, and keeps those of invocations that haven't completed.
+    ``connect`` is the function that you pass as ``once``. If it is asynchronous, await the result.
+
+        prune_step_table(sessions, older_than=timedelta(days=7))
+
+    Raises:
+        AccessRefused: the token can't see the invocations of all services.
+        Unreachable: the server, or one of its partitions, doesn't respond.
+    """
+    seconds = int(to_seconds("older_than", older_than))
+    if seconds < 0:
+        raise ValueError(f"older_than can't be negative, but is {older_than!r}")
+
+    async def prune(opener: Opener) -> int:
+        if opener.is_async:
+            async with Client(admin_url, token=token) as admin:
+                return await _prune(opener, admin, seconds)
+        with SyncClient(admin_url, token=token) as blocking:
+            return await _prune(opener, blocking, seconds)
+
+    return run_like(connect, "prune_step_table", prune)
+
+
+async def _prune(opener: Opener, admin: Client | SyncClient, seconds: int) -> int:
+    """Works in short transactions, so that steps never wait long for it."""
+    await _check_token(admin)
+    deleted = kept = 0
+    while ids := await opener.use(partial(_find_old, seconds=seconds, offset=kept)):
+        unfinished = await _find_unfinished(admin, {_invocation_of(id) for id in ids})
+        unused = [id for id in ids if _invocation_of(id) not in unfinished]
+        count = await opener.use(partial(_delete, ids=unused)) if unused else 0
+        deleted, kept = deleted + count, kept + len(ids) - count
+    return deleted
+
+
+async def _find_old(database: Database, seconds: int, offset: int) -> list[str]:
+    async def read() -> list[str]:
+        cutoff = _CUTOFF[database.dialect].format(seconds)
+        query = (
+            f"select id from {TABLE} where created_at <= {cutoff} order by created_at, id "
+            f"limit {LOOKUP_INVOCATIONS_MAX} offset {offset}"
+        )
+        return [row[0] for row in (await database.run(database.execute, query)).rows]
+
+    return await transact(database, read, commit=True)
+
+
+async def _delete(database: Database, ids: list[str]) -> int:
+    statement = f"delete from {TABLE} where id in ({', '.join(['{}'] * len(ids))})"
+    delete = partial(database.run, database.execute, statement, *ids)
+    changed: int = (await transact(database, delete, commit=True)).changed
+    return changed
+
+
+async def _check_token(admin: Client | SyncClient) -> None:
+    """Invocations that a token can't see would look as if they had been purged."""
+    response = await resolve(admin.request("GET", "/perdure/me", b"", {}))
+    grants = msgspec.json.decode(response)["grants"]
+    if any(grant.get(limit) for grant in grants for limit in ("services", "handlers", "keys")):
+        raise AccessRefused(
+            "pruning needs a token that isn't limited to some services, handlers or keys", code=403
+        )
+
+
+async def _find_unfinished(admin: Client | SyncClient, ids: set[str]) -> set[str]:
+    """Returns the invocations that haven't completed. The server omits those it has purged."""
+    body = msgspec.json.encode({"ids": [*ids]})
+    response = await resolve(admin.request("POST", "/perdure/invocations/lookup", body, _JSON))
+    found = msgspec.json.decode(response)
+    if found.get("missing"):
+        raise Unreachable(f"pruning stopped, because partitions {found['missing']} have no leader")
+    return {each["id"] for each in found["invocations"] if each["status"] != "completed"}
+
+
+def _invocation_of(id: str) -> str:
+    return id.partition("/")[0]

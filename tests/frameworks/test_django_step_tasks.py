@@ -1,0 +1,106 @@
+"""Tasks that a ``once`` step enqueues are sent, or reported as lost."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from django.db import connection, transaction
+from tests.frameworks import django_app as tasks
+
+from perdure import Retry, Service, Unreachable, create_step_table, step
+from perdure.core.limits import ONCE_SEND_ATTEMPTS
+from perdure.django.backend import Backend
+from perdure.django.tasks_api import task_backends
+from perdure.sdk.api.once.transactions import Record, Recorded, current_record, in_transaction
+from perdure.testing import Durable
+
+shop = Service("TaskShop", elsewhere=True)
+
+
+@step(once=transaction.atomic, retry=Retry(tries=1))
+def book() -> str:
+    transaction.on_commit(lambda: 1 / 0)
+    with suppress(ValueError), transaction.atomic():
+        tasks.add.enqueue(0)
+        raise ValueError
+    return str(tasks.add.enqueue(1).id)
+
+
+@shop.handler
+async def buy() -> str:
+    return await book()
+
+
+@pytest.fixture(autouse=True)
+def table(database: None) -> Iterator[None]:
+    create_step_table(transaction.atomic)
+    task_backends["default"].clear()
+    yield
+    task_backends["default"].clear()
+
+
+def sent() -> list[Any]:
+    """The backend has no ``url`` here, so it collects the tasks."""
+    return [(each.id, each.args) for each in task_backends["default"].results]
+
+
+def count_rows() -> int:
+    with connection.cursor() as cursor:
+        return len(cursor.execute("select id from perdure_steps").fetchall())
+
+
+def fail_sending(monkeypatch: pytest.MonkeyPatch, times: int) -> None:
+    deliver, failures = Backend._deliver, [Unreachable("no server")] * times
+
+    def deliver_later(*args: Any, **kwargs: Any) -> None:
+        if failures:
+            raise failures.pop()
+        deliver(*args, **kwargs)
+
+    monkeypatch.setattr(Backend, "_deliver", deliver_later)
+
+
+@pytest.mark.parametrize("failures", [0, ONCE_SEND_ATTEMPTS - 1])
+def test_task_is_sent_despite_errors_after_the_commit(
+    durable: Durable, monkeypatch: pytest.MonkeyPatch, failures: int
+) -> None:
+    fail_sending(monkeypatch, failures)
+    id = durable.run(buy).result
+    assert (sent(), count_rows()) == ([(id, [1])], 1)
+
+
+def test_lost_task_is_logged_and_kept(
+    durable: Durable, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    fail_sending(monkeypatch, ONCE_SEND_ATTEMPTS)
+    id = durable.run(buy).result
+    assert (sent(), count_rows()) == ([], 2)
+    assert f"its tasks {id} couldn't be sent" in caplog.text
+
+
+@pytest.mark.parametrize("autocommit", [True, False])
+def test_task_survives_a_crash_after_the_commit(
+    monkeypatch: pytest.MonkeyPatch, autocommit: bool
+) -> None:
+    class Crash(BaseException): ...
+
+    def crash() -> None:
+        raise Crash
+
+    def work() -> str:
+        transaction.on_commit(crash)
+        return str(tasks.add.enqueue(1).id)
+
+    def attempt() -> Recorded:
+        current_record.set(Record("inv_1/2/3", "work", str.encode, lambda: None))
+        found: Recorded = in_transaction(work, transaction.atomic)()
+        return found
+
+    connection.close()
+    monkeypatch.setitem(connection.settings_dict, "AUTOCOMMIT", autocommit)
+    with pytest.raises(Crash):
+        attempt()
+    assert sent() == []
+    assert attempt() == attempt()
+    assert (sent(), count_rows()) == ([(attempt().content.decode(), [1])], 1)

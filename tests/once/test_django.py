@@ -1,0 +1,125 @@
+"""What only Django can do in a ``once`` step: routers, threads, rollback flags and callbacks."""
+
+import asyncio
+import sqlite3
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from secrets import token_hex
+from typing import Any
+
+import pytest
+from django.db import connections, models, transaction
+from django.test import override_settings
+from tests.once.libraries import django_alias
+from tests.once.servers import Server, Servers
+
+from perdure import PauseForPeople, create_step_table
+from perdure.sdk.api.once.transactions import Record, current_record, in_transaction
+
+pytestmark = pytest.mark.slow
+
+atomic = partial(transaction.atomic, "shop")
+
+
+class Purchase(models.Model):
+    class Meta:
+        app_label = "once"
+
+
+purchases = Purchase.objects.using("shop")
+
+
+@pytest.fixture(autouse=True)
+def server(servers: Servers) -> Iterator[Server]:
+    server = servers["sqlite"]
+    server.query("create table once_purchase (id integer primary key)")
+    with django_alias("shop", server), django_alias("other", server):
+        create_step_table(atomic)
+        yield server
+    server.query("drop table once_purchase")
+
+
+def run(function: Callable[..., object], connect: Any = atomic) -> None:
+    current_record.set(Record(token_hex(8), "book", lambda _: b"", lambda: None))
+    in_transaction(function, connect)()
+
+
+def test_router_may_send_reads_elsewhere_but_no_writes() -> None:
+    class Router:
+        def db_for_read(self, model: Any, **_: Any) -> str:
+            return "other"
+
+        db_for_write = db_for_read
+
+    with override_settings(DATABASE_ROUTERS=[Router()]):
+        run(Purchase.objects.count)
+        with pytest.raises(PauseForPeople, match="writes to the database 'other'"):
+            run(Purchase.objects.create)
+        Purchase.objects.create()  # outside of a step
+    assert purchases.count() == 1
+
+
+def test_write_in_another_thread_is_refused() -> None:
+    def write() -> None:
+        with closing(connections["shop"]):
+            purchases.create()
+
+    with pytest.raises(PauseForPeople, match="on another connection"):
+        run(lambda: asyncio.run(asyncio.to_thread(write)))
+    assert purchases.count() == 0
+
+
+def test_model_in_the_step_of_another_library_is_refused(server: Server) -> None:
+    with pytest.raises(PauseForPeople, match="outside its transaction"):
+        run(lambda _: purchases.create(), partial(sqlite3.connect, server.address))
+    assert purchases.count() == 0
+
+
+def test_rollback_flag_is_refused() -> None:
+    with pytest.raises(PauseForPeople, match="rolled back"):
+        run(lambda: (purchases.create(), transaction.set_rollback(True, "shop")))
+    assert purchases.count() == 0
+
+
+def test_inner_step_joins_the_transaction() -> None:
+    inner = in_transaction(lambda: purchases.create(), atomic)
+    with pytest.raises(ZeroDivisionError):
+        run(lambda: (inner(), 1 / 0))
+    run(inner)
+    assert purchases.count() == 1
+
+
+def test_callbacks_after_a_failing_one_still_run(caplog: pytest.LogCaptureFixture) -> None:
+    counts = list[int]()
+
+    def book() -> None:
+        purchases.create()
+        transaction.on_commit(lambda: 1 / 0, "shop")
+        transaction.on_commit(lambda: counts.append(purchases.using("other").count()), "shop")
+
+    run(book)
+    assert counts == [1]
+    assert "ZeroDivisionError" in caplog.text
+
+
+def test_opener_keeps_its_connection() -> None:
+    def prepare() -> Any:
+        connections["shop"].cursor().execute("create temporary table tenant (name text)")
+        return atomic()
+
+    connections["shop"].close()
+    connections["shop"].settings_dict["CONN_MAX_AGE"] = 0
+    run(lambda: connections["shop"].cursor().execute("select * from tenant"), prepare)
+    assert connections["shop"].connection is None
+
+
+def test_concurrent_steps_wait_for_the_lock() -> None:
+    def book(_: int) -> None:
+        with closing(connections["shop"]):
+            run(lambda: (purchases.count(), purchases.create()))
+
+    connections["shop"].settings_dict["OPTIONS"]["timeout"] = 60
+    with ThreadPoolExecutor(4) as threads:
+        assert len([*threads.map(book, range(40))]) == purchases.count()
