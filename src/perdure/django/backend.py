@@ -5,7 +5,7 @@ import sys
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from functools import cache, partial
 from secrets import token_hex
 from typing import Any
@@ -66,7 +66,7 @@ _OPTIONS: dict[str, tuple[type[Any], ...]] = {
 _QUEUE = re.compile(r"[A-Za-z0-9_.-]{1,36}")  # as the names in pools
 _PAUSES_S = (0, 0.05, 0.1, 0.2, 0.4)
 """While a task is on its way between two partitions of the server, neither of them knows it."""
-_TRANSIT = timedelta(milliseconds=2 * ROUTE_TIMEOUT_MS)
+_TRANSIT_S = 2 * ROUTE_TIMEOUT_MS / 1000
 """The longest that this takes, if a partition has to elect a new leader."""
 _PYTEST_PLUGIN = "perdure.embed.testing.plugin"
 _held = defaultdict[str, list[Any]](list)
@@ -231,7 +231,8 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         if stored is None or stored.input is None:
             return None
         sent_at = stored.details.get("completed_at")
-        if sent_at and datetime.fromisoformat(sent_at) + _TRANSIT < datetime.now(UTC):
+        overdue_s = timezone.now().timestamp() - _TRANSIT_S
+        if sent_at and datetime.fromisoformat(sent_at).timestamp() < overdue_s:
             return None  # it has arrived, and was cancelled or purged since
         return results.decode(stored.input, outbox.Entry)
 
