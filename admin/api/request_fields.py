@@ -13,7 +13,15 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import Raw
-from msgspec.inspect import CollectionType, Metadata, StructType, Type, UnionType, type_info
+from msgspec.inspect import (
+    AnyType,
+    CollectionType,
+    Metadata,
+    StructType,
+    Type,
+    UnionType,
+    type_info,
+)
 
 from perdure.admin.api.routes import Route
 from perdure.core.errors import Unprocessable
@@ -101,7 +109,7 @@ def _find_unread(value: Raw, shape: Type | None, place: str) -> Iterator[_Unread
     if isinstance(shape, Metadata):
         yield from _find_unread(value, shape.type, place)
     elif isinstance(shape, UnionType):
-        for variant in shape.types:
+        for variant in (each for each in shape.types if _has_tag_of(value, each)):
             yield from _find_unread(value, variant, place)
     elif isinstance(shape, CollectionType) and isinstance(shape.item_type, StructType):
         for item in _decode(value, list[Raw]) or ():
@@ -115,6 +123,14 @@ def _find_unread(value: Raw, shape: Type | None, place: str) -> Iterator[_Unread
                 yield _Unread(place, name, bytes(content), tuple(fields))
 
 
+def _has_tag_of(value: Raw, variant: Type) -> bool:
+    """Returns False if the value belongs to another variant of a tagged union."""
+    if not isinstance(variant, StructType) or variant.tag_field is None:
+        return True
+    tag = (_decode(value, dict[str, Raw]) or {}).get(variant.tag_field)
+    return tag is not None and _decode(tag, str) == variant.tag
+
+
 def _decode(value: Raw, shape: type[T]) -> T | None:
     try:
         return msgspec.json.decode(value, type=shape)
@@ -125,7 +141,8 @@ def _decode(value: Raw, shape: type[T]) -> T | None:
 def _fields(shape: Type | None) -> dict[str, Type]:
     if not isinstance(shape, StructType):
         return {}
-    return {each.encode_name: each.type for each in shape.fields}
+    tag: dict[str, Type] = {shape.tag_field: AnyType()} if shape.tag_field is not None else {}
+    return tag | {each.encode_name: each.type for each in shape.fields}
 
 
 @cache

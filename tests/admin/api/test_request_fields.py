@@ -101,3 +101,10 @@ def test_command_prints_the_warnings_of_a_response(
         client.request("DELETE", "/perdure/webhooks/warned")
     printed = [each for each in capsys.readouterr().err.splitlines() if each.startswith("warning:")]
     assert [each.split("`")[1] for each in printed] == ["digest", "name", "forse"]
+
+
+def test_fields_of_a_tagged_variant_are_known() -> None:
+    (route,) = (each for each in ROUTES if (each.method, each.pattern) == ("PUT", "/limits/rules"))
+    assert check_fields(route, b'[{"precondition": {"type": "matches", "version": 1}}]') == []
+    (warning,) = check_fields(route, b'[{"precondition": {"type": "matches", "age": 1}}]')
+    assert "`[].precondition.age`" in warning

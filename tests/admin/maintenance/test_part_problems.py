@@ -83,7 +83,7 @@ def node(tmp_path_factory: pytest.TempPathFactory, closed_port: int) -> Iterator
     """A node whose collector of traces is down, with the services of ``services.py``."""
     folder = tmp_path_factory.mktemp("parts")
     access_file = folder / "access.toml"
-    access_file.touch()
+    access_file.write_text('doors.ingress = "auto"')
 
     def configure(config: Config) -> Config:
         auth = replace(config.auth, access_file=access_file)
