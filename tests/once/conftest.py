@@ -1,20 +1,15 @@
-"""Database servers that all tests of a worker share, and Django."""
+"""Database servers that all tests of a worker share."""
 
-import os
 from collections.abc import Iterator
 from contextlib import ExitStack
+from typing import Any
 
-import django
-import pymysql
 import pytest
-from tests.once.servers import Servers
-
-os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.frameworks.django_settings")
-django.setup()
-pymysql.install_as_MySQLdb()  # mysqlclient has no wheels for Linux
 
 
 @pytest.fixture(scope="package")
-def servers() -> Iterator[Servers]:
+def servers() -> Iterator[Any]:
+    from tests.once.servers import Servers  # every suite loads this file, but needs no drivers
+
     with ExitStack() as stack:
         yield Servers(stack)

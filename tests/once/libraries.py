@@ -3,14 +3,17 @@
 Everything is written with ``await``, and never suspends if the library is synchronous.
 """
 
+import os
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 from functools import partial
 from typing import Any, ClassVar
 
+import django
 import pg8000.dbapi
 import psycopg
+import pymysql
 import sqlalchemy as sa
 from django.db import connections, transaction
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
@@ -21,6 +24,10 @@ from tests.once.servers import Server
 from perdure.sdk.api.once.database import resolve
 from perdure.sdk.api.once.opening import run_blocking
 from perdure.sdk.api.once.transactions import in_transaction
+
+os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.frameworks.django_settings")
+django.setup()
+pymysql.install_as_MySQLdb()  # mysqlclient has no wheels for Linux
 
 
 class Library:
@@ -229,7 +236,7 @@ class SqlAlchemy(Library):
 
     async def execute(self, sql: str) -> Any:
         bind = getattr(self.engine, "sync_engine", self.engine)
-        is_unbound = getattr(self.db, "bind", True) is None
+        is_unbound = getattr(getattr(self.db, "sync_session", self.db), "bind", True) is None
         options = {"bind_arguments": {"bind": bind}} if is_unbound else {}
         result = await resolve(self.db.execute(sa.text(sql), **options))
         return result.scalar() if getattr(result, "returns_rows", True) else None

@@ -40,13 +40,15 @@ class Setup(NamedTuple):
 
 def setups() -> Iterator[Setup]:
     levels = ("default", "serializable", "autocommit")
-    sqlite_modes = [*Sqlite.MODES][: 5 if sys.version_info >= (3, 12) else 3]
+    is_recent = sys.version_info >= (3, 12)  # sqlite3 has the parameter `autocommit`
+    sqlite_modes = [*Sqlite.MODES][: 5 if is_recent else 3]
     for library, server, drivers, modes in (
         (Sqlite, "sqlite", "sqlite3", sqlite_modes),
         (Psycopg, "postgres", "sync async", levels),
         (Psycopg, "postgres", "sync", ["raw cursor"]),
         (Psycopg, "pgbouncer", "sync", ["default", "autocommit"]),
         (SqlAlchemy, "sqlite", "pysqlite aiosqlite", ["default", "autocommit"]),
+        (SqlAlchemy, "sqlite", "pysqlite aiosqlite", ["driver autocommit"] if is_recent else []),
         (SqlAlchemy, "postgres", "psycopg", [*levels, "driver autocommit"]),
         (SqlAlchemy, "postgres", "psycopg_async psycopg2 pg8000 asyncpg", levels[::2]),
         (SqlAlchemy, "pgbouncer", "psycopg2", ["default"]),
@@ -158,7 +160,8 @@ def refusal_of_setup(setup: Setup) -> str | None:
         return "several and no default"
     if setup.opener == "nested":
         return "inside another `atomic` block"
-    if setup.library is SqlAlchemy and "autocommit" in setup.mode and setup.server != "sqlite":
+    is_harmless = (setup.server, setup.mode) == ("sqlite", "autocommit")
+    if setup.library is SqlAlchemy and "autocommit" in setup.mode and not is_harmless:
         return "autocommit mode"
     return None
 
@@ -268,6 +271,8 @@ async def check_setup(server: Server, setup: Setup) -> list[str]:
             for crash in CRASHES:
                 if crash == "lost connection" and function is not inserts:
                     continue  # reconnecting is slow, and all functions commit in the same way
+                if crash == "lost connection" and setup.driver == "pg8000":
+                    continue  # it doesn't close a broken socket, and warnings are errors
                 cell = Cell(db, setup, function, crash)
                 refusal = await cell.run()
                 if refusal is not None and function is commits_in_driver:

@@ -427,3 +427,38 @@ def test_declared_row_is_refused_with_its_line() -> None:
 
     with pytest.raises(TypeError, match=r"book_row \(test_once.py:\d+\): the type of the result"):
         step(once=sessions)(book_row)
+
+
+def test_rejected_commit_fails_the_step(durable: Durable) -> None:
+    """SQLite keeps the transaction open, and the lookup must not mistake its row for a result."""
+    engine = create_engine(f"sqlite:///{files[-1]}")
+    with engine.connect() as kept:
+        kept.exec_driver_sql("pragma foreign_keys = on")
+        kept.exec_driver_sql(
+            "create table lines (order_id references orders deferrable initially deferred)"
+        )
+
+        @step(once=lambda: nullcontext(kept), retry=Retry(tries=1))
+        def add_line(db: Any) -> None:
+            db.execute(text("insert into lines values (7)"))
+
+        @shop.handler
+        async def break_constraint() -> None:
+            await add_line()
+
+        with pytest.raises(TerminalError, match="FOREIGN KEY"):
+            _ = durable.run(break_constraint).result
+    engine.dispose()
+    assert read("id", "perdure_steps") == []
+
+
+def test_sqlite_without_a_journal_is_refused() -> None:
+    def connect_without_journal() -> sqlite3.Connection:
+        db = connect()
+        db.execute("pragma journal_mode = off")
+        return db
+
+    function = in_transaction(lambda _: "", connect_without_journal)
+    current_record.set(Record("inv_1/2/3", "work", str.encode, lambda: None))
+    with pytest.raises(PauseForPeople, match="journal_mode"):
+        function()

@@ -34,6 +34,7 @@ class SqlAlchemyDatabase(Database):
         self._owner = self._opened  # the synchronous session or connection
         self._transaction: Any = None
         self._driver: Any = None
+        self._is_committing = False
 
     def begin(self) -> None:
         owner = self._owner
@@ -69,12 +70,17 @@ class SqlAlchemyDatabase(Database):
             self._owner.flush()
 
     def commit(self) -> None:
+        self._is_committing = True
         self._owner.commit()
         if self._has_outer_transaction():
             self.connection.commit()
+        self._is_committing = False
 
     def end(self) -> None:
         if self._claimed is not None:
+            if self._is_committing and not (self.connection.closed or self.connection.invalidated):
+                # SQLAlchemy assumes that a failed commit has ended the transaction.
+                self.connection.connection.rollback()
             self._owner.rollback()
             if self._has_outer_transaction():
                 self.connection.rollback()
@@ -95,11 +101,11 @@ class SqlAlchemyDatabase(Database):
 
     def _is_autocommit(self, connection: Any) -> bool:
         if self.dialect == "sqlite":
-            # An explicit BEGIN works in every mode, but `autocommit=True` disables `commit()`.
+            # An explicit BEGIN works in every mode, but some modes disable the method to end it.
             if self._driver.in_transaction:
                 return False
             self.execute("begin")
-            connection.rollback()
+            self.connection.dialect.do_rollback(self.connection.connection)
             if not self._driver.in_transaction:
                 return False
             self.execute("rollback")
