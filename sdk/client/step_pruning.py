@@ -74,9 +74,9 @@ def prune_step_table(
 
 async def _prune(opener: Opener, admin: Client | SyncClient, seconds: int) -> int:
     """Works in short transactions, so that steps never wait long for it."""
-    await _check_token(admin)
     deleted = kept = 0
     while ids := await opener.use(partial(_find_old, seconds=seconds, offset=kept)):
+        await _check_token(admin)
         unfinished = await _find_unfinished(admin, {_invocation_of(id) for id in ids})
         unused = [id for id in ids if _invocation_of(id) not in unfinished]
         count = await opener.use(partial(_delete, ids=unused)) if unused else 0
