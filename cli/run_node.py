@@ -26,7 +26,7 @@ from perdure.node.config.logging_setup import start_logging
 from perdure.node.config.model import Config
 from perdure.node.config.modes import Mode, Risk
 from perdure.node.config.resolution import DEFAULT, PLATFORM_PORT, Loaded
-from perdure.server.first_start import has_data, restore_single_node
+from perdure.server.first_start import has_data
 from perdure.server.handler_processes import HandlerOptions
 from perdure.server.lock_wait import wait_until_unlocked
 from perdure.server.process import run
@@ -64,13 +64,9 @@ def serve(
     configs = process_configs(config, config.engine_processes)
     if not all(_wait_for_lock(config, each.base_dir / each.node_name) for each in configs):
         return 0
-    if mode is Mode.SINGLE and (source := config.cluster.restore_from) is not None:
-        if has_data(config):
-            key = "cluster.restore-from"
-            where = loaded.sources.get(key, DEFAULT).name
-            _warn([Ignored(key, where, "the data directory already has data").notice])
-        else:
-            restore_single_node(config, source)
+    if mode is Mode.SINGLE and config.cluster.restore_from is not None and has_data(config):
+        where = loaded.sources.get(key := "cluster.restore-from", DEFAULT).name
+        _warn([Ignored(key, where, "the data directory already has data").notice])
     if config.engine_processes == 1:
         return run(config, lambda info: report_ready([info]), handlers=handlers)
     return _serve_machine(config, report_ready, handlers)

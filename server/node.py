@@ -39,6 +39,7 @@ from perdure.node.runtime.rule_setup import NodeWebhooks, open_rules
 from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 from perdure.node.runtime.stream_setup import NodeStreams
 from perdure.node.tracing.tracer_type import Tracer
+from perdure.server.first_start import needs_restore, restore_single_node
 from perdure.server.host_process import HostProcess
 from perdure.server.listeners import HttpListeners
 from perdure.server.preloading import ADMIN_MODULES, preload
@@ -112,9 +113,7 @@ class Node:
         Raises:
             PerdureError: the node can't start. Call ``stop`` to close the parts that were opened.
         """
-        disk = self._storage.open()
-        self._join_machine()
-        await self._serve_metrics()
+        disk = await self._open_storage()
         metadata, identity = await self._open_metadata(disk)
         # Each read of the metadata may take two round trips between zones.
         await run_together(
@@ -165,6 +164,22 @@ class Node:
         return fixed
 
     # --- Steps of the start -----------------------------------------------------------------------
+
+    async def _open_storage(self) -> Disk:
+        """Locks the data directory, restoring it first if necessary, and opens the health port."""
+        if not needs_restore(self.config):
+            disk = self._storage.open()
+            self._join_machine()
+            await self._serve_metrics()
+            return disk
+        await self._serve_metrics()  # a liveness probe must not interrupt a long restore
+        await self._wait_for_cluster(restore_single_node(self.config, self._show_progress))
+        self._show_progress("")
+        return self._storage.open()
+
+    def _show_progress(self, text: str) -> None:
+        if self.metrics is not None:
+            self.metrics.start_progress = text
 
     def _join_machine(self) -> None:
         """Starts to publish this node's status, if it is one of a machine's engine processes."""
@@ -266,7 +281,7 @@ class Node:
             self._supervisor.start("access", doors.store.follow())
 
     async def _wait_for_cluster(self, work: Coroutine[Any, Any, T]) -> T:
-        """Runs a step that may wait for other nodes without a timeout; ``cancel_start`` ends it."""
+        """Runs a step that may wait for other systems indefinitely; ``cancel_start`` ends it."""
         self._cluster_waits.append(task := asyncio.ensure_future(work))
         if self._is_stopping:
             task.cancel()

@@ -36,8 +36,8 @@ BELOW = {
 # The folders and loose modules of a room, top to bottom: each may import those below it.
 LAYERS = {
     "server": (
-        *("workers", "process", "first_start", "lock_wait", "process_signals", "handler_processes"),
-        *("node", "administration", "ready_info"),
+        *("workers", "process", "lock_wait", "process_signals", "handler_processes"),
+        *("node", "first_start", "administration", "ready_info"),
         *("host_process", "engine_process", "machine_config", "machine_status"),
         *("listeners", "admin_socket", "preloading"),
     ),

@@ -39,6 +39,8 @@ class MetricsEndpoint:
         self.body_bytes_max = ADMIN_BODY_BYTES_MAX
         self.statistics: Callable[[], NodeStatistics] | None = None
         self.gate: Gate | None = None
+        self.start_progress = ""
+        """Describes a slow step of the start, while there is one."""
         self.is_stopping: Callable[[], bool] = bool
         self.find_missing_handlers: Callable[[], str] = str
         """Returns why the handlers beside this node can't be called yet, or nothing."""
@@ -139,7 +141,7 @@ class MetricsEndpoint:
         Otherwise no node would be ready, and none get any requests, while the metadata is down.
         """
         if self.statistics is None:
-            return ["the node is starting"]
+            return [self.start_progress or "the node is starting"]
         if self.is_stopping():
             return ["the node is stopping"]
         if self._was_ready:
