@@ -5,7 +5,12 @@ from types import TracebackType
 
 
 class QuotedTraceback(Exception):
-    """An exception whose message is the result of ``format_traceback``, and keeps its lines."""
+    """The cause of an exception from another process. Its message keeps its line breaks.
+
+    The message comes from ``format_traceback``. ``origin`` is the user's line that raised, if any.
+    """
+
+    origin = ""
 
 
 def escape(text: str) -> str:

@@ -9,6 +9,8 @@ from pathlib import Path
 from types import CodeType, FrameType, TracebackType
 from typing import Any, cast
 
+from perdure.core.escaping import QuotedTraceback
+
 _OURS = str(Path(sys._getframe().f_code.co_filename).parent.parent)  # as tracebacks name it
 _STANDARD = str(Path(asyncio.__file__).parent.parent)
 _TURNS = ("run_until_idle", "_run")  # of the durable loop, and of an invocation
@@ -35,6 +37,8 @@ def describe_line(frame: FrameType) -> str:
 
 def find_raising_line(error: BaseException) -> str:
     """Returns the last line of the user's code on the way to an error; empty if there is none."""
+    if isinstance(error.__cause__, QuotedTraceback) and error.__cause__.origin:
+        return error.__cause__.origin
     found = ""
     trace = error.__traceback__
     while trace is not None:

@@ -25,6 +25,7 @@ from perdure.core.clock import SystemClock
 from perdure.core.escaping import format_traceback
 from perdure.sdk.api.current_step import CurrentStep, running_step
 from perdure.sdk.errors import PauseForPeople
+from perdure.sdk.source_location import find_raising_line
 
 LENGTH = struct.Struct("!Q")
 """Precedes every message."""
@@ -52,7 +53,7 @@ class Reply(enum.Enum):
     STARTED = enum.auto()
     PROGRESS = enum.auto()
     RETURNED = enum.auto()
-    RAISED = enum.auto()  # with the exception and its formatted traceback
+    RAISED = enum.auto()  # with the exception, its formatted traceback and the line that raised it
 
 
 class _Step(CurrentStep):
@@ -100,17 +101,17 @@ def main() -> None:
     try:
         value = _call(job, step)
     except BaseException as error:  # bulkhead: the worker raises it
-        step.send(
-            Reply.RAISED, (_make_picklable(error), format_traceback(error, error.__traceback__))
-        )
+        step.send(Reply.RAISED, (_make_picklable(error), *_trace(error)))
         return
     try:
         step.send(Reply.RETURNED, value)
     except Exception as error:  # bulkhead: pickling runs the program's code
         text = f"step {step.name} has run, but its result can't be pickled: {error}"
-        step.send(
-            Reply.RAISED, (PauseForPeople(text), format_traceback(error, error.__traceback__))
-        )
+        step.send(Reply.RAISED, (PauseForPeople(text), *_trace(error)))
+
+
+def _trace(error: BaseException) -> tuple[str, str]:
+    return format_traceback(error, error.__traceback__), find_raising_line(error)
 
 
 def _call(job: Job, step: _Step) -> Any:

@@ -84,8 +84,10 @@ async def _run(attempt: StepAttempt, job: Job) -> Any:
     reply, value = found
     if reply is Reply.RETURNED:
         return value
-    error, text = value
-    raise error from ProcessTraceback(f"\n{text.rstrip()}")
+    error, text, origin = value
+    cause = ProcessTraceback(f"\n{text}")
+    cause.origin = origin
+    raise error from cause
 
 
 async def _wait_for_both(

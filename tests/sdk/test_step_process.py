@@ -70,6 +70,11 @@ def decline() -> None:
     raise Declined(reason="expired")
 
 
+@step(process=True, retry=TWICE)
+def fail() -> None:
+    raise ValueError("no codec")
+
+
 @step(process=True)
 def refuse() -> None:
     raise TerminalError("no such video", code=404)
@@ -142,6 +147,15 @@ def test_final_progress_is_not_lost_to_rate_limiting(durable):
 def test_crash_is_reported_with_its_signal(durable):
     with pytest.raises(TerminalError, match=r"crash failed 2 times.*ended with SIGKILL"):
         _ = run(durable, crash).result
+
+
+def test_failure_is_logged_with_its_line_and_a_readable_traceback(durable, caplog, monkeypatch):
+    monkeypatch.setattr("perdure.sdk.runtime.failures._noted", {})
+    monkeypatch.setattr("perdure.sdk.own_log.log.handlers", [caplog.handler])
+    run(durable, fail)
+    record = next(each for each in caplog.records if each.exc_info)
+    assert record.getMessage().endswith(" in fail)")
+    assert "\n    raise ValueError(" in record.exc_text
 
 
 def test_unpicklable_exception_keeps_its_class(durable):
