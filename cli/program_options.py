@@ -106,13 +106,15 @@ def program_options(command: Callable[..., int | None]) -> Callable[..., int | N
 def _options(
     loaded: Loaded, program: str, count: int | None, worker: WorkerOptions
 ) -> HandlerOptions:
-    is_announced = False
+    is_announced, is_read_only = False, loaded.config.read_only
 
     def on_connected(services: Sequence[str]) -> None:
         nonlocal is_announced
         if not is_announced and loaded.config.log_format is not LogFormat.JSON:
             is_announced = True
-            print_message(style(f"{', '.join(services)} can be called.", "green", bold=True))
+            outcome = "can't be called while read-only" if is_read_only else "can be called"
+            colour = "yellow" if is_read_only else "green"
+            print_message(style(f"{', '.join(services)} {outcome}.", colour, bold=True))
 
     def show(process: str, lines: list[bytes]) -> None:
         texts = [line.decode(errors="replace") for line in lines]

@@ -143,6 +143,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     shows_progress: bool = False
     lacks_worker: bool = False
     lacks_handler: bool = False
+    is_read_only: bool = False
 
 
 def reason_of(facts: Facts) -> Reason:
@@ -280,6 +281,9 @@ def _invoked(row: Invoked, facts: Facts) -> Reason:
         since = format_time(changed_at_ms)
         if facts.lacks_handler and (session is None or session.lacks_process):
             return _handler_missing(row.spec.target.handler_name(), since)
+        if facts.is_read_only:
+            text = "waits until the node is restarted without `read-only`"
+            return Reason(code="node_busy", short="node is read-only", sentence=text, since=since)
         if session is None and facts.lacks_worker:
             return _no_worker(since)
         if session is not None and session.lacks_process:

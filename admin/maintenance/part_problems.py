@@ -302,7 +302,7 @@ PARTS = {
     ),
     "access file": Part(
         _access_file,
-        "the access file {} can't be used, so its previous content stays in effect",
+        "the access file {} can't be used",
         "correct the file: it is read again within ten seconds",
     ),
     "traces": Part(

@@ -187,7 +187,7 @@ class AccessStore:
         try:
             changed = self._file.read_if_changed()
         except PerdureError as failure:
-            self.file_problem = str(failure)
+            self.file_problem = f"{failure}. Its previous content stays in effect"
             raise
         self.file_problem = self._describe_empty_file() if self._file.is_empty else ""
         return changed

@@ -99,6 +99,11 @@ def facts(row: Invocation, **changes: object) -> Facts:
             "waits for a free slot: the node runs as many invocations as it may",
         ),
         (
+            facts(INVOKED, is_read_only=True),
+            "node_busy",
+            "waits until the node is restarted without `read-only`",
+        ),
+        (
             facts(INVOKED, session=session(is_running=False, is_held_back=True)),
             "service_busy",
             "waits to start: its service is busy with other attempts",
