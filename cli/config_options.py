@@ -56,7 +56,7 @@ def dev_settings_options(command: Command) -> Command:
     """Like ``settings_options``, for ``perdure dev``.
 
     A developer's shell often has variables for other programs, so ``PORT`` doesn't move the
-    ingress, and an invalid variable is only a warning.
+    ingress, and an invalid setting is only a warning.
     """
 
     def load_for_dev(file: Path | None, flags: Flags) -> Loaded:

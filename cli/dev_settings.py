@@ -12,6 +12,8 @@ from perdure.node.config.resolution import Loaded, SourceKind, build_config
 from perdure.server.first_start import has_data
 
 _FOLDER = Path(".perdure")
+# The environment may be a server's, whose invocations must not run unfinished code.
+_NEEDS_FLAG = "`perdure dev` uses a server's data directory only with --base-dir"
 
 
 def configure_dev(loaded: Loaded, *, is_in_memory: bool) -> tuple[Config, list[str]]:
@@ -30,12 +32,10 @@ def configure_dev(loaded: Loaded, *, is_in_memory: bool) -> tuple[Config, list[s
     source = loaded.sources.get("base-dir")
     if source is None or source.kind is not SourceKind.FLAG or is_in_memory:
         config = replace(config, base_dir=_FOLDER)
-        # The environment may be a server's, whose invocations must not run unfinished code.
-        reason = "`perdure dev` uses a server's data directory only with --base-dir"
         if source is not None:
-            reason = "it has no effect with --memory" if is_in_memory else reason
+            reason = "it has no effect with --memory" if is_in_memory else _NEEDS_FLAG
             notices.append(Ignored("base-dir", source.name, reason).notice)
     exposure = Risk.INGRESS | Risk.ADMIN
-    if is_in_memory or not has_data(config):
+    if not is_in_memory and not has_data(config):
         exposure |= Risk.DATA
     return config, [*check_ignored(loaded, Mode.DEV, exposure), *notices]

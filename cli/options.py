@@ -14,7 +14,14 @@ import msgspec
 from perdure.cli.admin_client import DEFAULT_ADMIN_URL, AdminClient, Document, rows_of
 from perdure.cli.exit_codes import INTERRUPTED
 from perdure.cli.local_node import find_socket
-from perdure.cli.output import Columns, emit_json, emit_rows, print_error, print_message
+from perdure.cli.output import (
+    Columns,
+    emit_json,
+    emit_rows,
+    print_error,
+    print_message,
+    print_warning,
+)
 from perdure.cli.tls_trust import trusting
 from perdure.core.http_urls import complete_http_url
 from perdure.core.text_files import explain_unreadable, read_text
@@ -202,7 +209,7 @@ def read_token() -> str | None:
     """Reads the token for a proxy in front of the node from the environment.
 
     Raises:
-        click.UsageError: the token can't be read, or has characters that a header can't have.
+        click.UsageError: the token has characters that a header can't have.
     """
     for name in _TOKEN_VARIABLES:
         # A token that was read from a file may have a byte order mark and a newline.
@@ -212,8 +219,7 @@ def read_token() -> str | None:
         try:
             return check_token(read_text(Path(file)).strip(), file) or None
         except (OSError, ValueError) as error:
-            reason = explain_unreadable(error)
-            raise click.UsageError(f"{_TOKEN_FILE_VARIABLE}: {file} {reason}") from error
+            print_warning(f"{_TOKEN_FILE_VARIABLE} is ignored: {file} {explain_unreadable(error)}")
     return None
 
 

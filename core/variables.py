@@ -24,12 +24,23 @@ _OF_CLIENTS = frozenset(
 )
 # Variables that Kubernetes sets for a service with the name of the prefix, such as PERDURE_PORT.
 _OF_PLATFORMS = r"(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_[0-9]+_(TCP|UDP|SCTP)(_\w+)?)"
+# What deploy/Dockerfile sets, whichever command the container runs.
+_OF_IMAGE = {
+    "PERDURE_BASE_DIR": "/var/lib/perdure",
+    "PERDURE_BIND_IP": "*",
+    "PERDURE_LOG_FORMAT": "json",
+}
 
 
 def find_node_variables(environment: Mapping[str, str]) -> list[str]:
-    """Returns the names of the variables that are meant for a node, sorted."""
-    stems = (name.removeprefix(PREFIX) for name in environment if name.startswith(PREFIX))
-    return sorted(PREFIX + stem for stem in stems if is_node_variable(stem))
+    """Returns the sorted names of the variables that a user has set for a node."""
+    defaults = _OF_IMAGE if _OF_IMAGE.keys() <= environment.keys() else {}
+    return sorted(
+        name
+        for name, text in environment.items()
+        if name.startswith(PREFIX) and is_node_variable(name.removeprefix(PREFIX))
+        if text != defaults.get(name)
+    )
 
 
 def is_node_variable(stem: str) -> bool:

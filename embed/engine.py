@@ -200,7 +200,7 @@ class Embedded(Client):
         self, folder: str | PathLike[str] | None, ingress: str | None, admin: str | None
     ) -> Config:
         config = Config() if folder is None else Config(base_dir=Path(folder))
-        exposure = Risk.NONE if folder is not None and has_data(config) else Risk.DATA
+        exposure = Risk.NONE if folder is None or has_data(config) else Risk.DATA
         if ingress is not None:
             config = replace(config, ingress=IngressConfig(bind_address=parse_address(ingress)))
             exposure |= Risk.INGRESS

@@ -2,8 +2,7 @@
 
 import os
 
-from perdure.core.errors import UnreadableConfiguration
-from perdure.core.variables import CONFIG_VARIABLE, find_node_variables
+from perdure.core.variables import find_node_variables
 from perdure.node.config.modes import Mode, Risk
 from perdure.sdk.own_log import log as _log
 
@@ -20,12 +19,6 @@ def check_environment(exposure: Risk) -> None:
     from perdure.node.config.ignored_settings import check_ignored
     from perdure.node.config.loader import load
 
-    try:
-        loaded = load(environment=environment, is_lenient=True)
-    except UnreadableConfiguration as error:
-        _log.warning("An embedded engine ignores settings: %s", error.message)
-        for name in (CONFIG_VARIABLE, "PERDURE_CLUSTER__ZONE_FILE"):
-            environment.pop(name, None)
-        loaded = load(environment=environment, is_lenient=True)
+    loaded = load(environment=environment, is_lenient=True)
     for notice in check_ignored(loaded, Mode.EMBEDDED, exposure):
         _log.warning("%s", notice)

@@ -4,13 +4,7 @@ from pathlib import Path
 
 import msgspec
 
-from perdure.node.config.modes import (
-    ALL_NODES,
-    CLUSTERS,
-    PROCESS_GROUPS,
-    SERVERS,
-    Risk,
-)
+from perdure.node.config.modes import ALL_NODES, CLUSTERS, PROCESS_GROUPS, SERVERS, Risk
 from perdure.node.config.setting_field import setting
 from perdure.node.config.value_types import (
     ADDRESS,

@@ -17,9 +17,7 @@ from perdure.core.limits import (
     MESSAGE_BYTES_MAX,
 )
 from perdure.core.secret import Secret
-from perdure.node.config.modes import (
-    ALL_NODES,
-)
+from perdure.node.config.modes import ALL_NODES
 from perdure.node.config.setting_field import setting
 from perdure.node.config.value_types import (
     BOOLEAN,

@@ -34,7 +34,8 @@ def load(
     """Returns the effective configuration.
 
     Without ``config_file``, ``PERDURE_CONFIG`` or else ``RESTATE_CONFIG`` names the file.
-    ``is_lenient`` is passed to ``resolve``.
+    ``is_lenient`` is passed to ``resolve``, and makes an unreadable file a notice unless it is
+    ``config_file``.
 
     Raises:
         InvalidConfiguration: a key is unknown, or a value is not allowed.
@@ -43,9 +44,21 @@ def load(
     variables = os.environ if environment is None else environment
     named = variables.get(f"{OWN_PREFIX}CONFIG") or variables.get(f"{FOREIGN_PREFIX}CONFIG")
     path = config_file or (Path(named) if named else None)
-    file = read_file(path) if path is not None else None
-    loaded = resolve(file, variables, flags or {}, is_lenient=is_lenient)
-    return _read_zone(replace(loaded, file=path))
+    file, notices = None, []
+    try:
+        file = read_file(path) if path is not None else None
+    except UnreadableConfiguration as error:
+        if not is_lenient or config_file is not None:
+            raise
+        notices.append(f"the configuration file is ignored: {error.message}")
+    loaded = replace(resolve(file, variables, flags or {}, is_lenient=is_lenient), file=path)
+    try:
+        loaded = _apply_zone_file(loaded)
+    except (InvalidConfiguration, UnreadableConfiguration) as error:
+        if not is_lenient and loaded.config.cluster.zone is None:
+            raise
+        notices.append(f"an invalid setting is ignored: {error.message}")
+    return replace(loaded, notices=(*loaded.notices, *notices))
 
 
 def read_file(path: Path) -> File:
@@ -65,14 +78,11 @@ def read_file(path: Path) -> File:
         raise UnreadableConfiguration(f"{path} {explain_unreadable(error)}") from error
 
 
-def _read_zone(loaded: Loaded) -> Loaded:
+def _apply_zone_file(loaded: Loaded) -> Loaded:
     """Takes ``cluster.zone`` from ``cluster.zone-file``, unless it is set."""
     cluster = loaded.config.cluster
     if cluster.zone_file is None:
         return loaded
-    if cluster.zone is not None:
-        notice = "cluster.zone-file is ignored: cluster.zone overrides it"
-        return replace(loaded, notices=(*loaded.notices, notice))
     try:
         text = read_text(cluster.zone_file).strip()
         zone = NAME.parse(text) if text else None
@@ -84,6 +94,11 @@ def _read_zone(loaded: Loaded) -> Loaded:
         raise InvalidConfiguration(
             f"cluster.zone-file {cluster.zone_file} doesn't contain a valid zone: {error}"
         ) from error
+    if cluster.zone is not None:
+        if zone in (None, cluster.zone):  # our Kubernetes manifests can set both
+            return loaded
+        notice = f"cluster.zone-file ({zone}) is ignored: cluster.zone overrides it"
+        return replace(loaded, notices=(*loaded.notices, notice))
     source = ValueSource(SourceKind.FILE, str(cluster.zone_file))
     return replace(
         loaded,

@@ -42,14 +42,7 @@ from perdure.node.config.enums import (
     UiMode,
 )
 from perdure.node.config.invoker_settings import InvokerConfig
-from perdure.node.config.modes import (
-    ALL_NODES,
-    PROCESS_GROUPS,
-    SERVERS,
-    Applies,
-    Mode,
-    Risk,
-)
+from perdure.node.config.modes import ALL_NODES, PROCESS_GROUPS, SERVERS, Applies, Mode, Risk
 from perdure.node.config.setting_field import Declaration, setting
 from perdure.node.config.stream_settings import StreamsConfig
 from perdure.node.config.tls_settings import TlsConfig

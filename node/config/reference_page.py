@@ -49,7 +49,7 @@ Values in quotes, brackets or braces are read as TOML.
 Files may be in UTF-8, or in UTF-16 with a byte order mark. This includes keys, certificates and
 any other file that a setting refers to.
 
-A setting that has no effect, such as `cluster.replication` on a single node, draws a warning at
+A setting that has no effect, such as `cluster.replication` on a single node, causes a warning at
 startup. Each entry below lists the cases. If ignoring a setting would lose data or leave a port
 unprotected, the node refuses to start instead. `perdure run` and `Embedded` apply no settings, and
 warn about any that they find in the environment.

@@ -7,6 +7,7 @@ reads the sources.
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from enum import Enum
 from pathlib import Path
 from typing import Any, cast
@@ -18,7 +19,6 @@ from perdure.core.errors import InvalidConfiguration
 from perdure.core.secret import mask_credentials
 from perdure.core.variables import CONFIG_VARIABLE, is_node_variable
 from perdure.node.config.model import TABLES, Config, Setting, settings
-from perdure.node.config.modes import Risk
 from perdure.node.config.restate_keys import (
     TRANSLATIONS,
     KeyPath,
@@ -117,6 +117,17 @@ class _Layers(msgspec.Struct):
     values: dict[KeyPath, object] = msgspec.field(default_factory=dict[KeyPath, object])
     sources: dict[str, ValueSource] = msgspec.field(default_factory=dict[str, ValueSource])
     notices: list[str] = msgspec.field(default_factory=list[str])
+    is_lenient: bool = False
+
+    @contextmanager
+    def applying(self, path: KeyPath) -> Iterator[None]:
+        """If lenient, turns an error about a key into a notice, unless ignoring it is a risk."""
+        try:
+            yield
+        except InvalidConfiguration as error:
+            if not self.is_lenient or (path in SETTINGS and SETTINGS[path].applies.risk):
+                raise
+            self.notices.append(f"an invalid setting is ignored: {error.message}")
 
     def put(self, setting: Setting, raw: object, key: str, source: ValueSource) -> None:
         try:
@@ -138,14 +149,13 @@ def resolve(
 ) -> Loaded:
     """Returns the effective configuration. ``flags``: value and name of each flag, by key path.
 
-    With ``is_lenient``, an invalid variable is only a notice, unless ignoring it is a risk.
+    With ``is_lenient``, an invalid variable or key of the file is only a notice, unless ignoring it
+    is a risk.
 
     Raises:
         InvalidConfiguration: a key is unknown, or a value is not allowed.
     """
-    layers = _Layers()
-    if is_lenient:
-        environment = _without_invalid(layers, environment)
+    layers = _Layers(is_lenient=is_lenient)
     if file is not None:
         _apply_file(layers, file)
     _apply_environment(layers, environment)
@@ -156,7 +166,8 @@ def resolve(
     _apply_bind_ip(layers)
     if not has_ingress_address:
         _apply_platform_port(layers, environment.get(PLATFORM_PORT, "").strip())
-    _check_listeners(layers)
+    if not is_lenient:  # only a server opens all of these ports
+        _check_listeners(layers)
     return Loaded(build_config(layers.values), layers.sources, tuple(layers.notices), given=given)
 
 
@@ -175,15 +186,16 @@ def _apply_file(layers: _Layers, file: File) -> None:
     ):
         line = lines.get(written)
         source = ValueSource(SourceKind.FILE, f"{file.name}:{line}" if line else file.name)
-        if path in SETTINGS:
+        with layers.applying(path):
             if path in own:
                 raise InvalidConfiguration(
                     f"{'.'.join(path)} is set twice ({own[path].name} and {source.name})"
                 )
-            own[path] = source
-            layers.put(SETTINGS[path], raw, ".".join(path), source)
-        else:
-            _apply_foreign(layers, path, raw, ".".join(written), source)
+            if path in SETTINGS:
+                own[path] = source
+                layers.put(SETTINGS[path], raw, ".".join(path), source)
+            else:
+                _apply_foreign(layers, path, raw, ".".join(written), source)
 
 
 def _precedence(path: KeyPath) -> Precedence:
@@ -215,24 +227,26 @@ def _apply_environment(layers: _Layers, environment: Mapping[str, str]) -> None:
     foreign = _variables(environment, FOREIGN_PREFIX, is_setting_variable)
     for path, name, raw in sorted(foreign, key=lambda found: (_precedence(found[0]), found[1])):
         source = ValueSource(SourceKind.ENVIRONMENT, name)
-        if path in SETTINGS:
-            layers.put(SETTINGS[path], raw, SETTINGS[path].key, source)
-        elif path in TRANSLATIONS:
-            _apply_foreign(layers, path, raw, ".".join(path), source)
-        else:
-            # No error: other programs use variables with this prefix too.
-            layers.notices.append(f"{name} {consequence(path)}")
+        with layers.applying(path):
+            if path in SETTINGS:
+                layers.put(SETTINGS[path], raw, SETTINGS[path].key, source)
+            elif path in TRANSLATIONS:
+                _apply_foreign(layers, path, raw, ".".join(path), source)
+            else:
+                # No error: other programs use variables with this prefix too.
+                layers.notices.append(f"{name} {consequence(path)}")
     own = _variables(environment, OWN_PREFIX, _is_own_setting)
     for path, name, raw in sorted(own, key=lambda found: found[1]):
-        if path in SETTINGS:
-            source = ValueSource(SourceKind.ENVIRONMENT, name)
-            layers.put(SETTINGS[path], raw, SETTINGS[path].key, source)
-        elif path == _path_of(name.removeprefix(OWN_PREFIX)):
-            raise InvalidConfiguration(f"{name} is not a setting{_nearest_variable(name)}")
-        else:
-            raise InvalidConfiguration(
-                f"{'.'.join(path)} ({name}) is not a setting{_nearest(path)}"
-            )
+        with layers.applying(path):
+            if path in SETTINGS:
+                source = ValueSource(SourceKind.ENVIRONMENT, name)
+                layers.put(SETTINGS[path], raw, SETTINGS[path].key, source)
+            elif path == _path_of(name.removeprefix(OWN_PREFIX)):
+                raise InvalidConfiguration(f"{name} is not a setting{_nearest_variable(name)}")
+            else:
+                raise InvalidConfiguration(
+                    f"{'.'.join(path)} ({name}) is not a setting{_nearest(path)}"
+                )
     for name in sorted(environment):
         if re.fullmatch(_PORT_VARIABLE, name) and environment[name].isdigit():
             layers.notices.append(f"{name} is ignored: a port is part of a bind-address setting")
@@ -241,21 +255,6 @@ def _apply_environment(layers: _Layers, environment: Mapping[str, str]) -> None:
             continue
         if _path_of(meant.removeprefix(OWN_PREFIX)) in SETTINGS:
             layers.notices.append(f"{name} is ignored: write {meant}")
-
-
-def _without_invalid(layers: _Layers, environment: Mapping[str, str]) -> dict[str, str]:
-    """Returns the variables that can be applied, and adds a notice for each of the others."""
-    valid = dict(environment)
-    risky = {each.variable for each in SETTINGS.values() if each.applies.risk is not Risk.NONE}
-    for name, text in sorted(environment.items()):
-        try:
-            _apply_environment(_Layers(), {name: text})
-        except InvalidConfiguration as error:
-            if name in risky:
-                raise
-            layers.notices.append(f"{name} is ignored: {error.message}")
-            del valid[name]
-    return valid
 
 
 def _variables(

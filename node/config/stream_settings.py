@@ -4,9 +4,7 @@ import msgspec
 
 from perdure.core.limits import KIB, STREAM_BYTES_MAX
 from perdure.node.config.enums import StreamKeep
-from perdure.node.config.modes import (
-    ALL_NODES,
-)
+from perdure.node.config.modes import ALL_NODES
 from perdure.node.config.setting_field import setting
 from perdure.node.config.value_types import BOOLEAN, ORIGINS, choice, optional, size
 

@@ -4,10 +4,7 @@ from pathlib import Path
 
 import msgspec
 
-from perdure.node.config.modes import (
-    ALL_NODES,
-    Risk,
-)
+from perdure.node.config.modes import ALL_NODES, Risk
 from perdure.node.config.setting_field import setting
 from perdure.node.config.value_types import BOOLEAN, PATH, optional
 

@@ -64,3 +64,11 @@ def test_repeated_schedule_field_draws_a_warning(
     file.write_text('[a]\ncatch-up = "1h"\ncatch_up = "2h"\n')
     assert _read_schedules(file, is_pruning=False) == {"a": {"catch_up": "2h"}}
     assert "'catch_up' occurs twice" in capsys.readouterr().err
+
+
+def test_missing_token_file_is_only_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("PERDURE_AUTH_TOKEN_FILE", str(tmp_path / "token"))
+    assert read_token() is None
+    assert "PERDURE_AUTH_TOKEN_FILE is ignored" in capsys.readouterr().err

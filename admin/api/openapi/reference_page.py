@@ -21,7 +21,7 @@ work with it, including those that use [SQL](sql.md). Every path also exists und
 
 - `GET /openapi` returns an OpenAPI 3.1 document. It has the schemas of the types that are named below.
 - Bodies are JSON with `content-type: application/json`. Below `/perdure/`, an unknown field is an error (422).
-- Any other field or query parameter that has no effect draws a `Warning` header and the log event `admin.field.ignored`. A
+- Any other field or query parameter that has no effect causes a `Warning` header and the log event `admin.field.ignored`. A
   misspelt or misplaced `dry_run`, `public` or `version` is an error (422) on every path.
 - Every error is `{"message": "[CODE] what failed, what to do", "restate_code": "CODE"}`;
   [errors/](errors/README.md) has a page for each code.

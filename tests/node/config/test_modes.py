@@ -5,12 +5,15 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
+from tests.namespaces.compose import read_image
 
 from perdure import Embedded, Service
 from perdure.cli.dev_settings import configure_dev
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.task_supervisor import Supervisor
+from perdure.core.variables import find_node_variables
 from perdure.node.config.ignored_settings import check_ignored, find_too_late, server_mode
+from perdure.node.config.loader import load
 from perdure.node.config.model import TABLES, Config, Setting
 from perdure.node.config.modes import Mode, Risk
 from perdure.node.config.resolution import SETTINGS, Loaded, resolve
@@ -89,7 +92,7 @@ def test_each_setting_reaches_the_node_or_is_reported(mode: Mode, tmp_path: Path
 
 
 def test_workers_and_embedded_engines_report_each_setting(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     options = _parser().parse_args(["shop.py"])
     monkeypatch.setattr("perdure.embed.environment._log.handlers", [caplog.handler])
@@ -100,7 +103,7 @@ def test_workers_and_embedded_engines_report_each_setting(
             patch.setenv(setting.variable, _sample(setting))
             assert setting.variable in "".join(_find_ignored(options))
             try:
-                Embedded(None, _PROGRAM, ingress="127.0.0.1:0")
+                Embedded(tmp_path, _PROGRAM, ingress="127.0.0.1:0")
             except InvalidConfiguration:
                 refused.add(key)
             else:
@@ -200,6 +203,42 @@ def test_dev_applies_variables_but_leaves_the_data_of_a_server_alone() -> None:
     loaded = resolve(None, environment, {}, is_lenient=True)
     config, notices = configure_dev(loaded, is_in_memory=False)
     assert (config.ingress.bind_address.port, config.base_dir) == (7777, Path(".perdure"))
-    assert [each.split()[0] for each in notices] == ["PERDURE_MISSPELT", "base-dir"]
+    assert "PERDURE_MISSPELT" in notices[0] and notices[1].startswith("base-dir")
     with pytest.raises(InvalidConfiguration, match=r"ingress\.access"):
         resolve(None, {"PERDURE_INGRESS__ACCESS": "clsoed"}, {}, is_lenient=True)
+
+
+@pytest.mark.parametrize("text", [None, "not toml", "misspelt = 1", "log-level = 7"])
+def test_invalid_file_of_a_server_is_only_a_warning_elsewhere(
+    text: str | None, tmp_path: Path
+) -> None:
+    file = tmp_path / "perdure.toml"
+    if text is not None:
+        file.write_text(text)
+    (notice,) = load(environment={"PERDURE_CONFIG": str(file)}, is_lenient=True).notices
+    assert "perdure.toml" in notice
+
+
+def test_invalid_key_does_not_disable_the_rest_of_a_file(tmp_path: Path) -> None:
+    (file := tmp_path / "perdure.toml").write_text('misspelt = 1\ningress.access = "closed"')
+    loaded = load(environment={"PERDURE_CONFIG": str(file)}, is_lenient=True)
+    assert loaded.config.ingress.access.value == "closed"
+
+
+def test_dev_may_use_the_port_of_a_server_for_metrics() -> None:
+    flags = {("admin", "bind-address"): ("127.0.0.1:5122", "--admin")}
+    assert not resolve(None, {}, flags, is_lenient=True).notices
+
+
+def test_engine_in_memory_has_no_data_to_restore(monkeypatch: pytest.MonkeyPatch) -> None:
+    (notice,) = configure_dev(_load({"cluster.restore-from": "file:///a"}), is_in_memory=True)[1]
+    assert notice.startswith("cluster.restore-from")
+    monkeypatch.setenv("PERDURE_CLUSTER__RESTORE_FROM", "file:///a")
+    Embedded(None, _PROGRAM)
+
+
+def test_defaults_of_the_image_draw_no_warning() -> None:
+    image = read_image(Path(__file__).parents[3] / "deploy" / "Dockerfile").environment
+    assert find_node_variables(image) == []
+    assert find_node_variables({**image, "PERDURE_BIND_IP": "::1"}) == ["PERDURE_BIND_IP"]
+    assert find_node_variables({"PERDURE_BIND_IP": "*"}) == ["PERDURE_BIND_IP"]
