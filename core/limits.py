@@ -957,9 +957,6 @@ HANDLER_CALLBACKS_MAX = 10_000_000
 STEP_ITEMS_MAX = 1_000_000
 # If nothing else goes on in an invocation, the server waits for a later try of a step than this.
 STEP_WAIT_MS = 1_000
-# A `once` step that has committed tries this often to send its Django tasks, a second apart. While
-# the server is down no attempts are made, so this only ends those with a wrong address or token.
-ONCE_SEND_ATTEMPTS = 5
 # The server learns what a handler waits for if that takes longer.
 AWAITING_ON_DELAY_MS = 100
 # It learns immediately of a sleep that is longer than this, the default inactivity timeout.

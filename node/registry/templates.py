@@ -7,20 +7,21 @@
 | ``{input:/a/0/b}`` | a value in the JSON input, by JSON Pointer (RFC 6901); ``{input:}``: all |
 
 A part that the request lacks is ``none``. So are objects and arrays, and parts of an input that is
-not JSON, or larger than ``TEMPLATE_INPUT_BYTES_MAX``.
+not JSON. Values larger than ``TEMPLATE_INPUT_BYTES_MAX`` are searched only if they are objects.
 """
 
 import json
 import re
 from collections.abc import Mapping
-from typing import NoReturn
+from functools import lru_cache
+from typing import Any, NoReturn
 
 import msgspec
 
 from perdure.core.errors import BadRequest
 
 TEMPLATE_INPUT_BYTES_MAX = 1 << 20
-"""Larger inputs are not parsed for a template."""
+"""Larger values are only scanned for one member, which is much faster than parsing them."""
 MISSING = "none"
 
 _PART = re.compile(r"\{([^{}]*)\}")
@@ -122,15 +123,24 @@ def _value(part: str, values: TemplateValues) -> str:
     return MISSING if found is None else found
 
 
+@lru_cache(maxsize=256)
+def _member_decoder(name: str) -> msgspec.json.Decoder[Any]:
+    """Returns a decoder that finds one member of an object, and skips the others."""
+    kind = msgspec.defstruct("Member", [("value", msgspec.Raw)], rename={"value": name})
+    return msgspec.json.Decoder(kind)
+
+
 def _in_input(body: bytes, pointer: str) -> str | None:
-    if len(body) > TEMPLATE_INPUT_BYTES_MAX:
-        return None
+    names = [step.replace("~1", "/").replace("~0", "~") for step in pointer.split("/")[1:]]
     try:
+        while len(body) > TEMPLATE_INPUT_BYTES_MAX:
+            if not names:
+                return None
+            body = bytes(_member_decoder(names.pop(0)).decode(body).value)
         value = parse_json(body)
-    except (ValueError, RecursionError):
+    except (ValueError, RecursionError, msgspec.MsgspecError):
         return None
-    for step in pointer.split("/")[1:]:
-        name = step.replace("~1", "/").replace("~0", "~")
+    for name in names:
         if isinstance(value, dict):
             value = value.get(name)
         elif isinstance(value, list) and _INDEX.fullmatch(name) and int(name) < len(value):

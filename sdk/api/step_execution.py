@@ -343,7 +343,6 @@ class StepExecution:
             record = Record(id, self.name, self._encode_in_transaction, attempt.begin_commit)
             earlier, self._record = self._record, record
             record.may_be_committed = earlier.may_be_committed if earlier else self._may_have_run
-            record.send_failures = earlier.send_failures if earlier else 0
             current_record.set(record)
         on_try(self._start.name, self.name)
 

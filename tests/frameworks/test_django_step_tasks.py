@@ -1,15 +1,15 @@
-"""Tasks that a ``once`` step enqueues are sent, or reported as lost."""
+"""Tasks that a ``once`` step enqueues are sent, even after errors and crashes."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import pytest
 from django.db import connection, transaction
 from tests.frameworks import django_app as tasks
 
-from perdure import Retry, Service, Unreachable, create_step_table, step
-from perdure.core.limits import ONCE_SEND_ATTEMPTS
+from perdure import Retry, RetryLater, Service, Unreachable, create_step_table, step
 from perdure.django.backend import Backend
 from perdure.django.tasks_api import task_backends
 from perdure.sdk.api.once.transactions import Record, Recorded, current_record, in_transaction
@@ -61,7 +61,7 @@ def fail_sending(monkeypatch: pytest.MonkeyPatch, times: int) -> None:
     monkeypatch.setattr(Backend, "_deliver", deliver_later)
 
 
-@pytest.mark.parametrize("failures", [0, ONCE_SEND_ATTEMPTS - 1])
+@pytest.mark.parametrize("failures", [0, 8])
 def test_task_is_sent_despite_errors_after_the_commit(
     durable: Durable, monkeypatch: pytest.MonkeyPatch, failures: int
 ) -> None:
@@ -70,18 +70,26 @@ def test_task_is_sent_despite_errors_after_the_commit(
     assert (sent(), count_rows()) == ([(id, [1])], 1)
 
 
-def test_lost_task_is_logged_and_kept(
-    durable: Durable, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    fail_sending(monkeypatch, ONCE_SEND_ATTEMPTS)
-    id = durable.run(buy).result
-    assert (sent(), count_rows()) == ([], 2)
-    assert f"its tasks {id} couldn't be sent" in caplog.text
+def attempt(work: Callable[[], str]) -> Recorded:
+    current_record.set(Record("inv_1/2/3", "work", str.encode, lambda: None))
+    found: Recorded = in_transaction(work, transaction.atomic)()
+    return found
+
+
+def test_only_unsent_tasks_are_retried(monkeypatch: pytest.MonkeyPatch) -> None:
+    def work() -> str:
+        return f"{tasks.add.enqueue(1).id} {tasks.add.enqueue(2).id}"
+
+    fail_sending(monkeypatch, 1)
+    with pytest.raises(RetryLater, match=r"couldn't send task inv_.*no server"):
+        attempt(work)
+    attempt(work)
+    assert ([args for _, args in sent()], count_rows()) == ([[2], [1]], 1)
 
 
 @pytest.mark.parametrize("autocommit", [True, False])
 def test_task_survives_a_crash_after_the_commit(
-    monkeypatch: pytest.MonkeyPatch, autocommit: bool
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, autocommit: bool
 ) -> None:
     class Crash(BaseException): ...
 
@@ -90,17 +98,16 @@ def test_task_survives_a_crash_after_the_commit(
 
     def work() -> str:
         transaction.on_commit(crash)
+        transaction.on_commit(partial(tasks.add.enqueue, 2))
         return str(tasks.add.enqueue(1).id)
-
-    def attempt() -> Recorded:
-        current_record.set(Record("inv_1/2/3", "work", str.encode, lambda: None))
-        found: Recorded = in_transaction(work, transaction.atomic)()
-        return found
 
     connection.close()
     monkeypatch.setitem(connection.settings_dict, "AUTOCOMMIT", autocommit)
     with pytest.raises(Crash):
-        attempt()
+        attempt(work)
     assert sent() == []
-    assert attempt() == attempt()
-    assert (sent(), count_rows()) == ([(attempt().content.decode(), [1])], 1)
+    assert attempt(work) == attempt(work)
+    assert sent()[0] == (attempt(work).content.decode(), [1])
+    assert ([args for _, args in sent()], count_rows()) == ([[1], [2]], 1)
+    (logged,) = [each for each in caplog.messages if "may not have run" in each]
+    assert logged.endswith("<locals>.crash")

@@ -1,6 +1,7 @@
 """What only Django can do in a ``once`` step: routers, threads, rollback flags and callbacks."""
 
 import asyncio
+import logging
 import sqlite3
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -10,8 +11,10 @@ from secrets import token_hex
 from typing import Any
 
 import pytest
+from django.core.cache.backends.db import DatabaseCache
 from django.db import connections, models, transaction
 from django.test import override_settings
+from psycopg.sql import SQL
 from tests.once.libraries import django_alias
 from tests.once.servers import Server, Servers
 
@@ -123,3 +126,57 @@ def test_concurrent_steps_wait_for_the_lock() -> None:
     connections["shop"].settings_dict["OPTIONS"]["timeout"] = 60
     with ThreadPoolExecutor(4) as threads:
         assert len([*threads.map(book, range(40))]) == purchases.count()
+
+
+@pytest.fixture
+def postgres(servers: Servers) -> Iterator[Server]:
+    """A second database, with the alias ``side``."""
+    server = servers["postgres"]
+    server.query("create table side (cache_key text, value text, expires timestamptz)")
+    with django_alias("side", server):
+        yield server
+    server.query("drop table side")
+
+
+@pytest.mark.parametrize("kind", [str.encode, SQL])
+def test_write_elsewhere_is_refused_in_any_form(postgres: Server, kind: Any) -> None:
+    def execute(sql: str) -> None:
+        connections["side"].cursor().execute(kind(sql))
+
+    run(partial(execute, "select 1"))
+    with pytest.raises(PauseForPeople, match="outside its transaction"):
+        run(partial(execute, "insert into side values ('a')"))
+    assert postgres.query("select * from side") == []
+
+
+def test_cache_and_log_handler_may_write_elsewhere(postgres: Server) -> None:
+    class Router:
+        def db_for_read(self, model: Any, **_: Any) -> str:
+            return "side"
+
+        db_for_write = db_for_read
+
+    class TableHandler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            connections["side"].cursor().execute("insert into side values (%s)", [record.msg])
+
+    def book() -> None:
+        purchases.create()
+        DatabaseCache("side", {}).set("price", 3)
+        log.warning("booked")
+
+    log = logging.Logger("audit")
+    log.addHandler(TableHandler())
+    with override_settings(DATABASE_ROUTERS=[Router()]):
+        run(book)
+    assert (purchases.count(), len(postgres.query("select * from side"))) == (1, 2)
+
+
+def test_block_that_is_left_open_is_refused() -> None:
+    def book() -> None:
+        atomic().__enter__()  # as in a generator that isn't exhausted
+        purchases.create()
+
+    with pytest.raises(PauseForPeople, match="`atomic` block open"):
+        run(book)
+    assert (connections["shop"].in_atomic_block, purchases.count()) == (False, 0)

@@ -462,3 +462,23 @@ def test_sqlite_without_a_journal_is_refused() -> None:
     current_record.set(Record("inv_1/2/3", "work", str.encode, lambda: None))
     with pytest.raises(PauseForPeople, match="journal_mode"):
         function()
+
+
+def test_pool_may_hand_on_a_connection_right_after_the_commit() -> None:
+    engine = create_engine(f"sqlite:///{files[-1]}", pool_size=1, max_overflow=0)
+    first, results = sessionmaker(engine), list[Any]()
+
+    def run(id: str, connect: Any) -> None:
+        current_record.set(Record(id, "work", str.encode, lambda: None))
+        results.append(in_transaction(lambda _: id, connect)().content)
+
+    @event.listens_for(first, "after_transaction_end")
+    def run_second(_: Any, transaction: Any) -> None:
+        if transaction.parent is None:
+            Context().run(run, "second", sessionmaker(engine))
+
+    try:
+        Context().run(run, "first", first)
+    finally:
+        engine.dispose()
+    assert results == [b"second", b"first"]

@@ -3,6 +3,7 @@
 import inspect
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from threading import Lock
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from perdure.sdk.errors import NeedsCorrection
@@ -11,9 +12,14 @@ if TYPE_CHECKING:
     from perdure.sdk.api.once.guard import Guard
 
 TABLE = "perdure_steps"
+_SHARED = (
+    "another step is using its connection. Make `once` return a separate connection each time, "
+    "for example from a pool"
+)
 
 _users: dict[int, "Database"] = {}
 """The adapters of running steps, by the ``id`` of their driver's connection."""
+_users_lock = Lock()
 
 
 class Refused(NeedsCorrection):
@@ -91,22 +97,27 @@ class Database:
         raise NotImplementedError
 
     def complete(self, id: str) -> list[str]:
-        """Does the work that follows a commit. Returns the ids of tasks that it couldn't send."""
+        """Does the work that follows a commit. Returns a description of each unsent task."""
         return []
 
     def claim(self, connection: Any) -> None:
         """Reserves the driver's connection, so that no step commits a part of another one."""
-        if self.is_step and _users.setdefault(id(connection), self) is not self:
-            raise Refused(
-                self.name,
-                "another step is using its connection. Make `once` return a connection of its "
-                "own each time, for example from a pool",
-            )
+        if self.is_step:
+            with _users_lock:
+                user = _users.get(id(connection))
+                if user is not None and user.needs_connection():
+                    raise Refused(self.name, _SHARED)
+                _users[id(connection)] = self
         self._claimed = connection
 
+    def needs_connection(self) -> bool:
+        """Returns False if the library may already have returned the connection to its pool."""
+        return True
+
     def release(self) -> None:
-        if _users.get(id(self._claimed)) is self:
-            del _users[id(self._claimed)]
+        with _users_lock:
+            if _users.get(id(self._claimed)) is self:
+                del _users[id(self._claimed)]
         self._claimed = None
 
 

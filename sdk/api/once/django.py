@@ -1,10 +1,9 @@
 """The adapter for Django. The option is ``transaction.atomic``, and the step uses models as usual.
 
 Tasks that a step enqueues are stored in a second row of its transaction. If the process dies before
-it has sent them, the next attempt finds them there.
+it has sent them, the next attempt finds them there, and reports other callbacks as possibly lost.
 """
 
-import json
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -20,14 +19,21 @@ from django.utils.module_loading import import_string
 from perdure.sdk.api.once.database import TABLE, Database, Refused, Result, fill
 from perdure.sdk.api.once.guard import current_guard
 from perdure.sdk.api.once.sqlite import begin_writing
+from perdure.sdk.api.once.statements import to_text
+from perdure.sdk.errors import text_of
 
 _STORE_TASKS = f"insert into {TABLE} (id, name, result) values ({{}}, {{}}, {{}})"
 _FIND_TASKS = f"select result from {TABLE} where id = {{}}"
+_UPDATE_TASKS = f"update {TABLE} set result = {{}} where id = {{}}"
 _DELETE_TASKS = f"delete from {TABLE} where id = {{}}"
 _SEND_STORED = "perdure.django.backend.send_stored"  # that module is in a higher layer
 _NESTED = (
     "it runs inside another `atomic` block, which would commit later or never. Make `once` return "
     "`transaction.atomic()` without entering it"
+)
+_LEFT_OPEN = (
+    "its function leaves an `atomic` block open, for example in an unfinished generator. Exit the "
+    "block before the function returns"
 )
 _log = logging.getLogger("perdure.handlers")
 
@@ -43,6 +49,13 @@ class PendingTask(msgspec.Struct, frozen=True):
         self.send()
 
 
+class _Pending(msgspec.Struct):
+    """The work that follows a commit: task entries by id, and the names of other callbacks."""
+
+    tasks: dict[str, str]
+    callbacks: list[str] = []
+
+
 class DjangoDatabase(Database):
     """This thread's connection to one of the databases."""
 
@@ -54,7 +67,8 @@ class DjangoDatabase(Database):
         self.connection = connections[self.alias]
         self.dialect = self.connection.vendor
         self._block = ExitStack()
-        self._is_outermost = self._is_manual = False
+        self._is_outermost = self._is_manual = self._has_pending_row = False
+        self._depth: int | None = None  # the number of `atomic` blocks, including the step's own
         self._callbacks: list[Callable[[], object]] | None = None  # None: no commit in this attempt
 
     def begin(self) -> None:
@@ -66,6 +80,7 @@ class DjangoDatabase(Database):
         # Without autocommit, `atomic` neither begins nor commits a transaction.
         self._is_manual = self._is_outermost and not connection.get_autocommit()
         self._block.enter_context(transaction.atomic(self.alias, savepoint=not self._is_manual))
+        self._depth = len(connection.atomic_blocks)
         if self.dialect == "sqlite":
             begin_writing(self, connection.connection)
 
@@ -81,10 +96,22 @@ class DjangoDatabase(Database):
         return self.dialect != "sqlite" or bool(connection.connection.in_transaction)
 
     def flush(self, id: str) -> None:
-        callbacks = (each[1] for each in self.connection.run_on_commit)
-        tasks = {each.id: each.entry for each in callbacks if isinstance(each, PendingTask)}
-        if tasks and self._is_outermost:
-            self.execute(_STORE_TASKS, f"{id}/tasks", self.name, json.dumps(tasks).encode())
+        connection = self.connection
+        if len(connection.atomic_blocks) != self._depth:
+            raise Refused(self.name, _LEFT_OPEN)
+        if not self._is_outermost:
+            return
+        # Django's documentation recommends `on_commit(partial(task.enqueue, ...))`.
+        for entry in [each for each in connection.run_on_commit if _is_enqueue(each[1])]:
+            connection.run_on_commit.remove(entry)
+            entry[1]()
+        if callbacks := [each[1] for each in connection.run_on_commit]:
+            pending = _Pending(
+                {each.id: each.entry for each in callbacks if isinstance(each, PendingTask)},
+                [_describe(each) for each in callbacks if not isinstance(each, PendingTask)],
+            )
+            self.execute(_STORE_TASKS, f"{id}/tasks", self.name, msgspec.json.encode(pending))
+            self._has_pending_row = True
 
     def commit(self) -> None:
         connection, callbacks = self.connection, []
@@ -101,26 +128,49 @@ class DjangoDatabase(Database):
         self._callbacks = callbacks
 
     def end(self) -> None:
+        blocks = self.connection.atomic_blocks
+        while self._depth is not None and len(blocks) > self._depth:  # the function left them open
+            blocks[-1].__exit__(Error, Error(), None)
         self._block.__exit__(Error, Error(), None)
         if self._is_manual:
             self.connection.in_atomic_block = False  # Django leaves it set if it was closed
             self.connection.rollback()
 
     def complete(self, id: str) -> list[str]:
-        callbacks = self._callbacks if self._callbacks is not None else self._find_tasks(id)
-        failed = [each for each in callbacks if not self._run_callback(each)]
-        unsent = [each.id for each in failed if isinstance(each, PendingTask)]
-        if not unsent and any(isinstance(each, PendingTask) for each in callbacks):
-            with suppress(Error):  # sending them again is harmless, and pruning deletes the row
-                self._execute_alone(_DELETE_TASKS, f"{id}/tasks")
-        return unsent
+        row, unsent, reasons = f"{id}/tasks", dict[str, str](), []
+        for callback in self._callbacks if self._callbacks is not None else self._find_tasks(row):
+            try:
+                callback()
+            except (Exception, SystemExit) as error:  # bulkhead: a committed step can't fail
+                if isinstance(callback, PendingTask):
+                    unsent[callback.id] = callback.entry
+                    reasons.append(f"{callback.id} ({type(error).__name__}: {text_of(error)})")
+                else:
+                    message = "step %s has committed, but its on_commit callback %s failed"
+                    _log.exception(message, self.name, _describe(callback))
+        with suppress(Error):  # the server ignores duplicates, and pruning deletes the row
+            if unsent:
+                self._execute_alone(_UPDATE_TASKS, msgspec.json.encode(_Pending(unsent)), row)
+            elif self._has_pending_row:
+                self._execute_alone(_DELETE_TASKS, row)
+        return reasons
 
-    def _find_tasks(self, id: str) -> list[Callable[[], object]]:
-        rows = self._execute_alone(_FIND_TASKS, f"{id}/tasks").rows
-        tasks = json.loads(bytes(rows[0][0])) if rows else {}
+    def _find_tasks(self, row: str) -> list[Callable[[], object]]:
+        """Returns the tasks that an earlier attempt has left, and logs its other callbacks."""
+        rows = self._execute_alone(_FIND_TASKS, row).rows
+        if not rows:
+            return []
+        self._has_pending_row = True
+        pending = msgspec.json.decode(rows[0][0], type=_Pending)
+        if pending.callbacks:
+            _log.error(
+                "step %s was interrupted after its commit, so these on_commit callbacks may not "
+                "have run: %s",
+                *(self.name, ", ".join(pending.callbacks)),
+            )
         return [
-            PendingTask(task, entry, partial(import_string(_SEND_STORED), task, entry))
-            for task, entry in tasks.items()
+            PendingTask(id, entry, partial(import_string(_SEND_STORED), id, entry))
+            for id, entry in pending.tasks.items()
         ]
 
     def _execute_alone(self, statement: str, *values: Any) -> Result:
@@ -129,16 +179,6 @@ class DjangoDatabase(Database):
         finally:
             if not self.connection.in_atomic_block and not self.connection.get_autocommit():
                 self.connection.commit()
-
-    def _run_callback(self, callback: Callable[[], object]) -> bool:
-        try:
-            callback()
-        except (Exception, SystemExit):  # bulkhead: the step has committed, so it can't fail
-            is_task = isinstance(callback, PendingTask)
-            work = f"sending task {getattr(callback, 'id', '')}" if is_task else repr(callback)
-            _log.exception("step %s has committed, but %s failed afterwards", self.name, work)
-            return False
-        return True
 
 
 def find_class(opened: Any, is_async: bool) -> type[Database] | None:
@@ -176,12 +216,27 @@ def _watch(connection: Any, **_: Any) -> None:
 def _check(execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
     if (guard := current_guard()) is not None:
         connection = context["connection"]
+        text = to_text(sql, connection.connection)
         if connection is guard.database.connection:
-            guard.check(str(sql))
+            guard.check(text)
         else:
             place = f"the database {connection.alias!r} on another connection"
-            guard.check_other(str(sql), connection.vendor, place)
+            guard.check_other(text, connection.vendor, place)
     return execute(sql, params, many, context)
+
+
+def _is_enqueue(callback: Any) -> bool:
+    """Returns whether a callback only enqueues a task, with a backend that waits for the commit."""
+    method = callback.func if isinstance(callback, partial) else callback
+    task: Any = getattr(method, "__self__", None)
+    if getattr(method, "__name__", "") != "enqueue" or not hasattr(task, "get_backend"):
+        return False
+    return bool(getattr(task.get_backend(), "stores_tasks_with_step", False))
+
+
+def _describe(callback: Any) -> str:
+    function = callback.func if isinstance(callback, partial) else callback
+    return str(getattr(function, "__qualname__", type(function).__qualname__))
 
 
 def _close_old_connections() -> None:

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from importlib import import_module
+from traceback import walk_stack
 from typing import NoReturn
 
 from perdure.sdk.api.once import statements
@@ -46,6 +47,8 @@ _ENDED_MESSAGES = (
     "Cannot open a new connection in an atomic block",
 )
 _ABORTED = "25P02"  # PostgreSQL may translate the message
+# Log handlers and Django's cache often use a second database, and may safely repeat a write.
+_REPEATABLE_MODULES = ("logging", "django.core.cache.backends.db")
 
 _current: ContextVar["Guard | None"] = ContextVar("once_guard", default=None)
 
@@ -100,7 +103,7 @@ class Guard:
 
     def check_other(self, sql: str, dialect: str, place: str) -> None:
         """Checks a statement on any other connection, which may only read."""
-        if any(map(statements.is_write, statements.split(sql, dialect))):
+        if any(map(statements.is_write, statements.split(sql, dialect))) and not _is_repeatable():
             self.check_open()
             self.refuse(ELSEWHERE.format(place))
 
@@ -146,6 +149,12 @@ def current_guard() -> Guard | None:
     """Returns the guard of the step whose function is running in this context."""
     guard = _current.get()
     return guard if guard is not None and guard.is_active else None
+
+
+def _is_repeatable() -> bool:
+    """Returns whether a log handler or a cache is running the current statement."""
+    modules = (frame.f_globals.get("__name__") for frame, _ in walk_stack(sys._getframe()))
+    return any(each in _REPEATABLE_MODULES for each in modules)
 
 
 def _install_hooks() -> None:

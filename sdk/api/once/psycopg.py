@@ -11,6 +11,7 @@ from psycopg.rows import tuple_row
 
 from perdure.sdk.api.once.database import Database, Result, fill, resolve
 from perdure.sdk.api.once.guard import Guard
+from perdure.sdk.api.once.statements import to_text
 
 _ENDED = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
 _guards: dict[Any, Guard] = {}  # by connection
@@ -117,10 +118,5 @@ def _guarded(factory: Any) -> Any:
 
 
 def _check(connection: Any, query: Any) -> None:
-    if (guard := _guards.get(connection)) is None:
-        return
-    if hasattr(query, "as_string"):
-        query = query.as_string(connection)
-    elif hasattr(query, "strings"):  # a template string
-        query = "?".join(query.strings)
-    guard.check(query.decode(errors="replace") if isinstance(query, bytes) else str(query))
+    if (guard := _guards.get(connection)) is not None:
+        guard.check(to_text(query, connection))

@@ -44,8 +44,8 @@ class SqlAlchemyDatabase(Database):
         if isinstance(owner, Session):
             self.connection = owner.connection(bind_arguments={"bind": self._find_bind()})
         pooled = self.connection.connection
-        self.claim(pooled.dbapi_connection)
         self._transaction = self.connection.get_transaction()
+        self.claim(pooled.dbapi_connection)
         self._driver = pooled.driver_connection
         name = self.connection.dialect.name
         self.dialect = "mysql" if name == "mariadb" else name
@@ -64,6 +64,9 @@ class SqlAlchemyDatabase(Database):
         if not self._transaction.is_active or self.connection.invalidated:
             return False
         return self.dialect != "sqlite" or bool(self._driver.in_transaction)
+
+    def needs_connection(self) -> bool:
+        return bool(self._transaction.is_active)
 
     def flush(self, id: str) -> None:
         if isinstance(self._owner, Session):

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from typing import Any
 
 _COMMENT = r"/\*.*?\*/|--[^\n]*"
 _LITERALS = re.compile(
@@ -13,7 +14,7 @@ _MYSQL_LITERALS = re.compile(
     rf"""{_COMMENT}|#[^\n]*|'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|(?P<name>`[^`]*`)""", re.DOTALL
 )
 _CONTROL = re.compile(
-    r"(commit|end|abort|begin|start\s+transaction|prepare\s+transaction"
+    r"(commit|end|abort|begin(?!\s+not\s+atomic)|start\s+transaction|prepare\s+transaction"
     r"|rollback(?!\s+((work|transaction)\s+)?to\b))\b"
 )
 _MYSQL_IMPLICIT_COMMIT = re.compile(
@@ -23,9 +24,11 @@ _MYSQL_IMPLICIT_COMMIT = re.compile(
 )
 _WRITE = re.compile(
     r"(insert|update|delete|merge|replace|truncate|create|alter|drop|rename|call|do|load\s+data"
-    r"|with\b.*\b(insert\s+into|merge\s+into|delete\s+from|update\s+\S+(\s+\S+){0,2}\s+set))\b",
+    r"|(with\b.*[()]|explain\b[^)]*\banalyze\b([^()]*\)|\s+verbose)?)\s*"
+    r"(insert|update|delete|merge|replace)(?=\s+[\w\"`]))\b",
     re.DOTALL,
 )
+_BODY = re.compile(r"create\s.*\sbegin\s|begin\s+not\s+atomic\b", re.DOTALL | re.IGNORECASE)
 _TARGET = re.compile(
     r"(?:insert|replace|update|delete)\s+(?:(?:low_priority|high_priority|delayed|quick|ignore"
     r"|into|from)\s+)*(?:`?([\w$-]+)`?\.)?`?([\w$-]+)",
@@ -33,17 +36,26 @@ _TARGET = re.compile(
 )
 
 
+def to_text(query: Any, connection: Any) -> str:
+    """Returns the SQL of a query in any of the forms that psycopg and psycopg2 accept."""
+    if hasattr(query, "as_string"):
+        query = query.as_string(connection)
+    elif hasattr(query, "strings"):  # a template string
+        query = "?".join(query.strings)
+    return query.decode(errors="replace") if isinstance(query, bytes) else str(query)
+
+
 def split(sql: str, dialect: str) -> Iterator[str]:
     """Yields the statements in a string, without their comments and string literals."""
     literals = _MYSQL_LITERALS if dialect == "mysql" else _LITERALS
     bare = literals.sub(lambda found: (found["name"] or " ").replace(";", ""), sql)
-    is_in_body = False  # of a trigger or function, whose END doesn't end the transaction
+    is_in_body = False  # of a trigger, function or block, whose END doesn't end the transaction
     for part in bare.split(";"):
         statement = part.strip()
         if is_in_body:
             is_in_body = statement.lower() != "end"
         elif statement:
-            is_in_body = re.match(r"(?is)create\s.*\sbegin\s", statement) is not None
+            is_in_body = _BODY.match(statement) is not None
             yield statement
 
 

@@ -13,13 +13,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from perdure.core.limits import ONCE_SEND_ATTEMPTS, STEP_WAIT_MS
+from perdure.core.limits import STEP_WAIT_MS
 from perdure.sdk.api.current_step import running_step
 from perdure.sdk.api.once.database import TABLE, Database, Refused
 from perdure.sdk.api.once.guard import Guard, TransactionLost
 from perdure.sdk.api.once.opening import Connect, Opener, run_blocking, transact
 from perdure.sdk.errors import NeedsCorrection, RetryLater
-from perdure.sdk.retries import TRIES_OF_MISTAKES
+from perdure.sdk.retries import TRIES_OF_MISTAKES, UNTIL_IT_WORKS
 
 _INSERT = f"insert into {TABLE} (id, name) values ({{}}, {{}})"
 _FINISH = f"update {TABLE} set result = {{}} where id = {{}} and result is null"
@@ -38,7 +38,6 @@ class Record(msgspec.Struct):
         begin_commit: Raises if the step has been cancelled. After that, a timeout can't fail it.
         may_be_committed: Whether this or an earlier attempt may have committed. While this is true,
             the handler must not be told that the step has failed.
-        send_failures: The number of attempts that couldn't send the step's tasks.
         is_used: Whether the step's function has taken the record. A test's stub doesn't.
     """
 
@@ -47,7 +46,6 @@ class Record(msgspec.Struct):
     encode: Callable[[Any], bytes]
     begin_commit: Callable[[], None]
     may_be_committed: bool = True
-    send_failures: int = 0
     is_used: bool = False
 
 
@@ -116,7 +114,11 @@ class _Attempt:
                 )
             content = found
         if self._unsent:
-            self._report_unsent()
+            step = running_step.get()
+            raise TasksUnsent(
+                UNTIL_IT_WORKS.delay(step.attempt if step else 1),
+                f"it has committed, but couldn't send task {', '.join(self._unsent)}",
+            )
         return Recorded(content)
 
     async def _commit(self, database: Database) -> bytes:
@@ -188,14 +190,3 @@ class _Attempt:
                 f"the database has no table {TABLE}. Create it with perdure.create_step_table, or "
                 "with `manage.py migrate`"
             ) from error
-
-    def _report_unsent(self) -> None:
-        record, tasks = self._record, ", ".join(self._unsent)
-        record.send_failures += 1
-        if record.send_failures < ONCE_SEND_ATTEMPTS:
-            raise TasksUnsent(STEP_WAIT_MS / 1000, f"it has committed, but couldn't send {tasks}")
-        _log.error(
-            "step %s has committed, but its tasks %s couldn't be sent in %d attempts and are lost. "
-            "Enqueue them again: their arguments are in the row %s/tasks of %s",
-            *(record.name, tasks, record.send_failures, record.id, TABLE),
-        )

@@ -30,6 +30,7 @@ from perdure.django.commits import (
 )
 from perdure.django.execution import (
     Enqueued,
+    backend_of,
     call_options,
     make_result,
     separate_queue_of,
@@ -85,6 +86,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
 
     task_class = PerdureTask
     supports_defer = supports_async_task = supports_get_result = supports_priority = True
+    stores_tasks_with_step = True  # so a `once` step may call `enqueue` before its commit
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
@@ -188,7 +190,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
             )
         elif (step := find_step_connection()) is not None:
             stored = codec_for(outbox.Entry).encode(entry).decode()
-            deliver = partial(self._deliver, entry, result)
+            deliver = partial(self._deliver, entry, result, is_robust=True)
             after_commit([step], PendingTask(result.id, stored, deliver))
         else:
             after_commit(transactions, partial(self._deliver, entry, result))
@@ -250,7 +252,7 @@ def send_stored(id: str, stored: str) -> None:
     """Sends a task that a ``once`` step has stored. The server ignores a duplicate."""
     entry = results.decode(stored.encode(), outbox.Entry)
     result = make_result(entry.path, id, entry.call)
-    task_backends[entry.call.backend]._deliver(entry, result, is_robust=True)
+    backend_of(entry.call)._deliver(entry, result, is_robust=True)
 
 
 def as_call(task: Any, /, *args: Any, **kwargs: Any) -> tuple[Any, Enqueued]:

@@ -56,6 +56,13 @@ def test_parts_beside_halves_of_characters() -> None:
     assert Template("{input:/id} {input:/half} {input:/much}").fill(values) == "7 none Infinity"
 
 
+def test_members_of_a_large_input() -> None:
+    large = "x" * TEMPLATE_INPUT_BYTES_MAX
+    body = msgspec.json.encode({"args": [large], "a": {"text": large, "b/c": [7]}, "queue": "mail"})
+    template = Template('{input:/queue} {input:/a/b~1c/0} {input:/a/text} {input:/no} {input:/"}')
+    assert template.fill(TemplateValues(input=body)) == "mail 7 none none none"
+
+
 @pytest.mark.parametrize(
     "body", [b"", b"not json", b"\xff", b"[" * 100_000, b" " * TEMPLATE_INPUT_BYTES_MAX + b"1"]
 )
