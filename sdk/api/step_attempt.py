@@ -256,6 +256,7 @@ class StepAttempt(CurrentStep):
             self.stop(TimeoutError(f"it reported no progress for {seconds:g} s"))
 
     def _call_later(self, seconds: float, callback: Callable[..., object], *args: Any) -> None:
+        seconds = max(seconds, 0.001)  # uvloop's handles for shorter delays have no `when`
         now = self._loop.time()
         pending = (each for each in self._timers if each.when() > now)
         self._timers = (*pending, self._loop.call_later(seconds, callback, *args))

@@ -59,7 +59,8 @@ class Invocation:
     # Most attempts keep these values.
     slots: HandlerSlots | None = None  # which limit its steps
     _reported = NO_STEPS  # what the server knows about the steps
-    _report_timer: asyncio.TimerHandle | None = None
+    _report_timer: asyncio.Handle | None = None
+    _report_due_at = inf  # uvloop's handles for delays below 1 ms have no `when`
     _progress_sent_at = -inf
     _long_timer = -1  # the completion id of the latest one
 
@@ -450,10 +451,11 @@ class Invocation:
 
     def _report_later(self, seconds: float) -> None:
         loop, timer = self.loop.outer, self._report_timer
-        if loop is None or (timer is not None and timer.when() <= loop.time() + seconds):
+        if loop is None or (timer is not None and self._report_due_at <= loop.time() + seconds):
             return
         if timer is not None:
             timer.cancel()
+        self._report_due_at = loop.time() + seconds
         self._report_timer = loop.call_later(seconds, self._on_report_due)
 
     def _on_report_due(self) -> None:

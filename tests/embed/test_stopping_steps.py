@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import uvloop
 
 from perdure import (
     OutsideStep,
@@ -192,6 +193,26 @@ def test_timeout_excludes_the_wait_for_a_thread(service: Service, release: threa
         assert all(started.acquire(timeout=_WAIT_S) for _ in range(STEP_THREADS_MAX))
         threading.Timer(0.3, release.set).start()
         assert invocation.result() is True
+
+
+@pytest.mark.slow
+def test_steps_queue_for_threads_on_uvloop(service: Service) -> None:
+    @step
+    def work() -> None:
+        current_step().progress(1)
+
+    @service.handler
+    async def run() -> None:
+        await asyncio.gather(*(work() for _ in range(4 * STEP_THREADS_MAX)))
+
+    async def main() -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda _, error: errors.append(error))
+        async with Embedded(None, service) as engine:
+            await asyncio.wait_for(engine.call(run), _WAIT_S)
+
+    errors = list[Any]()
+    uvloop.run(main())
+    assert errors == []
 
 
 @pytest.mark.parametrize("is_async", [False, True], ids=["thread", "async"])
