@@ -1,18 +1,25 @@
 """Tasks that a ``once`` step enqueues are sent, even after errors and crashes."""
 
+import asyncio
+import logging
+import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
 from django.db import connection, transaction
+from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy.ext.asyncio import create_async_engine
 from tests.frameworks import django_app as tasks
 
 from perdure import Retry, RetryLater, Service, Unreachable, create_step_table, step
 from perdure.django.backend import Backend
 from perdure.django.tasks_api import task_backends
-from perdure.sdk.api.once.transactions import Record, Recorded, current_record, in_transaction
+from perdure.sdk.api.once.database import Refused
+from perdure.sdk.api.once.transactions import Record, current_record, in_transaction
 from perdure.testing import Durable
 
 shop = Service("TaskShop", elsewhere=True)
@@ -70,10 +77,9 @@ def test_task_is_sent_despite_errors_after_the_commit(
     assert (sent(), count_rows()) == ([(id, [1])], 1)
 
 
-def attempt(work: Callable[[], str]) -> Recorded:
+def attempt(work: Callable[..., Any], connect: Callable[[], Any] = transaction.atomic) -> Any:
     current_record.set(Record("inv_1/2/3", "work", str.encode, lambda: None))
-    found: Recorded = in_transaction(work, transaction.atomic)()
-    return found
+    return in_transaction(work, connect)()
 
 
 def test_only_unsent_tasks_are_retried(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,3 +117,61 @@ def test_task_survives_a_crash_after_the_commit(
     assert ([args for _, args in sent()], count_rows()) == ([[1], [2]], 1)
     (logged,) = [each for each in caplog.messages if "may not have run" in each]
     assert logged.endswith("<locals>.crash")
+
+
+@pytest.fixture
+def other_database(tmp_path: Path) -> Path:
+    path = tmp_path / "orders.db"
+    create_step_table(partial(sqlite3.connect, path))
+    with closing(sqlite3.connect(path)) as db:
+        db.execute("create table orders (item text)")
+    return path
+
+
+@pytest.mark.parametrize("library", ["sqlite3", "sqlalchemy", "async sqlalchemy"])
+def test_enqueue_is_refused_in_a_step_of_another_library(
+    other_database: Path, library: str
+) -> None:
+    insert = "insert into orders values ('tea')"
+
+    def work(db: Any) -> str:
+        db.execute(insert if library == "sqlite3" else text(insert))
+        with suppress(Refused):  # catching the refusal must not lose the task silently
+            tasks.add.enqueue(1)
+        return "booked"
+
+    async def async_work(db: Any) -> str:
+        await db.execute(text(insert))
+        return str((await tasks.add.aenqueue(1)).id)
+
+    async def run_async() -> None:
+        engine = create_async_engine(f"sqlite+aiosqlite:///{other_database}", poolclass=NullPool)
+        await attempt(async_work, engine.connect)
+
+    engine = create_engine(f"sqlite:///{other_database}", poolclass=NullPool)
+    run = {
+        "sqlite3": lambda: attempt(work, partial(sqlite3.connect, other_database)),
+        "sqlalchemy": lambda: attempt(work, engine.connect),
+        "async sqlalchemy": lambda: asyncio.run(run_async()),
+    }[library]
+    with pytest.raises(Refused, match=r"enqueues the task \S+\.add, .* in the next step"):
+        run()
+    with closing(sqlite3.connect(other_database)) as db:
+        rows = db.execute("select item from orders union select id from perdure_steps").fetchall()
+    assert (sent(), rows) == ([], [])
+
+
+def test_log_handler_may_enqueue_in_a_step_of_another_library(other_database: Path) -> None:
+    class Notify(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            tasks.add.enqueue(1)
+
+    log = logging.Logger("orders")
+    log.addHandler(Notify())
+
+    def work(_: Any) -> str:
+        log.error("out of tea")
+        return "booked"
+
+    assert attempt(work, partial(sqlite3.connect, other_database)).content == b"booked"
+    assert [args for _, args in sent()] == [[1]]

@@ -17,7 +17,7 @@ from django.db.backends.signals import connection_created
 from django.utils.module_loading import import_string
 
 from perdure.sdk.api.once.database import TABLE, Database, Refused, Result, fill
-from perdure.sdk.api.once.guard import current_guard
+from perdure.sdk.api.once.guard import current_guard, is_repeatable
 from perdure.sdk.api.once.sqlite import begin_writing
 from perdure.sdk.api.once.statements import to_text
 from perdure.sdk.errors import text_of
@@ -34,6 +34,10 @@ _NESTED = (
 _LEFT_OPEN = (
     "its function leaves an `atomic` block open, for example in an unfinished generator. Exit the "
     "block before the function returns"
+)
+_ENQUEUES = (
+    "it enqueues the task {}, which a rollback wouldn't undo. Enqueue it in the next step, or use "
+    "`once=transaction.atomic`"
 )
 _log = logging.getLogger("perdure.handlers")
 
@@ -192,6 +196,13 @@ def enter(atomic: Any) -> Iterator[Any]:
         yield atomic
     finally:
         _close_old_connections()
+
+
+def check_enqueue(path: str) -> None:
+    """Refuses a running ``once`` step of another library, whose transaction can't hold a task."""
+    guard = current_guard()
+    if guard is not None and not isinstance(guard.database, DjangoDatabase) and not is_repeatable():
+        guard.refuse(_ENQUEUES.format(path))
 
 
 def find_step_connection() -> Any:

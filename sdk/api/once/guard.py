@@ -103,7 +103,7 @@ class Guard:
 
     def check_other(self, sql: str, dialect: str, place: str) -> None:
         """Checks a statement on any other connection, which may only read."""
-        if any(map(statements.is_write, statements.split(sql, dialect))) and not _is_repeatable():
+        if any(map(statements.is_write, statements.split(sql, dialect))) and not is_repeatable():
             self.check_open()
             self.refuse(ELSEWHERE.format(place))
 
@@ -151,7 +151,7 @@ def current_guard() -> Guard | None:
     return guard if guard is not None and guard.is_active else None
 
 
-def _is_repeatable() -> bool:
+def is_repeatable() -> bool:
     """Returns whether a log handler or a cache is running the current statement."""
     modules = (frame.f_globals.get("__name__") for frame, _ in walk_stack(sys._getframe()))
     return any(each in _REPEATABLE_MODULES for each in modules)

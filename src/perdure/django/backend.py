@@ -46,7 +46,7 @@ from perdure.django.tasks_api import (
     task_backends,
     task_enqueued,
 )
-from perdure.sdk.api.once.django import PendingTask, find_step_connection
+from perdure.sdk.api.once.django import PendingTask, check_enqueue, find_step_connection
 from perdure.sdk.client.async_client import TIMEOUT_S
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import OutsideStep
@@ -121,6 +121,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
                 f"a handler can't enqueue {task.module_path}, because a replay would do it again. "
                 "Use perdure.django.as_call, or enqueue it in a function with @step"
             )
+        check_enqueue(task.module_path)
         entry = _make_entry(task, args, kwargs)
         service = service_of(entry.separate_queue).service_name
         id = idempotent_invocation_id(service, entry.path, "run", entry.number)
