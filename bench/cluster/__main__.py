@@ -136,7 +136,7 @@ def _parse() -> argparse.Namespace:
     add("--trials", type=int, default=20, help="pause: how often a zone is cut off")
     sizes = ["3", "7", "12", "7x28"]
     add("--sizes", nargs="+", default=sizes, help="capacity: NODES or NODESxPARTITIONS")
-    add("--turns", type=int, default=6, help="capacity and overhead: turns per kind of call")
+    add("--turns", type=int, default=3, help="capacity and overhead: turns per kind of call")
     add("--commit", default="369d2893", help="overhead: the commit to compare with (0.5.0)")
     add("--pairs", type=int, default=5, help="overhead: pairs of new clusters")
     options = parser.parse_args()

@@ -8,7 +8,6 @@ import argparse
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
-from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -27,11 +26,12 @@ from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
 _CAPACITY_MIN = {3: 1.5, 7: 3.2, 12: 5.0}
 _OVERHEAD_PERCENT_MAX = 3
 _CLIENTS_PER_NODE = 40  # They share one connection.
-_CALLS_PER_NODE = 200
-_SINGLE_NODE_CALLS = 800
+_CALLS_PER_NODE = 600
+_SINGLE_NODE_CALLS = 1_800
+_WARM_UP_CALLS = 200
 _STEPS = b"3"
-# Followers apply a turn's last records within this time.
-_DRAIN_SECONDS = 0.4
+# A turn's last records are applied and flushed within this time, with up to 28 partitions.
+_DRAIN_SECONDS = 4.0
 _IDLE_SECONDS = 2.0
 _NS_PER_MS = 1e6
 
@@ -90,8 +90,7 @@ def overhead(work: Path, options: argparse.Namespace) -> Iterator[Row]:
             order = [new, old] if pair % 2 else [old, new]
             for cluster in order:
                 cluster.launch()
-            for cluster, has_key in product(order, changes):  # first uses cost more
-                _take_turn(cluster, _CALLS_PER_NODE, has_key)
+                _take_turn(cluster, _WARM_UP_CALLS, has_key=True)
             for has_key, found in changes.items():
                 ratios = []
                 for _ in range(options.turns):
@@ -109,7 +108,7 @@ def overhead(work: Path, options: argparse.Namespace) -> Iterator[Row]:
 def _compare(single: Perdure, cluster: Perdure, turns: int) -> Iterator[Row]:
     size = len(cluster.nodes)
     title = f"{size} nodes, {cluster.count_partitions()} partitions"
-    _take_turn(cluster, _CALLS_PER_NODE // 2, has_key=True)
+    _take_turn(cluster, _WARM_UP_CALLS, has_key=True)
     single_idle, idle = _rest(single), _rest(cluster)
     moved = _count_forwarding(cluster)
     taken: list[_Turn] = []
