@@ -19,6 +19,7 @@ from perdure.cluster.protocol.log_messages import (
     GetSegmentStates,
     ReadSegment,
     Records,
+    Releases,
     TailState,
     WatchTail,
 )
@@ -32,7 +33,7 @@ from perdure.cluster.protocol.log_reader import (
     WaitReplica,
     WaitTail,
 )
-from perdure.cluster.protocol.log_types import Member, SegmentKey
+from perdure.cluster.protocol.log_types import Member, Release, SegmentKey, SegmentState, Writer
 from perdure.cluster.protocol.segment_chain import PartitionMeta, unsafe_close_of
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import LogDamaged, LogTrimmed, PerdureError, Unreachable
@@ -361,3 +362,15 @@ class Follower:
             self._early_polls = 0
             is_sealed = state.tail_at_seal is not None
             self._core.on_tail(ref.key, TailState(state.kgt, is_sealed, state.closed_tail))
+            if len(segment.nodeset) == 1 and member.node == segment.writer.node and not is_sealed:
+                self._release_only_copy(transport, segment.writer, state)
+
+    def _release_only_copy(self, transport: Transport, writer: Writer, state: SegmentState) -> None:
+        """Makes the synced records of a segment's only replica readable.
+
+        While the writer's process runs, it commits them as it syncs them (I-7). Up to release
+        0.5.0, it reports that only with the next batch, which never comes in an idle log.
+        """
+        peer = transport.session(writer.node)
+        if peer is not None and peer.writer == writer and state.kgt < state.durable_tail:
+            transport.send(writer.node, Releases((Release(state.ref, state.durable_tail),)))

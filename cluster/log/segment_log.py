@@ -419,6 +419,8 @@ class SegmentLog(Generic[C]):
         if self._sender is not None:
             self._uncommitted_since = self._now() if self._in_flight else None
             self._sender.committed(self)
+        elif self._batcher.sender is not None:
+            self._release_locally()
         self._on_committed(records)
         while self._waiting and self._core.has_room():
             proposal, context = self._waiting.popleft()
@@ -426,6 +428,10 @@ class SegmentLog(Generic[C]):
             self._sequence(proposal, context)
         if self._drained is not None:
             self._drained.set()
+
+    def _release_locally(self) -> None:
+        """Applies the committed tail to the only replica, where followers on other nodes read."""
+        self._server.release(self.params.ref, self._core.committed)
 
     def _wake_drain(self) -> None:
         if self._drained is not None:
