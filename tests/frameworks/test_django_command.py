@@ -29,8 +29,9 @@ def test_server_options_are_not_abbreviations_of_django_options(run):
     assert environment["DJANGO_SETTINGS_MODULE"] == settings.SETTINGS_MODULE
 
 
-def test_pythonpath_adds_to_the_project(run, tmp_path):
-    project = os.path.abspath(sys.path[0])
+def test_pythonpath_adds_to_the_project(run, tmp_path, tmp_path_factory):
+    project = str(tmp_path_factory.mktemp("project"))
+    sys.path.insert(0, project)  # as Python does for manage.py
     _, environment = run("--pythonpath", str(tmp_path))
     assert environment["PYTHONPATH"].split(os.pathsep)[:2] == [str(tmp_path), project]
 
