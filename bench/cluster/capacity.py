@@ -1,19 +1,20 @@
 """CPU time per call in clusters without zones: by number of nodes, and against another commit.
 
-The two systems that are compared run at the same time and get their load in alternating turns, so
-that changes in the machine's speed affect both.
+The two systems that are compared get their load in alternating turns, or at the same time if they
+are of the same size, so that changes in the machine's speed affect both.
 """
 
 import argparse
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
 from bench.against import check_imports, export_commit, import_from
-from bench.cluster.clusters import INGRESS, Perdure
+from bench.cluster.clusters import INGRESS, Perdure, in_parallel
 from bench.cluster.rows import Row
 from bench.cluster.sites import Loopback
 from bench.loadgen import Load, drive_together
@@ -87,17 +88,13 @@ def overhead(work: Path, options: argparse.Namespace) -> Iterator[Row]:
                 stack.enter_context(closing(Perdure(work, Loopback(3), import_from(checkout))))
                 for checkout in checkouts
             )
-            order = [new, old] if pair % 2 else [old, new]
-            for cluster in order:
+            for cluster in (new, old) if pair % 2 else (old, new):
                 cluster.launch()
                 _take_turn(cluster, _WARM_UP_CALLS, has_key=True)
             for has_key, found in changes.items():
-                ratios = []
-                for _ in range(options.turns):
-                    used = {c: sum(_take_turn(c, _CALLS_PER_NODE, has_key).cpu_ms) for c in order}
-                    ratios.append(used[new] / used[old])
-                    order.reverse()
-                found.append(median(ratios) - 1)
+                turn = partial(_take_turn, calls_per_node=_CALLS_PER_NODE, has_key=has_key)
+                turns = [in_parallel(turn, (old, new)) for _ in range(options.turns)]
+                found.append(median(sum(b.cpu_ms) / sum(a.cpu_ms) for a, b in turns) - 1)
     for has_key, found in changes.items():
         change = summarize(found)
         what = f"three nodes against {options.commit}: CPU per call {_kind(has_key)}, %"
