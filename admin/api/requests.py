@@ -70,7 +70,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     warnings: list[str] = []
 
     def ignore(self, reason: str, **fields: object) -> None:
-        """Warns about those of the fields that have a value, which the endpoint won't use."""
+        """Warns about any of these fields that are set, because the endpoint ignores them."""
         self.warnings.extend(f"`{name}` is ignored: {reason}" for name in fields if fields[name])
 
     def json(self, shape: type[T]) -> T:

@@ -80,4 +80,4 @@ def test_statements_of_the_page(database: Database) -> None:
         db.execute(create)
         asyncio.run(run())
         indexes = db.execute("select 1 from pg_indexes where tablename = 'perdure_steps'")
-        assert indexes.rowcount == 2  # `create_step_table` has recognized that of the page
+        assert indexes.rowcount == 2  # `create_step_table` has recognized the documented index

@@ -87,7 +87,7 @@ class Database:
         raise NotImplementedError
 
     def flush(self, id: str) -> Any:
-        """Writes what the library has buffered. ``id`` is that of the step's row."""
+        """Writes what the library has buffered. ``id`` identifies the step's row."""
 
     def commit(self) -> Any:
         raise NotImplementedError
