@@ -48,7 +48,7 @@ def _write_unsynced(self: WalWriter, group: list[_Staged]) -> float:
     return 0.0
 
 
-async def _skip_reading(self: PartitionReplica, lsn: int) -> None:
+async def _skip_reading(self: PartitionReplica, takeover: object) -> None:
     self._stop_following()
 
 
@@ -116,7 +116,7 @@ def _seal_short(self: QuorumRule, nodes: Collection[NodeId]) -> bool:
 MUTATIONS = (
     Mutation("an ack without a sync", ((WalWriter, "_write", _write_unsynced),)),
     Mutation(
-        "a leader that doesn't read the tail", ((PartitionReplica, "_read_until", _skip_reading),)
+        "a leader that doesn't read the tail", ((PartitionReplica, "_catch_up", _skip_reading),)
     ),
     Mutation(
         "a tail from one replica, unsealed", ((Recoverer, "run", _trust_own_tail),), range(10, 40)
