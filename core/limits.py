@@ -772,6 +772,12 @@ EVENT_AWAITED_MAX = 256
 WATCHED_RESULTS_MAX = 1_000
 # Services cut the text of an error here. A message above the frame limit would hide its cause.
 ERROR_TEXT_CHARACTERS_MAX = MIB
+# An error's text is shortened before a codec encodes it, because truncated ciphertext is useless.
+# These leave room for base64 and for the codec's overhead within the two limits above.
+ENCODED_EVENT_TEXT_BYTES_MAX = 5 * KIB
+ENCODED_ERROR_TEXT_BYTES_MAX = 512 * KIB
+# A template's value that a caller with a codec sends in a header. Several must fit in a request.
+INPUT_VALUE_CHARACTERS_MAX = 512
 # Failed attempts of a running session whose times are known. Events leave out equal failures.
 FAILED_ATTEMPTS_MAX = 50
 # Nesting of combinators in a future. Parsers of protobuf refuse more than 100 nested messages.

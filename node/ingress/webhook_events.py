@@ -10,7 +10,7 @@ from perdure.core.errors import BadRequest
 from perdure.engine.tables.ruleset import Webhook
 from perdure.node.ingress.content_types import is_json, matches
 from perdure.node.registry.model import Handler
-from perdure.node.registry.templates import TEMPLATE_INPUT_BYTES_MAX, parse_json
+from perdure.proto.input_values import TEMPLATE_INPUT_BYTES_MAX, parse_json
 
 _TYPE = "content-type"
 _FORM = "application/x-www-form-urlencoded"

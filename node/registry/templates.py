@@ -8,26 +8,22 @@
 
 A part that the request lacks is ``none``. So are objects and arrays, and parts of an input that is
 not JSON. Values larger than ``TEMPLATE_INPUT_BYTES_MAX`` are searched only if they are objects.
+A caller that encrypts its input sends these values in a header: see ``proto/input_values.py``.
 """
 
-import json
 import re
 from collections.abc import Mapping
-from functools import lru_cache
-from typing import Any, NoReturn
 
 import msgspec
 
 from perdure.core.errors import BadRequest
+from perdure.proto.input_values import find_in_header, find_in_input
 
-TEMPLATE_INPUT_BYTES_MAX = 1 << 20
-"""Larger values are only scanned for one member, which is much faster than parsing them."""
 MISSING = "none"
 
 _PART = re.compile(r"\{([^{}]*)\}")
 _NAMES = frozenset({"service", "handler", "key", "scope"})
 _POINTER = re.compile(r"(/([^~]|~[01])*)?", re.DOTALL)
-_INDEX = re.compile(r"0|[1-9][0-9]*", re.ASCII)
 
 
 class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,32 +73,6 @@ class Template:
         )
 
 
-def parse_json(body: bytes) -> object:
-    """Returns the value of JSON. Halves of characters and infinite numbers are accepted.
-
-    Raises:
-        ValueError: it is something else.
-        RecursionError: it has too many levels.
-    """
-    try:
-        return msgspec.json.decode(body)
-    except msgspec.MsgspecError:  # it takes less than other parsers
-        return json.loads(body.decode("utf-8-sig"), parse_constant=_refuse)
-
-
-def _refuse(constant: str) -> NoReturn:
-    raise ValueError(f"{constant} is no JSON")
-
-
-def _can_be_stored(text: str) -> bool:
-    """Returns whether a text has only whole characters."""
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        return False
-    return True
-
-
 def _is_known(part: str) -> bool:
     kind, colon, rest = part.partition(":")
     if not colon:
@@ -119,35 +89,7 @@ def _value(part: str, values: TemplateValues) -> str:
     elif kind == "header":
         found = values.headers.get(rest.lower())
     else:
-        found = _in_input(values.input, rest)
+        found = find_in_input(values.input, rest)
+        if found is None:
+            found = find_in_header(values.headers, rest)
     return MISSING if found is None else found
-
-
-@lru_cache(maxsize=256)
-def _member_decoder(name: str) -> msgspec.json.Decoder[Any]:
-    """Returns a decoder that finds one member of an object, and skips the others."""
-    kind = msgspec.defstruct("Member", [("value", msgspec.Raw)], rename={"value": name})
-    return msgspec.json.Decoder(kind)
-
-
-def _in_input(body: bytes, pointer: str) -> str | None:
-    names = [step.replace("~1", "/").replace("~0", "~") for step in pointer.split("/")[1:]]
-    try:
-        while len(body) > TEMPLATE_INPUT_BYTES_MAX:
-            if not names:
-                return None
-            body = bytes(_member_decoder(names.pop(0)).decode(body).value)
-        value = parse_json(body)
-    except (ValueError, RecursionError, msgspec.MsgspecError):
-        return None
-    for name in names:
-        if isinstance(value, dict):
-            value = value.get(name)
-        elif isinstance(value, list) and _INDEX.fullmatch(name) and int(name) < len(value):
-            value = value[int(name)]
-        else:
-            return None
-    if value is None or isinstance(value, dict | list):
-        return None
-    text = value if isinstance(value, str) else json.dumps(value)
-    return text if _can_be_stored(text) else None

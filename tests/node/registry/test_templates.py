@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 
 from perdure.core.errors import BadRequest
 from perdure.node.registry.templates import (
-    TEMPLATE_INPUT_BYTES_MAX,
     Template,
     TemplateValues,
 )
+from perdure.proto.input_values import HEADER, TEMPLATE_INPUT_BYTES_MAX, make_header
 
 VALUES = TemplateValues(
     service="Mail",
@@ -94,3 +94,13 @@ def test_every_name_has_a_pointer(value: dict[str, str]) -> None:
         pointer = name.replace("~", "~0").replace("/", "~1")
         if "{" not in pointer and "}" not in pointer:
             assert Template(f"{{input:/{pointer}}}").fill(TemplateValues(input=body)) == text
+
+
+def test_values_of_an_encoded_input_come_from_the_header() -> None:
+    body = b'{"tenant": "caf\xc3\xa9", "id": 7, "text": "%b"}' % (b"x" * 100_000)
+    headers = {HEADER: make_header(body, ["/tenant", "/id", "/text", "/absent"])}
+    assert headers[HEADER].isascii() and len(headers[HEADER]) < 1000
+    template = Template("{input:/tenant} {input:/id} {input:/absent}")
+    assert template.fill(TemplateValues(headers=headers, input=b"\xff")) == "café 7 none"
+    assert template.fill(TemplateValues(headers=headers, input=b'{"id": 8}')) == "café 8 none"
+    assert template.fill(TemplateValues(headers={HEADER: "[1"}, input=b"\xff")) == "none none none"
