@@ -997,6 +997,9 @@ ISOLATED_EXIT_WAIT_MS = 30_000
 STEP_PROGRESS_MS = 1_000
 # Progress is stored in the invocation's row, which is rewritten with every journal entry.
 STEP_PROGRESS_BYTES_MAX = 1_024
+# The encoded value of a context variable that a client sends. Many proxies refuse requests with
+# 8 KiB of headers, and every call that inherits the value stores a copy.
+CONTEXT_VALUE_BYTES_MAX = 2 * KIB
 # The result of a step that has outlived its attempt is kept so long for the next one.
 STEP_RESULT_KEPT_MS = 300_000
 # Causes of failures that a service remembers, so that it logs the exception of each once.

@@ -28,6 +28,7 @@ _GROUPS = {
     "In handlers": "awakeable resolve reject signal now sleep_until rng uuid4 changed invocation "
     "running stream logger Saga",
     "Calls of handlers": "Handler Call Sent Started Rewind",
+    "Middleware": "handler_middleware step_middleware Attempt propagate",
     "Errors": "TerminalError StepFailed RetryLater PauseForPeople Unreachable AccessRefused "
     "InvocationPaused OutsideStep OutsideHandler",
     "Running and calling": "lifespan connected Embedded Client SyncClient aws_lambda",
@@ -46,7 +47,7 @@ _PLACES = {
 # Made by perdure, not by users.
 _WITHOUT_SIGNATURE = (
     "Object Workflow State Handler Call Sent Started Pending Durable AsyncDurable Run Stub Stuck "
-    "ReplayDiffers CurrentStep"
+    "ReplayDiffers Attempt CurrentStep"
 )
 # Public for other modules of perdure only.
 _INTERNAL = {

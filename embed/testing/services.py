@@ -33,6 +33,9 @@ async def send_signals(invocation: str, name: str, content: bytes, times: int) -
         await running(invocation).signal(name, content)
 
 
+send_signals.has_middleware = False
+
+
 class ServicesInTest:
     """Chooses the services, and starts them anew after a crash."""
 

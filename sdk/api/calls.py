@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 
 from perdure.sdk import strict_mode
+from perdure.sdk.api.propagation import add_context, propagated
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.protocol import commands
@@ -191,7 +192,7 @@ class CallOptions(Generic[P, R]):
             handler.name,
             self._key,
             invocation.payloads.encode(argument) if argument else argument,
-            self._headers,
+            add_context(self._headers) if propagated else self._headers,
             self._idempotency_key,
             *self._limits,
         )

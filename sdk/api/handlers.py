@@ -24,7 +24,9 @@ from perdure.sdk.api.calls import Call, CallOptions, Sent
 from perdure.sdk.api.handler_options import HandlerOptions, ServiceOptions
 from perdure.sdk.api.inputs import read_input
 from perdure.sdk.api.members import check_members, check_settable
+from perdure.sdk.api.middleware import around_handlers, enter_handler
 from perdure.sdk.api.promises import check_completed
+from perdure.sdk.api.propagation import make_context, propagated
 from perdure.sdk.api.schedules import check_schedule
 from perdure.sdk.api.states import StateField, States, StatesOfStep
 from perdure.sdk.options import Duration, make_options, to_exceptions
@@ -47,6 +49,8 @@ SERVICE, OBJECT, WORKFLOW = "SERVICE", "VIRTUAL_OBJECT", "WORKFLOW"
 
 class Handler(Generic[P, R]):
     """A function that can be called durably: its caller and itself continue after any crash."""
+
+    has_middleware = True  # False for the test fixture's own handlers
 
     def __init__(
         self,
@@ -116,6 +120,8 @@ class Handler(Generic[P, R]):
 
     def run(self, invocation: Invocation) -> Coroutine[Any, Any, bytes]:
         """Runs the function for an invocation, and returns its encoded result."""
+        if propagated or around_handlers:
+            invocation.context = make_context(invocation.journal.headers, invocation.context)
         return self._run_traced(invocation) if tracing.is_used() else self._run(invocation)
 
     async def _run_traced(self, invocation: Invocation) -> bytes:
@@ -125,6 +131,8 @@ class Handler(Generic[P, R]):
     async def _run(self, invocation: Invocation) -> bytes:
         invocation.handler = self
         invocation_id.set(invocation.start.name)
+        if around_handlers and self.has_middleware:
+            enter_handler(invocation)
         arguments = read_input(self, invocation)
         target = await self.service.instance_for(invocation, self)
         try:

@@ -87,6 +87,11 @@ class StepAttempt(CurrentStep):
     def is_awaiting_invocation(self) -> bool:
         return self._awaited_invocations > 0
 
+    @property
+    def stop_error(self) -> BaseException | None:
+        """Why the function was asked to stop: a timeout or a cancellation."""
+        return self._error
+
     def describe(self) -> dict[str, Any]:
         """Returns the attributes of a ``CurrentStep`` for this attempt in another process."""
         return {
@@ -141,8 +146,8 @@ class StepAttempt(CurrentStep):
         with lock:
             if self.is_committing or self.is_cancelled:
                 return True  # a commit has to finish, because its row is the step's result
+            self._error = error  # first, because the function's thread may wake up and read it
             self._cancel()
-        self._error = error
         if self._interrupt is not None:
             self._interrupt()
         elif not self._has_begun:  # it is still queued for a thread, and will never start

@@ -24,6 +24,7 @@ from perdure.core.child_process import arm_lifeline, reset_signals_in_forks
 from perdure.core.clock import SystemClock
 from perdure.core.escaping import format_traceback
 from perdure.sdk.api.current_step import CurrentStep, running_step
+from perdure.sdk.api.propagation import set_variables
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.source_location import find_raising_line
 
@@ -47,6 +48,7 @@ class Job(NamedTuple):
     function: str
     arguments: bytes
     step: dict[str, Any]  # the attributes of current_step()
+    context: dict[str, str] | None = None  # as headers. A draining older worker sends none
 
 
 class Reply(enum.Enum):
@@ -131,6 +133,7 @@ def _call(job: Job, step: _Step) -> Any:
     reset_signals_in_forks([signal.SIGTERM])
     signal.signal(signal.SIGTERM, interrupt)
     running_step.set(step)
+    set_variables(job.context or {})
     step.send(Reply.STARTED, None)
     try:
         value = function(*args, **kwargs)

@@ -30,6 +30,7 @@ from perdure.proto.supervision import RunningStep
 from perdure.sdk import strict_mode
 from perdure.sdk.api.current_step import running_step
 from perdure.sdk.api.django_connections import is_django_used, run_like_request
+from perdure.sdk.api.middleware import around_steps, wrap_step
 from perdure.sdk.api.once.transactions import Record, Recorded, TasksUnsent, current_record
 from perdure.sdk.api.step_attempt import StepAttempt
 from perdure.sdk.api.step_loops import run_on, step_loops
@@ -198,7 +199,7 @@ class StepExecution:
             self.progress = invocation.payloads.decode(recorded.value)
         if self._has_copies:
             self._copy_arguments()
-        is_quick = self._step.is_quick and not tracing.is_used()
+        is_quick = self._step.is_quick and not tracing.is_used() and not around_steps
         is_quick = is_quick and _on_running is None and invocation.steps.crash is None
         if is_quick and invocation.slots is not None and invocation.slots.is_limited:
             is_quick = False  # it may have to wait for a slot
@@ -498,12 +499,15 @@ class StepExecution:
             elif step.function is step.process_function:  # not replaced by a test
                 from perdure.sdk.api.step_process import run_in_process  # it needs Unix
 
-                value = await run_in_process(attempt, self._given)
+                in_process = partial(run_in_process, attempt, self._given)
+                value = await self._wrap(in_process, is_async=True)()
             elif in_thread:
-                function: Callable[[], Any] = self._given
+                function = self._wrap(self._given) if around_steps else self._given
                 if slots is not None and slots.threads.is_oversubscribed:
-                    function = self._queue_for_thread(slots.threads, attempt)
+                    function = self._queue_for_thread(slots.threads, attempt, function)
                 value = await attempt.run_in_thread(function)
+            elif around_steps:
+                value = self._wrap(self._given, is_async=step.is_coroutine_function)()
             else:
                 value = self._given()
             # A wrapper or a callable object may be a plain function and still return a coroutine.
@@ -526,9 +530,18 @@ class StepExecution:
             if slots is not None:
                 slots.release(in_thread, turn)
 
-    def _queue_for_thread(self, threads: Limit, attempt: StepAttempt) -> Callable[[], Any]:
+    def _wrap(self, function: Callable[[], Any], *, is_async: bool = False) -> Callable[[], Any]:
+        """Returns the function with the step middleware around it, if there is any."""
+        if not around_steps:
+            return function
+        assert self._attempt is not None, "an attempt has begun"
+        return wrap_step(self._invocation, self._attempt, function, is_async=is_async)
+
+    def _queue_for_thread(
+        self, threads: Limit, attempt: StepAttempt, function: Callable[[], Any]
+    ) -> Callable[[], Any]:
         """Returns the step's function, wrapped so that it reports when it has got a thread."""
-        loop, function = asyncio.get_running_loop(), self._given
+        loop = asyncio.get_running_loop()
 
         def on_begun() -> None:
             if self._attempt is attempt:

@@ -17,6 +17,7 @@ from weakref import WeakKeyDictionary
 from perdure.core.child_process import Child, describe_exit, start_child
 from perdure.core.escaping import QuotedTraceback
 from perdure.core.limits import STEP_PROCESS_EXIT_MS, STEP_PROCESSES_MAX
+from perdure.sdk.api.propagation import add_context
 from perdure.sdk.api.step_attempt import StepAttempt
 from perdure.sdk.api.step_child import LENGTH, MAIN_ALIAS, Job, Reply
 from perdure.sdk.errors import PauseForPeople
@@ -57,6 +58,7 @@ def _make_job(attempt: StepAttempt, call: partial[Any]) -> Job:
         call.func.__name__,
         arguments,
         attempt.describe(),
+        add_context({}),
     )
 
 

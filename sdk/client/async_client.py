@@ -17,6 +17,7 @@ from perdure.proto.automatic_keys import BUCKETS_HEADER, decode_buckets, make_ke
 from perdure.sdk.api.calls import handler_of, target_of
 from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
+from perdure.sdk.api.propagation import add_context, propagated
 from perdure.sdk.client.started import ENCODED
 from perdure.sdk.client.started import Started as Started
 from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, Unreachable
@@ -123,7 +124,7 @@ class Client:
 
         ``scope`` and ``limit_key``: what the call counts for, if rules limit how many run.
         """
-        found = dict(headers or {})
+        found = add_context(headers or {}, is_limited=True) if propagated else dict(headers or {})
         if limit_key is not None:
             found["x-restate-limit-key"] = limit_key
         return ClientCall(self, idempotency_key, found, delay, scope)

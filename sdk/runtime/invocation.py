@@ -58,6 +58,9 @@ class Invocation:
 
     # Most attempts keep these values.
     slots: HandlerSlots | None = None  # which limit its steps
+    on_end: Callable[[Any], None] | None = (
+        None  # gets the handler's task, once all tasks have ended
+    )
     _reported = NO_STEPS  # what the server knows about the steps
     _report_timer: asyncio.Handle | None = None
     _report_due_at = inf  # uvloop's handles for delays below 1 ms have no `when`
@@ -590,6 +593,9 @@ class Invocation:
         loop.is_held = False
         if loop.is_paused or (loop.tasks and not loop.end_tasks()):
             return
+        if (on_end := self.on_end) is not None:
+            self.on_end = None
+            on_end(self._task)
         self._results.clear()
         self._signals.clear()
         self._timers.clear()

@@ -44,9 +44,13 @@ if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Workflow as Workflow
     from perdure.sdk.api.handlers import handler as handler
     from perdure.sdk.api.mappings import mapping as mapping
+    from perdure.sdk.api.middleware import Attempt as Attempt
+    from perdure.sdk.api.middleware import handler_middleware as handler_middleware
+    from perdure.sdk.api.middleware import step_middleware as step_middleware
     from perdure.sdk.api.once.table import create_step_table as create_step_table
     from perdure.sdk.api.once.table import step_table as step_table
     from perdure.sdk.api.promises import promise as promise
+    from perdure.sdk.api.propagation import propagate as propagate
     from perdure.sdk.api.resources import resource as resource
     from perdure.sdk.api.sagas import Saga as Saga
     from perdure.sdk.api.schedules import Schedule as Schedule
@@ -87,8 +91,10 @@ _MODULES = {
     "sdk.api.gathering": "Gather",
     "sdk.api.handlers": "Handler Object Service Workflow handler",
     "sdk.api.mappings": "mapping",
+    "sdk.api.middleware": "Attempt handler_middleware step_middleware",
     "sdk.api.once.table": "create_step_table step_table",
     "sdk.api.promises": "promise",
+    "sdk.api.propagation": "propagate",
     "sdk.api.resources": "resource",
     "sdk.api.sagas": "Saga",
     "sdk.api.schedules": "Schedule",

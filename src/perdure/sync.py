@@ -3,6 +3,8 @@
 from perdure.sdk.api.context import changed, invocation, now, reject, resolve, rng, uuid4
 from perdure.sdk.api.current_step import current_step
 from perdure.sdk.api.handlers import Object, Workflow
+from perdure.sdk.api.middleware import Attempt, handler_middleware, step_middleware
+from perdure.sdk.api.propagation import propagate
 from perdure.sdk.api.resources import resource
 from perdure.sdk.api.states import State, state
 from perdure.sdk.api.sync import (
@@ -26,6 +28,7 @@ from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.threads import wait
 
 __all__ = [
+    "Attempt",
     "Awakeable",
     "Object",
     "PauseForPeople",
@@ -42,10 +45,12 @@ __all__ = [
     "changed",
     "current_step",
     "handler",
+    "handler_middleware",
     "invocation",
     "mapping",
     "now",
     "promise",
+    "propagate",
     "reject",
     "resolve",
     "resource",
@@ -56,6 +61,7 @@ __all__ = [
     "sleep_until",
     "state",
     "step",
+    "step_middleware",
     "stream",
     "uuid4",
     "wait",

@@ -7,6 +7,8 @@ from pathlib import Path
 import django
 import pytest
 
+from perdure.sdk.api.propagation import propagate, propagated
+
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.frameworks.django_settings")
 django.setup()
 
@@ -18,3 +20,14 @@ def database(tmp_path: Path) -> Iterator[None]:
     connection.settings_dict["NAME"] = str(tmp_path / "shop.db")
     yield
     connection.close()
+
+
+@pytest.fixture
+def tenant():
+    """A context variable that is propagated during the test."""
+    from tests.frameworks.django_app import tenant
+
+    token = propagate(tenant).set(None)
+    yield tenant
+    tenant.reset(token)
+    del propagated[tenant]

@@ -2,6 +2,7 @@
 
 import asyncio
 import copy
+from contextvars import ContextVar
 from typing import Any
 
 from django.db import connections
@@ -27,6 +28,14 @@ def count_tries(context: Any, failures: int) -> list[Any]:
     if context.attempt <= failures:
         raise OSError(f"try {context.attempt}")
     return [context.attempt, context.task_result.id]
+
+
+tenant = ContextVar("django_tenant", default="nobody")
+
+
+@task
+def read_tenant() -> str:
+    return tenant.get()
 
 
 @task

@@ -76,6 +76,15 @@ def test_result_of_a_task() -> None:
     assert (found.task.func, found.return_value) == (tasks.add.func, 3)
 
 
+def test_task_gets_the_context_of_enqueue_and_not_of_the_commit(tenant) -> None:
+    with transaction.atomic():
+        results = [tasks.read_tenant.enqueue()]
+        tenant.set("Müller")
+        results.append(tasks.read_tenant.enqueue())
+        tenant.set("later")
+    assert [finish(each).return_value for each in results] == ["nobody", "Müller"]
+
+
 def test_coroutines() -> None:
     async def run() -> Any:
         result = await tasks.add_later.aenqueue(1, 2)

@@ -169,7 +169,8 @@ def postgres_server() -> Iterator[Database]:
     with database.connect() as db:
         for schema in ("public", '"My App"', "tenant"):
             db.execute(f"create schema if not exists {schema}")
-            db.execute(f"create table {schema}.perdure_outbox (handler text, key text, input json)")
+            columns = "handler text, key text, input json, headers json"
+            db.execute(f"create table {schema}.perdure_outbox ({columns})")
     yield database
     database.remove()
 
@@ -216,3 +217,17 @@ def test_outbox_follows_the_transaction_and_ignores_the_session_path():
     assert outbox.find_schema("other") == "My App"
     rows = execute("""select input -> 'call' -> 'args' from "My App".perdure_outbox""", "other")
     assert rows == [([0],), ([2],), ([3],)]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("postgres")
+def test_outbox_row_has_the_context_as_headers(tenant):
+    tenant.set("Müller")
+    with (
+        with_options(outbox=True, database="other", send_in_tests=True),
+        transaction.atomic("other"),
+    ):
+        id = tasks.add.enqueue(1).id
+        rows = execute(f"select headers from perdure_outbox where key = '{id}'", "other")
+        transaction.set_rollback(True, "other")
+    assert rows == [({"x-perdure-context-django-tenant": "M%C3%BCller"},)]

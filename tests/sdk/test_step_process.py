@@ -6,12 +6,14 @@ import signal
 import subprocess
 import sys
 import threading
+from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
-from perdure import Retry, Service, StepFailed, TerminalError, current_step, step
+from perdure import Retry, Service, StepFailed, TerminalError, current_step, propagate, step
+from perdure.sdk.api.propagation import propagated
 from perdure.testing import Stuck
 
 pytestmark = pytest.mark.slow
@@ -218,6 +220,7 @@ def test_once_is_refused():
 
 SCRIPT = """
 import asyncio
+from contextvars import ContextVar
 from dataclasses import dataclass
 from perdure import Embedded, Service, step
 
@@ -250,3 +253,25 @@ def test_step_of_a_script_does_not_rerun_its_main_block(tmp_path):
         [sys.executable, "sums.py"], cwd=tmp_path, capture_output=True, text=True, timeout=60
     )
     assert done.stdout == "2\n", done.stderr
+
+
+tenant = ContextVar("process_tenant")
+if "step_child" in " ".join(sys.orig_argv):  # the test declares it in its own process
+    propagate(tenant)
+
+
+@step(process=True)
+def read_tenant() -> str:
+    return tenant.get()
+
+
+def test_context_variables_reach_the_process(durable, request):
+    propagate(tenant)
+    request.addfinalizer(lambda: propagated.pop(tenant))
+
+    @Service("Tenants", elsewhere=True).handler
+    async def buy() -> str:
+        tenant.set("Müller")
+        return await read_tenant()
+
+    assert durable.run(buy).result == "Müller"

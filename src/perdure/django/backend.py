@@ -47,6 +47,7 @@ from perdure.django.tasks_api import (
     task_enqueued,
 )
 from perdure.sdk.api.once.django import PendingTask, check_enqueue, find_step_connection
+from perdure.sdk.api.propagation import add_context, make_context, propagated
 from perdure.sdk.client.async_client import TIMEOUT_S
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import OutsideStep
@@ -209,7 +210,11 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
     def _send(self, entry: outbox.Entry) -> None:
         options = call_options(entry.number, entry.call, timezone.now())
         handler = service_of(entry.separate_queue)(entry.path).run
-        self._connect(self._url).using(**options).send(handler, entry.call)
+        options["headers"] |= entry.context
+        using = partial(self._connect(self._url).using, **options)
+        # The variables may have changed between `enqueue` and the commit.
+        call = make_context({}).run(using) if propagated else using()
+        call.send(handler, entry.call)
 
     def _holds_tasks(self) -> bool:
         """Returns whether tests are running that haven't asked for a server.
@@ -290,6 +295,7 @@ def _make_entry(task: Any, args: Any, kwargs: Any) -> outbox.Entry:
         number=token_hex(16),
         call=codec.decode(content),
         separate_queue=separate_queue_of(task.backend, task.queue_name),
+        context=add_context({}, is_limited=True) if propagated else {},
     )
     if call_options(entry.number, entry.call, timezone.now())["delay"] * 1000 >= DELAY_MS_MAX:
         raise InvalidTask("run_after must be less than 100 years in the future.")

@@ -43,6 +43,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     number: str
     call: Enqueued
     separate_queue: str | None = None  # the id depends on it, so later settings must not change it
+    context: dict[str, str] = {}  # the headers for the context variables at `enqueue`
 
 
 class DjangoOutbox(Workflow, elsewhere=True):
@@ -66,9 +67,11 @@ def write(database: str, id: str, entry: Entry) -> None:
     """
     if problem := find_problem(database):
         raise ImproperlyConfigured(f"{problem[0]}. {problem[1]}")
-    statement = f"insert into {_table(database)} (handler, key, input) values (%s, %s, %s)"
+    table = _table(database)
+    statement = f"insert into {table} (handler, key, input, headers) values (%s, %s, %s, %s)"
+    headers = msgspec.json.encode(entry.context).decode() if entry.context else None
     with connections[database].cursor() as cursor:
-        cursor.execute(statement, [HANDLER, id, msgspec.json.encode(entry).decode()])
+        cursor.execute(statement, [HANDLER, id, msgspec.json.encode(entry).decode(), headers])
 
 
 def find(database: str, id: str) -> Entry | None:

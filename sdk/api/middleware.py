@@ -1,0 +1,261 @@
+"""Middleware: generators that run around every attempt of a handler or a step."""
+
+import asyncio
+import inspect
+import sys
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from contextlib import contextmanager
+from contextvars import Context, copy_context
+from functools import partial
+from typing import Any, Literal, TypeVar
+
+from perdure.proto.frames import MessageType
+from perdure.sdk.api.once.transactions import Recorded
+from perdure.sdk.api.step_attempt import StepAttempt
+from perdure.sdk.errors import TerminalError
+from perdure.sdk.own_log import log as _log
+from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.loop import DurableLoop
+from perdure.sdk.source_location import describe_function
+
+Middleware = Callable[["Attempt"], Iterator[None]]
+M = TypeVar("M", bound=Middleware)
+
+around_handlers: list[Middleware] = []
+around_steps: list[Middleware] = []
+
+
+class Attempt:
+    """One attempt of a handler or a step, as middleware sees it.
+
+    Attributes:
+        invocation_id: The id of the invocation.
+        service: The name of the service, object or workflow.
+        handler: The name of the handler.
+        key: The key of the object or workflow, or an empty string.
+        step: The name of the step, or an empty string around a handler.
+        headers: The headers of the call that started the invocation.
+        is_replay: Whether the handler starts by replaying what earlier attempts have recorded.
+        outcome: None before the ``yield``. After it, ``"succeeded"``, ``"failed"``,
+            ``"cancelled"``, ``"suspended"``, or ``"checked"`` if the journal was only checked.
+        is_final: Whether this attempt of the handler has completed the invocation.
+    """
+
+    outcome: Literal["succeeded", "failed", "cancelled", "suspended", "checked"] | None = None
+    is_final = False
+
+    def __init__(self, invocation: Invocation, step: str = "") -> None:
+        self.invocation_id = invocation.start.name
+        self.service: str = invocation.handler.service_name
+        self.handler: str = invocation.handler.name
+        self.key = invocation.start.key
+        self.step = step
+        self.headers = invocation.journal.headers
+        self.is_replay = not step and _has_recorded_work(invocation)
+
+
+def handler_middleware(function: M) -> M:
+    """Runs a generator around every attempt of every handler in this process.
+
+        @handler_middleware
+        def count(attempt: Attempt) -> Iterator[None]:
+            try:
+                yield
+            finally:
+                if attempt.is_final:
+                    completed.labels(attempt.service, attempt.outcome).inc()
+
+    It runs outside the journal, so it may read the clock and do I/O, but can't call steps or
+    handlers. The handler's exception is raised at the ``yield``. A suspension raises nothing.
+
+    Args:
+        function: A generator function that takes an ``Attempt`` and yields once.
+    """
+    _declare(function, around_handlers)
+    return function
+
+
+def step_middleware(function: M) -> M:
+    """Runs a generator around every attempt of every step, in the step's own thread or task.
+
+    Replays don't run it. With ``process=True``, it runs in the worker, around the step's process.
+
+    Args:
+        function: A generator function that takes an ``Attempt`` and yields once.
+    """
+    _declare(function, around_steps)
+    return function
+
+
+def enter_handler(invocation: Invocation) -> None:
+    """Starts the handler middleware, and has the invocation finish it when the attempt ends."""
+    stack = _Stack(Attempt(invocation))
+    context = invocation.context
+    assert context is not None, "the middleware has to finish in the same context"
+    invocation.on_end = lambda task: context.run(_exit_handler, stack, invocation, task)
+    try:
+        with _outside(invocation.loop):
+            stack.enter(around_handlers)
+    except TerminalError as error:
+        if not _has_recorded_work(invocation):
+            raise
+        raise RuntimeError(
+            f"middleware can't reject an invocation that has already started: {error}. Skip the "
+            "check if attempt.is_replay, or kill the invocation"
+        ) from error
+
+
+def wrap_step(
+    invocation: Invocation, step: StepAttempt, function: Callable[[], Any], *, is_async: bool
+) -> Callable[[], Any]:
+    """Returns a step's function, wrapped in the step middleware."""
+    stack = _Stack(Attempt(invocation, step.name))
+    if is_async:
+        return partial(_run_async, stack, step, function)
+    context = copy_context()
+    return partial(context.run, _run_sync, stack, step, function, context)
+
+
+class _Stack:
+    """The middleware of one attempt that is waiting at its ``yield``."""
+
+    def __init__(self, attempt: Attempt) -> None:
+        self.attempt = attempt
+        self._open: list[tuple[Middleware, Any]] = []
+
+    def enter(self, functions: list[Middleware]) -> None:
+        for function in functions:
+            generator = function(self.attempt)
+            if next(generator, self) is not self:  # it may return early to skip this attempt
+                self._open.append((function, generator))
+
+    def exit(self, error: BaseException | None, *, is_settled: bool) -> BaseException | None:
+        """Finishes the middleware, innermost first, and returns the attempt's error.
+
+        Middleware can't suppress an error. It can raise its own, unless the outcome is settled.
+        """
+        while self._open:
+            function, generator = self._open.pop()
+            if self.attempt.step:
+                self.attempt.outcome = _outcome_of(error)
+            try:
+                _resume(function, generator, error)
+            except BaseException as raised:  # bulkhead: the remaining middleware must finish too
+                if not is_settled:
+                    error = raised
+                elif raised is not error:
+                    text = "middleware at %s failed, which doesn't change the outcome in %s"
+                    _log.exception(text, describe_function(function), self.attempt.invocation_id)
+        return error
+
+
+def _declare(function: Middleware, declared: list[Middleware]) -> None:
+    if not inspect.isgeneratorfunction(function):
+        raise TypeError(
+            f"middleware must be a generator function, but {function!r} isn't one. Write a plain "
+            "`def` with one `yield`, without `async` or @contextmanager"
+        )
+    declared.append(function)
+
+
+def _has_recorded_work(invocation: Invocation) -> bool:
+    """Signals don't count, because they can arrive before the first attempt."""
+    first = invocation.journal.peek()
+    return first is not None and first.kind != MessageType.OUTPUT_COMMAND
+
+
+def _resume(
+    function: Middleware, generator: Generator[None, None, None], error: BaseException | None
+) -> None:
+    """Runs a generator to its end. ``contextmanager`` would fail on frozen exceptions."""
+    trace = None if error is None else error.__traceback__
+    try:
+        next(generator) if error is None else generator.throw(error)
+    except StopIteration:
+        return
+    finally:
+        if error is not None:  # or the `yield` would be reported as the line that raised it
+            BaseException.with_traceback(error, trace)
+    generator.close()
+    raise RuntimeError(f"middleware at {describe_function(function)} yields more than once")
+
+
+def _outcome_of(error: BaseException | None) -> Literal["succeeded", "failed", "cancelled"]:
+    if isinstance(error, asyncio.CancelledError):
+        return "cancelled"
+    return "succeeded" if error is None else "failed"
+
+
+def _exit_handler(stack: _Stack, invocation: Invocation, task: "asyncio.Task[bytes]") -> None:
+    attempt, error = stack.attempt, invocation.journal.mismatch or invocation.fault
+    if not invocation.runs_steps:
+        attempt.outcome, error = "checked", None
+    elif invocation.has_ended:
+        error = asyncio.CancelledError() if task.cancelled() else task.exception()
+        attempt.outcome, attempt.is_final = _outcome_of(error), True
+    else:
+        attempt.outcome = "suspended" if error is None else "failed"
+    with _outside(invocation.loop):
+        stack.exit(error, is_settled=True)
+
+
+@contextmanager
+def _outside(loop: DurableLoop) -> Iterator[None]:
+    """Hides the durable loop, so that code can't reach the journal and the guard ignores it."""
+    running = asyncio._get_running_loop()
+    is_watched = loop.watch is not None and sys.getprofile() is loop.watch
+    if is_watched:
+        sys.setprofile(None)
+    asyncio._set_running_loop(loop.outer if running is loop else running)
+    try:
+        yield
+    finally:
+        asyncio._set_running_loop(running)
+        if is_watched:
+            sys.setprofile(loop.watch)
+
+
+def _run_sync(
+    stack: _Stack, step: StepAttempt, function: Callable[[], Any], context: Context
+) -> Any:
+    value, error = None, None
+    try:
+        stack.enter(around_steps)
+        value = function()
+    except BaseException as raised:  # bulkhead: it is raised below
+        error = raised
+    if inspect.iscoroutine(value):  # from a plain wrapper around an async function
+        return _continue_in(context, stack, step, value)
+    return _unwrap(value, stack.exit(step.stop_error or error, is_settled=type(value) is Recorded))
+
+
+async def _run_async(stack: _Stack, step: StepAttempt, function: Callable[[], Any]) -> Any:
+    async def enter_and_call() -> Any:
+        stack.enter(around_steps)
+        return await function()
+
+    return _unwrap(*await _finish(stack, step, enter_and_call()))
+
+
+async def _continue_in(
+    context: Context, stack: _Stack, step: StepAttempt, work: Awaitable[Any]
+) -> Any:
+    return _unwrap(*await asyncio.create_task(_finish(stack, step, work), context=context))
+
+
+async def _finish(
+    stack: _Stack, step: StepAttempt, work: Awaitable[Any]
+) -> tuple[Any, BaseException | None]:
+    value, error = None, None
+    try:
+        value = await work
+    except BaseException as raised:  # bulkhead: the caller raises it
+        is_stopped = isinstance(raised, asyncio.CancelledError)
+        error = (step.stop_error if is_stopped else None) or raised
+    return value, stack.exit(error, is_settled=type(value) is Recorded)
+
+
+def _unwrap(value: Any, error: BaseException | None) -> Any:
+    if error is not None:
+        raise error
+    return value

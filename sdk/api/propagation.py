@@ -1,0 +1,88 @@
+"""Context variables that travel with calls, in one header each."""
+
+import re
+from collections.abc import Mapping
+from contextvars import Context, ContextVar, copy_context
+from typing import Any, TypeVar
+from urllib.parse import quote, unquote
+
+from perdure.core.limits import CONTEXT_VALUE_BYTES_MAX
+
+T = TypeVar("T", bound=str | None)
+_PREFIX = "x-perdure-context-"
+
+propagated: dict[ContextVar[Any], str] = {}
+"""The declared variables of this process, with the names of their headers."""
+
+
+def propagate(variable: ContextVar[T]) -> ContextVar[T]:
+    """Makes a context variable travel from clients through calls, into handlers and their steps.
+
+        tenant = propagate(ContextVar("tenant", default=""))
+
+    Call it at the top level of a module that both clients and workers import. Values are strings.
+    They are sent in the header ``x-perdure-context-<name>``, which a codec doesn't encrypt, and
+    which any caller can set.
+
+    Args:
+        variable: The variable, which is also returned. Its name must be unique, and may have up to
+            64 letters, digits, dots, hyphens and underscores.
+    """
+    if not isinstance(variable, ContextVar):
+        raise TypeError(f'propagate takes a variable like ContextVar("tenant"), not {variable!r}')
+    if not re.fullmatch(r"[A-Za-z0-9._-]{1,64}", variable.name):
+        raise ValueError(
+            f"{variable.name!r} can't be part of a header name. Use up to 64 letters, digits, "
+            "dots, hyphens and underscores"
+        )
+    header = _PREFIX + re.sub(r"[._]", "-", variable.name.lower())  # proxies drop other names
+    if variable not in propagated and header in propagated.values():
+        raise ValueError(f"another context variable already uses the header {header}")
+    propagated[variable] = header
+    return variable
+
+
+def add_context(headers: Mapping[str, str], *, is_limited: bool = False) -> dict[str, str]:
+    """Returns the headers of a call, with the current values added. Explicit headers win.
+
+    Args:
+        headers: The headers that the caller has passed.
+        is_limited: Whether to check the size. Handlers don't, because they must be able to pass on
+            any value that the server has accepted.
+    """
+    found, explicit = dict[str, str](), {name.lower() for name in headers}
+    for variable, header in propagated.items():
+        value = variable.get(None)
+        if value is None or header in explicit:
+            continue
+        if not isinstance(value, str):
+            raise TypeError(
+                f"context variable {variable.name!r} must be a string or None, not "
+                f"{type(value).__name__}"
+            )
+        found[header] = quote(value, safe="/:@")
+        if is_limited and len(found[header]) > CONTEXT_VALUE_BYTES_MAX:
+            raise ValueError(
+                f"context variable {variable.name!r} is {len(found[header]):,} bytes when "
+                f"percent-encoded, which exceeds the limit of {CONTEXT_VALUE_BYTES_MAX:,}. Pass "
+                "large values as arguments"
+            )
+    return {**found, **headers}
+
+
+def make_context(headers: Mapping[str, str], base: Context | None = None) -> Context:
+    """Returns a copy of a context, in which declared variables have only the headers' values."""
+    context = Context()  # a variable can't be unset in a copy
+    for variable, value in (copy_context() if base is None else base).items():
+        if variable not in propagated:
+            context.run(variable.set, value)
+    context.run(set_variables, headers)
+    return context
+
+
+def set_variables(headers: Mapping[str, str]) -> None:
+    """Sets each declared variable that has a header."""
+    values = {name.lower(): value for name, value in headers.items()}
+    for variable, header in propagated.items():
+        if header in values:
+            variable.set(unquote(values[header]))

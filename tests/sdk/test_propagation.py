@@ -1,0 +1,133 @@
+"""Context variables that travel with calls."""
+
+import asyncio
+from contextvars import ContextVar
+
+import pytest
+
+from perdure import Client, Embedded, Service, SyncClient, invocation, propagate, signal, step, sync
+from perdure.sdk.api.propagation import propagated
+
+HEADER = "x-perdure-context-tenant-id"
+tenant = ContextVar("Tenant_id", default="nobody")
+shop = Service("ContextShop", elsewhere=True)
+blocking = sync.Service("BlockingContextShop", elsewhere=True)
+
+
+@pytest.fixture(autouse=True)
+def declared():
+    token = propagate(tenant).set(None)
+    yield
+    tenant.reset(token)
+    del propagated[tenant]
+
+
+@step
+def read() -> str:
+    return tenant.get()
+
+
+@shop.handler
+async def child() -> str:
+    return await read()
+
+
+@shop.handler
+async def parent() -> list[str]:
+    await asyncio.sleep(3600)
+    found = [tenant.get(), await child(), await child.send().result()]
+    tenant.set("changed")
+    return [*found, await child(), await child.using(headers={HEADER.upper(): "explicit"})()]
+
+
+@shop.handler
+async def wait() -> str:
+    await signal("go", int)
+    return tenant.get()
+
+
+@shop.handler
+async def headers() -> dict[str, str]:
+    return invocation().headers
+
+
+@blocking.handler
+def read_blocking() -> str:
+    return tenant.get()
+
+
+@blocking.handler
+def call_blocking() -> list[str]:
+    first = read_blocking()
+    tenant.set("changed")
+    return [first, read_blocking(), read_blocking.send().result()]
+
+
+@pytest.mark.parametrize("value", ["acme", "", " Müller, 100%41 東京\r\n"])
+def test_value_travels_through_calls_sends_and_replays(durable, value):
+    durable.serve(shop, replay="each")
+    tenant.set(value)
+    assert durable.run(parent).result == [value, value, value, "changed", "explicit"]
+
+
+def test_synchronous_handlers(durable):
+    durable.serve(blocking)
+    tenant.set("acme")
+    assert durable.run(call_blocking).result == ["acme", "changed", "changed"]
+
+
+def test_value_of_the_worker_never_reaches_a_handler(durable):
+    durable.serve(shop, replay="each")
+    without = durable.start(wait)
+    tenant.set("acme")
+    with_value = durable.start(wait)
+    for run in (without, with_value):
+        run.signal("go", 1)
+    assert (without.result, with_value.result) == ("nobody", "acme")
+
+
+@pytest.mark.slow
+def test_clients_send_the_value_of_their_caller():
+    engine = Embedded(None, shop, ingress="127.0.0.1:0")
+
+    async def call(value: str) -> str:
+        tenant.set(value)
+        async with Client(engine.ingress_url) as client:
+            return await client.call(child)
+
+    async def call_both() -> list[str]:
+        return [*await asyncio.gather(call("a"), call("b"))]
+
+    with engine as embedded:
+        url = engine.ingress_url
+        with SyncClient(url) as plain, SyncClient(url, runner=asyncio.Runner()) as with_loop:
+            for client in (embedded, plain, with_loop):
+                for value in ("é", "", None):
+                    tenant.set(value)
+                    assert client.call(child) == ("nobody" if value is None else value)
+            tenant.set("é")
+            assert plain.send(headers).result()[HEADER] == "%C3%A9"
+        assert asyncio.run(call_both()) == ["a", "b"]
+
+
+def test_clients_refuse_bad_values_but_handlers_pass_on_large_ones(durable):
+    @Service("LargeContext", elsewhere=True).handler
+    async def relay() -> int:
+        tenant.set("x" * 10_000)
+        return len(await child())
+
+    durable.serve(shop, relay.service)
+    assert durable.run(relay).result == 10_000
+    for value, error in ((7, TypeError), ("é" * 400, ValueError)):
+        tenant.set(value)
+        with pytest.raises(error, match="Tenant_id"):
+            Client().using()
+
+
+def test_names_must_be_valid_and_unique():
+    assert propagate(tenant) is tenant
+    for name in ("tenant.id", "two words", "é", ""):
+        with pytest.raises(ValueError, match="header"):
+            propagate(ContextVar(name))
+    with pytest.raises(TypeError, match="ContextVar"):
+        propagate("tenant")
