@@ -23,6 +23,11 @@ NAME_BYTES_MAX = 255
 # Object key, workflow id or idempotency key. Percent-encoding can triple its size, and the request
 # that contains it in its path still has to fit into HEADER_LIST_BYTES_MAX.
 KEY_BYTES_MAX = 16 * KIB
+# Labels of one invocation. They are in its row, which is written again with each journal entry.
+LABELS_MAX = 16
+LABEL_NAME_CHARACTERS_MAX = 63
+# Large enough for any email address.
+LABEL_VALUE_BYTES_MAX = 256
 
 # --- Process ------------------------------------------------------------------------------------
 # How long a thread may keep the interpreter lock while others wait for it. A flush encodes rows for

@@ -8,7 +8,7 @@ from perdure.core.invariant import invariant
 from perdure.engine import notifications
 from perdure.engine.actions import Accepted, CallRefused, Existing, Refused
 from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
-from perdure.engine.apply_version import SEEDS_BY_TIME
+from perdure.engine.apply_version import LABELS, SEEDS_BY_TIME
 from perdure.engine.commands import Complete, Invoke
 from perdure.engine.invocation_streams import expect_end
 from perdure.engine.journal_writer import JournalWriter, run_session, update_indexes
@@ -64,6 +64,8 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refu
         random_seed=random_seed_of_run(command.id, context.now_ms) if has_seed else 0,
         flow=command.flow,
     )
+    if (command.labels or command.deadline_ms) and context.store.apply_version >= LABELS:
+        spec = msgspec.structs.replace(spec, labels=command.labels, deadline_ms=command.deadline_ms)
     entry = Entry(MessageType.INPUT_COMMAND, command.input, context.now_ms)
     context.store.journal.put(command.id, index_suffix(0), entry)
     if command.execute_at_ms:

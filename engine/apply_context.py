@@ -17,7 +17,7 @@ from perdure.engine.commands import (
     PeerDataLoss,
     RequestResult,
     Signal,
-    encode_command,
+    encode_stored_command,
 )
 from perdure.engine.pool_commands import PoolMessage, ReleasePlace
 from perdure.engine.pool_queue import PoolTree
@@ -102,7 +102,7 @@ class ApplyContext:
         """Stores a message for another partition in the outbox."""
         counter = outbox_counter(partition)
         sequence = (self.store.sequences.get(counter) or 0) + 1
-        payload = encode_command(message)
+        payload = encode_stored_command(message, self.store.apply_version)
         self.store.sequences.put(counter, sequence)
         self.store.outbox.put(outbox_key(partition, sequence), Outgoing(key, payload), len(payload))
         self.actions.append(SendMessage(partition, sequence))

@@ -68,6 +68,8 @@ CHUNKED_STATE = 6
 """Large state values in journals are stored as shared chunks."""
 INVOKED_INDEX = 6
 """Invoked invocations are indexed and counted by handler."""
+LABELS = 6
+"""Invocations have labels, which are indexed, and deadlines."""
 INCREMENTAL_SNAPSHOTS = 6
 """All nodes read and prune snapshots that share packs of rows."""
 

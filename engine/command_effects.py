@@ -18,6 +18,7 @@ from perdure.core.ids import (
     parse_invocation_id,
 )
 from perdure.core.invariant import invariant
+from perdure.core.labels import merge_labels
 from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
 from perdure.engine import notifications, objects
 from perdure.engine.apply_context import ApplyContext
@@ -104,7 +105,10 @@ def make_child(
     sink: CallerSink | None,
     execute_at_ms: int,
 ) -> Invoke:
-    """Returns the command that creates the invocation for a call. It is the same each time."""
+    """Returns the command that creates the invocation for a call.
+
+    It is the same each time, except that the child inherits the labels that ``spec`` has now.
+    """
     headers = [(header.key, header.value) for header in message.headers]
     if call.traceparent is not None and all(name != "traceparent" for name, _ in headers):
         headers.append(("traceparent", call.traceparent))
@@ -127,6 +131,8 @@ def make_child(
         notifications.input_entry(headers, message.parameter),
         call.flow if call.flow is not None else parse_flow(message.scope, message.limit_key),
         _gather(caller, spec, call, message),
+        labels=merge_labels(spec.labels, call.labels) if call.labels else spec.labels,
+        deadline_ms=call.deadline_ms,
     )
 
 

@@ -3,6 +3,7 @@
 Nodes of older releases can't decode a later command, or would ignore its later fields.
 """
 
+from collections.abc import Iterable
 from typing import get_args
 
 from perdure.engine.apply_version import (
@@ -10,6 +11,7 @@ from perdure.engine.apply_version import (
     COMPARES_TABLES,
     FLOW_CONTROL,
     GATHERING,
+    LABELS,
     OPERATORS_COMPLETE_PROMISES,
     SCHEDULES,
     SHARED_POOLS,
@@ -23,12 +25,15 @@ from perdure.engine.commands import (
     Command,
     CompareTables,
     CompletePromise,
+    Ingest,
     Invoke,
     LeaveRun,
     Move,
     PatchState,
+    ReleaseParked,
     ScheduleCommand,
     SourceCommand,
+    StartRuns,
 )
 from perdure.engine.pool_commands import PoolMessage, RefreshPools
 from perdure.engine.stream_commands import Publish, StreamCommand
@@ -49,6 +54,8 @@ _SINCE: dict[type[Command], int] = {
 
 def needed_version(command: Command) -> int:
     """Returns the first apply version that knows the command with all its fields."""
+    if any(call.labels or call.deadline_ms for call in _calls_in(command)):
+        return LABELS
     if isinstance(command, Invoke) and command.gather is not None:
         return GATHERING
     if isinstance(command, Publish) and command.extensions:
@@ -56,3 +63,17 @@ def needed_version(command: Command) -> int:
     if isinstance(command, Invoke | PatchState) and command.flow is not None:
         return SHARED_POOLS if command.flow.pools or command.flow.lateness else FLOW_CONTROL
     return _SINCE.get(type(command), 1)
+
+
+def _calls_in(command: Command) -> Iterable[Invoke]:
+    match command:
+        case Invoke():
+            return (command,)
+        case Ingest():
+            return command.calls
+        case ReleaseParked():
+            return (call for _, call in command.records if call is not None)
+        case StartRuns():
+            return (run.call for run in command.runs if run.call is not None)
+        case _:
+            return ()

@@ -8,6 +8,8 @@ command, and is part of the command or its record.
 import msgspec
 
 from perdure.core.ids import InvocationId
+from perdure.core.labels import Labels
+from perdure.engine.apply_version import LABELS
 from perdure.engine.attempt_effects import Effect
 from perdure.engine.pool_commands import PoolMessage, RefreshPools
 from perdure.engine.stream_commands import StreamCommand
@@ -55,6 +57,8 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     input: bytes
     flow: Flow | None = None
     gather: Gather | None = None
+    labels: Labels = ()
+    deadline_ms: int = 0
 
 
 class Effects(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
@@ -425,6 +429,28 @@ _DECODER: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 def encode_command(command: Command) -> bytes:
     """Returns the payload of a log record."""
     return _ENCODER.encode(command)
+
+
+def encode_stored_command(command: Command, apply_version: int) -> bytes:
+    """Encodes a command that is stored in a row.
+
+    Until the apply version is raised, replicas must store the same bytes as release 0.5.0, whose
+    ``Invoke`` has fewer fields.
+    """
+    if apply_version >= LABELS:
+        return _ENCODER.encode(command)
+    if isinstance(command, Invoke):
+        return _ENCODER.encode(_former_fields(command))
+    if isinstance(command, RequestResult) and command.call is not None:
+        call = _former_fields(command.call)
+        tag = RequestResult.__struct_config__.tag
+        return _ENCODER.encode((tag, command.id, command.sink, command.wait, call))
+    return _ENCODER.encode(command)
+
+
+def _former_fields(call: Invoke) -> tuple[object, ...]:
+    count = Invoke.__struct_fields__.index("gather") + 1
+    return Invoke.__struct_config__.tag, *msgspec.structs.astuple(call)[:count]
 
 
 def decode_command(payload: bytes) -> Command:

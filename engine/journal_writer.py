@@ -7,6 +7,7 @@ Notifications from other invocations, clients and timers reach an invocation onl
 import msgspec
 
 from perdure.core.ids import InvocationId
+from perdure.core.labels import Labels
 from perdure.core.limits import (
     EVENT_AWAITED_MAX,
     EVENT_TEXT_CHARACTERS_MAX,
@@ -45,6 +46,7 @@ from perdure.engine.tables.journal import (
     unpack_notification,
 )
 from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.labels import label_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import line_of, pools_of, queue_of
 from perdure.proto.frames import COMMAND_FIRST, NOTIFICATION_FIRST
@@ -262,7 +264,7 @@ def update_indexes(
     after: Status | None,
     session: int = 0,
 ) -> None:
-    """Updates the invocation's keys in ``statuses``, ``targets`` and ``invoked``.
+    """Updates the invocation's keys in ``statuses``, ``targets``, ``labels`` and ``invoked``.
 
     ``before`` and ``after`` are its statuses. None means that the invocation doesn't exist.
     """
@@ -273,12 +275,27 @@ def update_indexes(
             store.invoked.add(spec, session, target)
     if before is None and after is not None:
         store.targets.put(target_key(spec.target, spec.created_at_ms, target), 0)
+        for label in spec.labels:
+            store.labels.put(label_key(label, spec.created_at_ms, target), 0)
     elif after is None and before is not None:
         store.targets.delete(target_key(spec.target, spec.created_at_ms, target))
+        for label in spec.labels:
+            store.labels.delete(label_key(label, spec.created_at_ms, target))
     if before is not None and before is not after:
         store.statuses.delete(status_key(before, spec.created_at_ms, target))
     if after is not None:
         store.statuses.put(status_key(after, spec.created_at_ms, target), session)
+
+
+def relabel(store: PartitionStore, target: InvocationId, spec: Spec, labels: Labels) -> Spec:
+    """Replaces an invocation's labels in the index. Returns the spec to store in its row."""
+    for label in spec.labels:
+        if label not in labels:
+            store.labels.delete(label_key(label, spec.created_at_ms, target))
+    for label in labels:
+        if label not in spec.labels:
+            store.labels.put(label_key(label, spec.created_at_ms, target), 0)
+    return msgspec.structs.replace(spec, labels=labels)
 
 
 def build_invoked_index(store: PartitionStore) -> None:

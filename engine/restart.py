@@ -92,6 +92,7 @@ def restart(context: ApplyContext, command: Restart) -> Accepted | OperatorResul
         prefix,
         random_seed=seed,
         flow=old.flow,
+        labels=old.labels,
     )
     _write_journal(context, command.new_id, entries)
     start_or_queue(context, command.new_id, spec, has_attachers=False)

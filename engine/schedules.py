@@ -44,7 +44,7 @@ from perdure.engine.commands import (
     Signal,
     StartRuns,
     decode_command,
-    encode_command,
+    encode_stored_command,
 )
 from perdure.engine.tables.invocations import CallerSink, SinkType
 from perdure.engine.tables.schedules import (
@@ -342,7 +342,8 @@ class Runs:
             self._start(run.planned_ms, row, call)
         elif call is not None and status is RunStatus.QUEUED:
             self._queued.append(run.planned_ms)
-            self._put(run.planned_ms, msgspec.structs.replace(row, call=encode_command(call)))
+            stored = encode_stored_command(call, self._context.store.apply_version)
+            self._put(run.planned_ms, msgspec.structs.replace(row, call=stored))
         else:
             self._put(run.planned_ms, row)
         if status is RunStatus.FAILED:

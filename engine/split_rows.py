@@ -269,6 +269,7 @@ DIVISIONS: dict[int, Division] = {
     TableId.LISTENERS: _by_object,
     TableId.STATUSES: _by(_trailing_invocation),
     TableId.TARGETS: _by(_trailing_invocation),
+    TableId.LABELS: _by(_trailing_invocation),
     TableId.BOOK: _copy,
     TableId.POOLS: _by(_pool),
     TableId.POOL_TURNS: _by(lambda key: _pool(key[:-9])),  # line (u8) and position (u64) follow

@@ -12,7 +12,12 @@ FEATURES = {
     3: ("scopes and limits", "schedules", "streams", "hooks and webhooks"),
     4: ("shared pools, rates and urgency", "gathered calls", "subscriptions"),
     5: ("handlers that connect",),
-    6: ("stored owners and progress of long steps", "sticky handlers", "incremental snapshots"),
+    6: (
+        "stored owners and progress of long steps",
+        "sticky handlers",
+        "labels and deadlines",
+        "incremental snapshots",
+    ),
 }
 """What began with each apply version, as users know it."""
 

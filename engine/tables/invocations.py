@@ -17,6 +17,7 @@ from typing import Literal
 import msgspec
 
 from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId
+from perdure.core.labels import Labels
 from perdure.engine.tables.futures import Future
 from perdure.engine.tables.keys import object_group
 
@@ -176,7 +177,8 @@ class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     Times are milliseconds since the epoch, or 0 if unset. ``accepted_lsn`` is unique. Ids that are
     derived from keys may be used again, an LSN is not. ``random_seed`` is 0 if it follows from the
-    id alone, as before apply version 2. ``flow`` is None outside of scopes.
+    id alone, as before apply version 2. ``flow`` is None outside of scopes. ``labels`` can change
+    later, through ``relabel``.
     """
 
     accepted_lsn: int
@@ -191,6 +193,8 @@ class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     prefix: Prefix | None = None
     random_seed: int = 0
     flow: Flow | None = None
+    labels: Labels = ()
+    deadline_ms: int = 0
 
 
 class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -13,6 +13,7 @@ from enum import IntEnum
 import msgspec
 
 from perdure.core.ids import InvocationId
+from perdure.core.labels import Labels
 from perdure.engine.tables.futures import Future
 from perdure.engine.tables.gathering import Gather
 from perdure.engine.tables.invocations import Flow
@@ -26,7 +27,8 @@ class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     ``traceparent`` continues the trace of the caller, if there is one. ``gather``: the call joins
     others, and ``child`` is not the id of the run. ``flow``: scope and limit key with an urgency,
-    or with shared pools; None if the call only has what its command says.
+    or with shared pools; None if the call only has what its command says. ``labels``: changes to
+    those that the child inherits.
     """
 
     child: InvocationId
@@ -37,6 +39,8 @@ class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
     traceparent: str | None = None
     gather: Gather | None = None
     flow: Flow | None = None
+    labels: Labels = ()
+    deadline_ms: int = 0
 
     @property
     def own_child(self) -> InvocationId | None:

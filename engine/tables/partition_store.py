@@ -102,6 +102,7 @@ class PartitionStore(Layers):
         self.invocations: Rows[Invocation] = Rows(self, TableId.INVOCATIONS, Invocation)
         self.statuses: Rows[int] = Rows(self, TableId.STATUSES, int)
         self.targets: Rows[int] = Rows(self, TableId.TARGETS, int)
+        self.labels: Rows[int] = Rows(self, TableId.LABELS, int)
         self.invoked = InvokedIndex(self, self.statuses)
         self.results: Rows[Result] = Rows(self, TableId.RESULTS, Result)
         self.attachers: Groups[CallerSink] = Groups(self, TableId.ATTACHERS, CallerSink)

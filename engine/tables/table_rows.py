@@ -63,6 +63,7 @@ class TableId(IntEnum):
     CHUNKS = 44
     CHUNK_COUNTS = 45
     CHUNK_ROOTS = 46
+    LABELS = 47
 
 
 # Tables whose keys or groups are invocation ids.

@@ -29,6 +29,7 @@ from perdure.core.ids import InvocationId, format_invocation_id, partition_key_o
 from perdure.core.limits import MESSAGE_BYTES_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import Outcome
+from perdure.engine.apply_version import LABELS
 from perdure.engine.command_versions import needed_version
 from perdure.engine.commands import Command, Invoke
 from perdure.engine.tables.invocations import Result, Target
@@ -392,6 +393,8 @@ class IngressApplication:
         pools = catalogue.pools_of(call.service, call.handler)
         if pools is not None:
             command = enter_pools(command, pools, combine(exchange.headers), exchange.body)
+        if command.labels or command.deadline_ms:
+            self._gateway.check_version(LABELS, "labels and deadlines")
         if command.gather is not None or command.flow is not None:
             self._gateway.check_version(needed_version(command), "limits and gathered calls")
         assert route is not None  # ``make_invoke`` has rejected unknown handlers

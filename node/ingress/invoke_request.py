@@ -13,6 +13,7 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound
 from perdure.core.hashing import service_bucket_partition_key
+from perdure.core.labels import DEADLINE_HEADER, LABELS_HEADER
 from perdure.engine.commands import Invoke
 from perdure.engine.scopes import ScopeError, check_scope, parse_flow, parse_urgency
 from perdure.engine.tables.invocations import (
@@ -122,7 +123,10 @@ def make_invoke(
         execute_at_ms=0 if delay_ms is None else clock.now_ms() + delay_ms,
         flow=flow,
     )
-    return calls.make_invoke(route, wanted, _source(kind, entropy), clock, entropy, rule, place)
+    made = calls.make_invoke(route, wanted, _source(kind, entropy), clock, entropy, rule, place)
+    if route.call_options is not None or LABELS_HEADER in fields or DEADLINE_HEADER in fields:
+        return calls.add_options(made, route, fields, request.body, clock.now_ms())
+    return made
 
 
 def _source(kind: int, entropy: Entropy) -> Source:

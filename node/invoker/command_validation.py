@@ -107,6 +107,7 @@ def _resolve(message: Any, resolver: Resolver) -> CallInfo:
     except ScopeError as error:
         raise ScopeUnsupported(str(error)) from error
     idempotency_key = message.idempotency_key if message.HasField("idempotency_key") else None
+    execute_at_ms = getattr(message, "invoke_time", 0)
     return resolver.resolve(
         Callee(
             message.service_name,
@@ -116,7 +117,8 @@ def _resolve(message: Any, resolver: Resolver) -> CallInfo:
             flow,
             message.parameter,
             message.headers,
-            getattr(message, "invoke_time", 0) > 0,
+            is_delayed=execute_at_ms > 0,
+            execute_at_ms=execute_at_ms,
         )
     )
 

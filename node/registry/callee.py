@@ -22,7 +22,14 @@ from perdure.core.hashing import (
 )
 from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.core.limits import KEY_BYTES_MAX
-from perdure.engine.apply_version import APPLY_VERSION, FLOW_CONTROL, GATHERING, SHARED_POOLS
+from perdure.engine.apply_context import TIME_MS_MAX
+from perdure.engine.apply_version import (
+    APPLY_VERSION,
+    FLOW_CONTROL,
+    GATHERING,
+    LABELS,
+    SHARED_POOLS,
+)
 from perdure.engine.scopes import ScopeError
 from perdure.engine.tables.gathering import Gather
 from perdure.engine.tables.invocations import (
@@ -33,7 +40,8 @@ from perdure.engine.tables.invocations import (
     make_flow,
 )
 from perdure.engine.tables.journal import CallInfo
-from perdure.node.registry.catalogue import Catalogue
+from perdure.node.registry.call_options import LABELS_NEED_UPGRADE, OPTION_HEADERS, resolve_options
+from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.gathering import GatheredCall, GatherRule
 from perdure.node.registry.pool_members import urgency_of
 from perdure.node.registry.templates import TemplateValues
@@ -54,6 +62,7 @@ class Callee(msgspec.Struct, frozen=True):
     input: bytes = b""
     headers: Iterable[pb.Header] = ()
     is_delayed: bool = False
+    execute_at_ms: int = 0
 
 
 class Resolver(Protocol):
@@ -119,7 +128,8 @@ class CatalogueResolver:
         rule = self._catalogue().gather_rule(callee.service, callee.handler)
         if rule is not None:
             child, gather = self._gather(callee, rule)
-            return CallInfo(child, kind, key, completion, journal, gather=gather, flow=flow)
+            call = CallInfo(child, kind, key, completion, journal, gather=gather, flow=flow)
+            return self._add_options(call, callee, route)
         target = Target(callee.service, callee.handler, key, kind)
         child = new_invocation_id(
             target,
@@ -129,7 +139,34 @@ class CatalogueResolver:
             callee.flow,
             self._place,
         )
-        return CallInfo(child, kind, key, completion, journal, flow=flow)
+        call = CallInfo(child, kind, key, completion, journal, flow=flow)
+        if route.call_options is None and not callee.headers:
+            return call
+        return self._add_options(call, callee, route)
+
+    def _add_options(self, call: CallInfo, callee: Callee, route: Route) -> CallInfo:
+        """Returns the call with its own labels and its deadline."""
+        headers = {header.key.lower(): header.value for header in callee.headers}
+        if route.call_options is None and OPTION_HEADERS.isdisjoint(headers):
+            return call
+        if self._version() < LABELS:
+            raise CommandPrecondition(LABELS_NEED_UPGRADE)
+        values = TemplateValues(
+            service=callee.service,
+            handler=callee.handler,
+            key=call.key,
+            scope=callee.flow.scope if callee.flow is not None else None,
+            headers=headers,
+            input=callee.input,
+        )
+        due_ms = max(self._clock.now_ms(), callee.execute_at_ms)
+        try:
+            labels, deadline_ms = resolve_options(route.call_options, values, due_ms)
+        except ValueError as error:
+            raise CommandPrecondition(str(error)) from error
+        return msgspec.structs.replace(
+            call, labels=labels, deadline_ms=min(deadline_ms, TIME_MS_MAX)
+        )
 
     def _enter_pools(self, callee: Callee, key: str | None) -> Flow | None:
         """Returns the flow of a call with an urgency, or in shared pools. None for other calls."""

@@ -14,11 +14,13 @@ from perdure.core.entropy import Entropy, ulid
 from perdure.core.errors import BadRequest, NotFound
 from perdure.core.hashing import idempotent_uuid, service_bucket_partition_key
 from perdure.core.ids import InvocationId, make_invocation_id
+from perdure.core.labels import merge_labels
 from perdure.engine.commands import Invoke
 from perdure.engine.notifications import input_entry
 from perdure.engine.scopes import ScopeError
 from perdure.engine.tables.gathering import Gather
 from perdure.engine.tables.invocations import CallerSink, Flow, HandlerKind, Source, Target
+from perdure.node.registry.call_options import OPTION_HEADERS, resolve_options
 from perdure.node.registry.callee import find_long_key, new_invocation_id
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.gathering import GatheredCall, GatherRule
@@ -97,10 +99,30 @@ def resolve(
         raise BadRequest(problem)
     rule = catalogue.gather_rule(call.service, call.handler)
     made = make_invoke(route, call, source, clock, entropy, rule)
+    headers = {name.lower(): value for name, value in call.headers}
+    if route.call_options is not None or not OPTION_HEADERS.isdisjoint(headers):
+        made = add_options(made, route, headers, call.input, clock.now_ms())
     pools = catalogue.pools_of(call.service, call.handler)
     if pools is None:
         return made
-    return enter_pools(made, pools, {k.lower(): v for k, v in call.headers}, call.input)
+    return enter_pools(made, pools, headers, call.input)
+
+
+def add_options(
+    command: Invoke, route: Route, headers: Mapping[str, str], body: bytes, now_ms: int
+) -> Invoke:
+    """Returns a call with its labels and its deadline. Names of ``headers`` are in lower case.
+
+    Raises:
+        BadRequest: A label or the deadline is invalid.
+    """
+    values, due_ms = _template_values(command, headers, body), max(now_ms, command.execute_at_ms)
+    try:
+        labels, deadline_ms = resolve_options(route.call_options, values, due_ms)
+    except ValueError as error:
+        raise BadRequest(str(error)) from error
+    labels = merge_labels((), labels)
+    return msgspec.structs.replace(command, labels=labels, deadline_ms=deadline_ms)
 
 
 def enter_pools(
@@ -113,8 +135,16 @@ def enter_pools(
     Raises:
         BadRequest: the urgency is invalid.
     """
+    values = _template_values(command, headers, body)
+    try:
+        return msgspec.structs.replace(command, flow=pools.enter(command.flow, values))
+    except ScopeError as error:
+        raise BadRequest(str(error)) from error
+
+
+def _template_values(command: Invoke, headers: Mapping[str, str], body: bytes) -> TemplateValues:
     target, flow = command.target, command.flow
-    values = TemplateValues(
+    return TemplateValues(
         service=target.service,
         handler=target.handler,
         key=target.key,
@@ -122,10 +152,6 @@ def enter_pools(
         headers=headers,
         input=body,
     )
-    try:
-        return msgspec.structs.replace(command, flow=pools.enter(flow, values))
-    except ScopeError as error:
-        raise BadRequest(str(error)) from error
 
 
 def make_invoke(

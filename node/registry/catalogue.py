@@ -14,6 +14,7 @@ from perdure.core.ids import format_deployment_id
 from perdure.core.limits import EAGER_STATE_BYTES_MAX
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.registry.accepted_inputs import accepted_inputs
+from perdure.node.registry.call_options import DeclaredOptions, read_declared
 from perdure.node.registry.gathering import GatherRule
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from perdure.node.registry.model import (
@@ -118,6 +119,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     takes_stream_frames: bool = False
     inputs: tuple[FormerInput, ...] = ()
     is_sticky: bool = False
+    call_options: DeclaredOptions | None = None
 
     def target(self, path: str) -> str:
         """Returns the request target for a path of the protocol, such as ``/invoke/S/h``."""
@@ -282,6 +284,7 @@ class Catalogue:
             takes_stream_frames=(deployment.sdk_version or "").startswith(_SDK),
             inputs=accepted_inputs(self.registry, service_name, handler_name),
             is_sticky=origin.is_connected and STICKY in handler.metadata,
+            call_options=read_declared(handler.metadata),
         )
 
     def service(self, name: str) -> Service | None:

@@ -72,6 +72,15 @@ class Template:
             for position, part in enumerate(self._parts)
         )
 
+    def fill_if_complete(self, values: TemplateValues) -> str | None:
+        """Like ``fill``, but returns None if the request lacks one of the parts."""
+        texts = list(self._parts)
+        for position in range(1, len(texts), 2):
+            if (found := _find(texts[position], values)) is None:
+                return None
+            texts[position] = found
+        return "".join(texts)
+
 
 def _is_known(part: str) -> bool:
     kind, colon, rest = part.partition(":")
@@ -83,6 +92,11 @@ def _is_known(part: str) -> bool:
 
 
 def _value(part: str, values: TemplateValues) -> str:
+    found = _find(part, values)
+    return MISSING if found is None else found
+
+
+def _find(part: str, values: TemplateValues) -> str | None:
     kind, colon, rest = part.partition(":")
     if not colon:
         found: str | None = getattr(values, kind)
@@ -92,4 +106,4 @@ def _value(part: str, values: TemplateValues) -> str:
         found = find_in_input(values.input, rest)
         if found is None:
             found = find_in_header(values.headers, rest)
-    return MISSING if found is None else found
+    return found

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from perdure.node.config import gathering
-from perdure.node.registry import pool_members
+from perdure.node.registry import call_options, pool_members
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.manifest import Discovered
 from perdure.node.registry.model import Service
@@ -21,6 +21,7 @@ def check_discovered(discovered: Discovered) -> None:
     check_declarations(discovered)
     gathering.check_declared(discovered.services)
     pool_members.check_declared(discovered.services)
+    call_options.check_declared(discovered.services)
 
 
 async def prepare_hooks(

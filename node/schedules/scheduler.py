@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from perdure.core.clock import Clock
-from perdure.core.errors import PerdureError
+from perdure.core.errors import NotImplementedHere, PerdureError
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import partition_of
 from perdure.core.limits import (
@@ -22,6 +22,7 @@ from perdure.core.limits import (
 )
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import Action, LookAtSchedule, RunCounted, ScheduleChanged
+from perdure.engine.apply_version import LABELS
 from perdure.engine.commands import (
     PauseSchedule,
     PlannedRun,
@@ -40,6 +41,7 @@ from perdure.engine.tables.schedules import (
     split_schedule_time_key,
 )
 from perdure.node.partition.timers import TimerWindow
+from perdure.node.registry.call_options import LABELS_NEED_UPGRADE
 from perdure.node.schedules.calls import RunCalls
 from perdure.node.schedules.declared import declared_schedules
 from perdure.node.schedules.description import failure_of
@@ -188,6 +190,8 @@ class Scheduler:
     def _run(self, name: str, row: Schedule, planned_ms: int) -> PlannedRun:
         try:
             call = self._calls.make(name, row, planned_ms)
+            if (call.labels or call.deadline_ms) and self._store.apply_version < LABELS:
+                raise NotImplementedHere(LABELS_NEED_UPGRADE)
         except PerdureError as error:
             log.warning("schedule.run.failed", schedule=name, reason=error)
             return PlannedRun(planned_ms, None, error.message)

@@ -18,7 +18,7 @@ from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, T
 from perdure.engine.tables.ruleset import Subscription
 from perdure.engine.tables.sources import ParkedRecord, part_partition_key
 from perdure.node.registry.callee import find_long_key, new_invocation_id
-from perdure.node.registry.calls import enter_pools
+from perdure.node.registry.calls import add_options, enter_pools
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.gathering import GatheredCall, GatherRule
 from perdure.node.registry.pool_members import HandlerPools
@@ -113,10 +113,15 @@ class RecordCalls:
             input=input,
             gather=gather,
         )
-        if callee.pools is None:
+        if callee.pools is None and callee.route.call_options is None:
             return command
-        fields = {name.lower(): text for name, text in headers}
-        return enter_pools(command, callee.pools, fields, record.value or b"")
+        fields, body = {name.lower(): text for name, text in headers}, record.value or b""
+        if callee.route.call_options is not None:
+            try:
+                command = add_options(command, callee.route, fields, body, self._clock.now_ms())
+            except BadRequest as error:
+                raise ValueError(error.message) from error
+        return command if callee.pools is None else enter_pools(command, callee.pools, fields, body)
 
 
 @lru_cache(maxsize=256)

@@ -71,6 +71,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import Entry, Event
 from perdure.engine.tables.keys import index_suffix, outbox_key
+from perdure.engine.tables.labels import label_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import VERSION_KEY, Rule, rule_key
 from perdure.engine.tables.timers import POOLS_TO_SCAN
@@ -411,11 +412,13 @@ def check_indexes(store: PartitionStore) -> None:
     invoked: dict[str, list[tuple[int, InvocationId]]] = {}
     statuses: dict[bytes, int] = {}
     targets: dict[bytes, int] = {}
+    labels: dict[bytes, int] = {}
     for key, row in store.invocations.scan(b"", 100_000):
         created_at_ms, id = row.spec.created_at_ms, InvocationId(key)
         status = status_key(STATUS_OF[type(row)], created_at_ms, id)
         statuses[status] = row.session if isinstance(row, Invoked) else 0
         targets[target_key(row.spec.target, created_at_ms, id)] = 0
+        labels |= {label_key(label, created_at_ms, id): 0 for label in row.spec.labels}
         if isinstance(row, Invoked) and store.apply_version >= INVOKED_INDEX:
             invoked.setdefault(row.spec.target.handler_name(), []).append((row.session, id))
     assert sorted(store.invoked.oldest()) == sorted(map(min, invoked.values()))
@@ -424,6 +427,7 @@ def check_indexes(store: PartitionStore) -> None:
         assert store.invoked.count(handler) == len(positions)
     assert dict(store.statuses.scan(b"", 100_000)) == statuses
     assert dict(store.targets.scan(b"", 100_000)) == targets
+    assert dict(store.labels.scan(b"", 100_000)) == labels
 
 
 def any_of(*waits: int | str) -> Future:

@@ -7,6 +7,7 @@ then on, both must have the same rows in the same partitions.
 import random
 from collections.abc import Callable
 
+import msgspec
 import pytest
 from tests.engine import entries as e
 from tests.engine.engine_harness import FINGERPRINT, PIN, EngineHarness, Partition, check_indexes
@@ -141,7 +142,9 @@ class Program:
 
     def _call(self, id: InvocationId, gather: Gather | None = None) -> Invoke:
         entry = input_entry([], b"1")
-        return Invoke(id, e.SERVICE, _INGRESS, None, 0, None, 1000, 1000, entry, None, gather)
+        call = Invoke(id, e.SERVICE, _INGRESS, None, 0, None, 1000, 1000, entry, None, gather)
+        deadline_ms = self.harness.now_ms + 3 * _HOUR_MS
+        return msgspec.structs.replace(call, labels=(("show", "news"),), deadline_ms=deadline_ms)
 
     def _object(self) -> None:
         key = self._name()

@@ -1,0 +1,77 @@
+"""Labels of invocations: their rules, and their form in headers and metadata. Pure.
+
+As text, labels are ``name=value`` pairs separated by commas, with percent-encoded values. In a
+change of labels, an empty value removes the label.
+"""
+
+import re
+from collections.abc import Iterable
+from urllib.parse import quote, unquote
+
+from perdure.core.limits import LABEL_NAME_CHARACTERS_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX
+
+Labels = tuple[tuple[str, str], ...]
+"""Names and values, sorted by name. Each name occurs once."""
+
+LABELS_HEADER = "x-perdure-labels"
+DEADLINE_HEADER = "x-perdure-deadline"
+LABEL_METADATA = "perdure.label."
+"""Followed by a label's name, the key of its template in the metadata of a handler."""
+DEADLINE_METADATA = "perdure.deadline"
+
+_NAME = re.compile(rf"[A-Za-z0-9_.-]{{1,{LABEL_NAME_CHARACTERS_MAX}}}")
+
+
+def check_label(name: str, value: str = "") -> None:
+    """Checks the name and value of a label.
+
+    Raises:
+        ValueError: One of them is invalid.
+    """
+    if _NAME.fullmatch(name) is None:
+        raise ValueError(
+            f"{name[:80]!r} is not a valid label name: use up to {LABEL_NAME_CHARACTERS_MAX} "
+            "letters, digits, '_', '.' and '-'"
+        )
+    if (size := len(value.encode())) > LABEL_VALUE_BYTES_MAX:
+        raise ValueError(
+            f"the value of label {name!r} has {size} bytes, and the limit is "
+            f"{LABEL_VALUE_BYTES_MAX}"
+        )
+
+
+def check_label_count(labels: Labels) -> None:
+    """Raises ``ValueError`` if there are more labels than an invocation may have."""
+    if len(labels) > LABELS_MAX:
+        raise ValueError(
+            f"an invocation is limited to {LABELS_MAX} labels, including inherited ones, and this "
+            f"one would have {len(labels)}"
+        )
+
+
+def merge_labels(labels: Labels, changes: Iterable[tuple[str, str]]) -> Labels:
+    """Returns the labels after the changes."""
+    merged = dict(labels)
+    merged.update(changes)
+    return tuple(sorted(each for each in merged.items() if each[1]))
+
+
+def format_labels(labels: Iterable[tuple[str, str]]) -> str:
+    """Returns labels as text."""
+    return ",".join(f"{name}={quote(value, safe='/:@')}" for name, value in labels)
+
+
+def parse_labels(text: str) -> Labels:
+    """Returns the labels in a text, including those with an empty value.
+
+    Raises:
+        ValueError: The text or one of its labels is invalid.
+    """
+    found = dict[str, str]()
+    for pair in filter(None, map(str.strip, text.split(","))):
+        name, equals, value = pair.partition("=")
+        if not equals:
+            raise ValueError(f"{pair[:80]!r} is not a valid label: expected name=value")
+        found[name] = unquote(value, errors="strict")
+        check_label(name, found[name])
+    return tuple(sorted(found.items()))

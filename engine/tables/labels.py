@@ -1,0 +1,24 @@
+"""The index of invocations by label.
+
+| table | key | row |
+| --- | --- | --- |
+| ``labels`` | hash of name and value, creation time, id | 0 |
+
+Keys end like those of ``statuses`` and ``targets``, so all three sort invocations alike.
+"""
+
+from hashlib import blake2b
+
+from perdure.core.ids import InvocationId
+
+LABEL_PREFIX_BYTES = 16
+
+
+def label_prefix(name: str, value: str) -> bytes:
+    """Returns the common prefix of the keys of all invocations with a label."""
+    return blake2b(f"{name}={value}".encode(), digest_size=LABEL_PREFIX_BYTES).digest()
+
+
+def label_key(label: tuple[str, str], created_at_ms: int, invocation: InvocationId) -> bytes:
+    """Returns an invocation's key in ``labels`` for one of its labels."""
+    return label_prefix(*label) + created_at_ms.to_bytes(8) + invocation

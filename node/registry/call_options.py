@@ -1,0 +1,122 @@
+"""Resolves the labels and the deadline of a call from its handler's metadata and its headers. Pure.
+
+A header takes precedence over the declaration. The engine adds the labels of the calling handler.
+"""
+
+import re
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+
+import msgspec
+
+from perdure.core.errors import BadRequest
+from perdure.core.labels import (
+    DEADLINE_HEADER,
+    DEADLINE_METADATA,
+    LABEL_METADATA,
+    LABELS_HEADER,
+    Labels,
+    check_label,
+    check_label_count,
+    parse_labels,
+)
+from perdure.core.limits import DELAY_MS_MAX
+from perdure.node.config.durations import exact_milliseconds
+from perdure.node.registry.model import Service
+from perdure.node.registry.templates import Template, TemplateValues
+
+OPTION_HEADERS = frozenset({LABELS_HEADER, DEADLINE_HEADER})
+LABELS_NEED_UPGRADE = "labels and deadlines need all nodes to run release 0.6.0: upgrade them"
+_DATE = re.compile(r"[0-9]{4}-")
+
+
+class DeclaredOptions(msgspec.Struct, frozen=True):
+    """A handler's label templates and its deadline as a duration, or why they are invalid."""
+
+    labels: tuple[tuple[str, Template], ...] = ()
+    deadline_ms: int | None = None
+    problem: str = ""
+
+
+def read_declared(metadata: Mapping[str, str]) -> DeclaredOptions | None:
+    """Returns the options in a handler's metadata, or None if it has none."""
+    labels = tuple(
+        (key.removeprefix(LABEL_METADATA), text)
+        for key, text in metadata.items()
+        if key.startswith(LABEL_METADATA)
+    )
+    deadline = metadata.get(DEADLINE_METADATA)
+    if not labels and deadline is None:
+        return None
+    try:
+        check_label_count(labels)
+        templates = tuple((name, Template(text)) for name, text in labels)
+        for name, template in templates:
+            check_label(name, template.text if template.is_constant else "")
+        return DeclaredOptions(templates, None if deadline is None else _duration_ms(deadline))
+    except (ValueError, BadRequest) as error:  # a node of an older release may have registered it
+        return DeclaredOptions(
+            problem=error.message if isinstance(error, BadRequest) else str(error)
+        )
+
+
+def check_declared(services: Iterable[Service]) -> None:
+    """Checks the labels and deadlines of services that are being registered.
+
+    Raises:
+        BadRequest: One of them is invalid.
+    """
+    for service in services:
+        for name, handler in service.handlers.items():
+            declared = read_declared(handler.metadata)
+            if declared is not None and declared.problem:
+                raise BadRequest(f"{service.name}/{name}: {declared.problem}")
+
+
+def resolve_options(
+    declared: DeclaredOptions | None, values: TemplateValues, due_ms: int
+) -> tuple[Labels, int]:
+    """Returns a call's changes to inherited labels, and the time of its deadline or 0.
+
+    ``due_ms`` is when the call is due to start. A duration counts from then.
+
+    Raises:
+        ValueError: A label or the deadline is invalid.
+    """
+    declared = declared or DeclaredOptions()
+    if declared.problem:
+        raise ValueError(f"{values.service}/{values.handler}: {declared.problem}")
+    labels = dict(parse_labels(values.headers.get(LABELS_HEADER, "")))
+    for name, template in declared.labels:
+        if name not in labels and (value := template.fill_if_complete(values)):
+            check_label(name, value)
+            labels[name] = value
+    changes = tuple(sorted(labels.items()))
+    check_label_count(changes)
+    text = values.headers.get(DEADLINE_HEADER)
+    if text is None:
+        return changes, 0 if declared.deadline_ms is None else due_ms + declared.deadline_ms
+    return changes, _time_ms(text) if _DATE.match(text) else due_ms + _duration_ms(text)
+
+
+def _duration_ms(text: str) -> int:
+    try:
+        duration_ms = int(exact_milliseconds(text))
+    except ValueError as error:
+        raise ValueError(f"{text[:40]!r} is not a valid deadline: {error}") from error
+    if duration_ms > DELAY_MS_MAX:
+        raise ValueError(f"a deadline is limited to {DELAY_MS_MAX} ms, and {text[:40]!r} is later")
+    return duration_ms
+
+
+def _time_ms(text: str) -> int:
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        moment = None
+    if moment is None or moment.tzinfo is None:
+        raise ValueError(
+            f"{text[:40]!r} is not a valid deadline: use a duration, or a time with a time zone "
+            "such as 2030-01-31T12:00:00Z"
+        )
+    return max(1, round(moment.timestamp() * 1000))  # 0 would mean no deadline
