@@ -30,6 +30,7 @@ _UNFINISHED = ("scheduled", "inboxed", "invoked", "suspended", "paused")
 ELIGIBLE = {
     "cancel": _UNFINISHED,
     "kill": _UNFINISHED,
+    "retry": ("completed",),
     "purge": ("completed",),
     "purge-journal": ("completed",),
     "pause": ("invoked", "suspended"),

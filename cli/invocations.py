@@ -7,6 +7,7 @@ import click
 
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.errors import AdminApiError
+from perdure.cli.invocation_retry import retry
 from perdure.cli.invocation_selection import (
     PENDING,
     STATUSES,
@@ -53,6 +54,7 @@ def invocations() -> None:
 
 
 invocations.add_command(watch)
+invocations.add_command(retry)
 
 
 @invocations.command()
@@ -390,6 +392,13 @@ def _on_host(context: CliContext, host: str) -> Iterator[str]:
 @invocations.command("restart-as-new")
 @click.argument("invocation_id", metavar="ID", type=identifier)
 @click.option(
+    "--from-step",
+    metavar="NAME",
+    help="Keep earlier results, and run this step or call again. NAME#2 or NAME#last chooses among "
+    "several. Works for workflows, too.",
+)
+@click.option("--from-start", is_flag=True, help="Keep only the input, even of a workflow.")
+@click.option(
     "--from",
     "from_index",
     type=click.IntRange(0),
@@ -402,10 +411,16 @@ def _on_host(context: CliContext, host: str) -> Iterator[str]:
 )
 @admin_options
 def restart_as_new(
-    context: CliContext, invocation_id: str, from_index: int | None, deployment: str | None
+    context: CliContext,
+    invocation_id: str,
+    from_step: str | None,
+    from_start: bool,
+    from_index: int | None,
+    deployment: str | None,
 ) -> None:
-    """Run a completed invocation again, as a new invocation."""
-    given = {"from": from_index, "deployment": deployment}
+    """Run a completed invocation again, from the start or from a step."""
+    given = {"from_step": from_step, "from": from_index, "deployment": deployment}
+    given["from_entry"] = 0 if from_start else None
     query = {name: str(value) for name, value in given.items() if value is not None}
     path = path_to("/invocations", invocation_id, "restart-as-new")
     document = context.client.request("PATCH", path, query=query).document

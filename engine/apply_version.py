@@ -70,6 +70,8 @@ INVOKED_INDEX = 6
 """Invoked invocations are indexed and counted by handler."""
 LABELS = 6
 """Invocations have labels, which are indexed, and deadlines."""
+RUNS = 6
+"""Invocations continue as new and are rerun, and each run has its own identity."""
 INCREMENTAL_SNAPSHOTS = 6
 """All nodes read and prune snapshots that share packs of rows."""
 

@@ -188,6 +188,26 @@ class Restart(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
     journal_retention_ms: int
 
 
+class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
+    """Runs the completed run ``accepted_lsn`` again, and retains its first ``cut`` entries.
+
+    ``new_id`` is in the same partition, and equals ``id`` for a workflow. ``declared_input``: as in
+    ``Run``. ``keeps_awakeables``: the SDK gives each run its own awakeable numbers. ``is_retry``:
+    refused if the invocation has been rerun before.
+    """
+
+    id: InvocationId
+    accepted_lsn: int
+    new_id: InvocationId
+    cut: int
+    pin: Pin | None
+    completion_retention_ms: int
+    journal_retention_ms: int
+    declared_input: str | None = None
+    keeps_awakeables: bool = False
+    is_retry: bool = False
+
+
 class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
     """The segment of ``epoch`` was closed although records were lost.
 
@@ -401,6 +421,7 @@ Command = (
     | Pause
     | Move
     | Restart
+    | Rerun
     | DataLoss
     | PeerDataLoss
     | SkipMessages

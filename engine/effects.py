@@ -22,6 +22,7 @@ from perdure.engine.attempt_effects import (
 from perdure.engine.await_tree import evaluate, sample
 from perdure.engine.command_effects import EFFECTS, CommandContext
 from perdure.engine.commands import Effects
+from perdure.engine.continuation import continue_as_new
 from perdure.engine.journal_writer import (
     JournalWriter,
     notification_lookup,
@@ -106,10 +107,13 @@ def _terminate(
     match effect:
         case End():
             progress = journal.progress()
-            if not end_with_output(context, target, spec, progress, effect):
+            ended = end_with_output(context, target, spec, progress, effect)
+            if ended is False:
                 running = Invoked(spec, progress, row.session, row.is_pausing)
                 context.store.invocations.put(target, running)
                 return NoOutput(recorded)
+            if ended is not True:
+                continue_as_new(context, target, row, progress, *ended)
         case Fail():
             if effect.event is not None:
                 journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)

@@ -77,6 +77,14 @@ def close_streams(context: ApplyContext, target: InvocationId, spec: Spec, resul
         context.actions.append(StreamChanged((key,)))
 
 
+def hand_over_streams(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:
+    """Passes the streams of a run on to the next one, which this record starts."""
+    for key, stream in _streams_of(context, target):
+        if stream.spec.accepted_lsn == accepted_lsn:
+            spec = msgspec.structs.replace(stream.spec, accepted_lsn=context.lsn)
+            context.store.streams.put(key, msgspec.structs.replace(stream, spec=spec))
+
+
 def drop_streams(context: ApplyContext, target: InvocationId) -> None:
     """Deletes the streams of an invocation whose journal an operator deletes."""
     for key, stream in _streams_of(context, target):

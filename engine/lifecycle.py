@@ -23,7 +23,7 @@ from perdure.engine.actions import (
 )
 from perdure.engine.admission import start
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.apply_version import ALL_DROP_WORKFLOWS, RESULTS_HAVE_TYPES
+from perdure.engine.apply_version import ALL_DROP_WORKFLOWS, RESULTS_HAVE_TYPES, RUNS
 from perdure.engine.attempt_effects import End
 from perdure.engine.commands import Complete, Kill, LeaveRun
 from perdure.engine.endings import CANCELED, KILLED, QUEUE_FULL
@@ -66,6 +66,7 @@ from perdure.engine.tables.keys import index_suffix, sequence_suffix, timer_key
 from perdure.engine.tables.objects import Lock, WaitingInvocation, WaitingMutation
 from perdure.engine.tables.timers import TimerKind
 from perdure.proto.frames import MessageType
+from perdure.proto.runs import ENDING_TAG, Continuation
 
 
 def finish(
@@ -148,8 +149,11 @@ def release_lock(context: ApplyContext, spec: Spec, holder: InvocationId) -> Non
 
 def end_with_output(
     context: ApplyContext, target: InvocationId, spec: Spec, progress: Progress, end: End
-) -> bool:
-    """Ends an invocation with the last Output of its journal. Returns False if there is none."""
+) -> bool | tuple[Continuation, bytes]:
+    """Ends an invocation with the last Output of its journal. Returns False if there is none.
+
+    If the Output asks to continue as new, this only returns that request and the next input.
+    """
     for index in range(progress.journal_length - 1, -1, -1):
         entry = context.store.journal.get(target, index_suffix(index))
         if entry is None:
@@ -158,6 +162,10 @@ def end_with_output(
             result = notifications.output_result(entry.payload)
             if result is None:
                 return False
+            if entry.payload[0] == ENDING_TAG[0] and context.store.apply_version >= RUNS:
+                ending = notifications.output_ending(entry.payload)
+                if ending and ending.continuation and isinstance(result, Success):
+                    return ending.continuation, result.value
             has_type = context.store.apply_version >= RESULTS_HAVE_TYPES
             if isinstance(result, Success) and has_type and end.content_type is not None:
                 is_typed = bool(result.value) or end.is_empty_typed

@@ -5,6 +5,7 @@ Each has a result. An empty value is a ``Value`` of length 0, and a missing one 
 
 from perdure.engine.tables.invocations import CallerSink, Failure, Result, SinkType, Success
 from perdure.proto import service_pb2 as pb
+from perdure.proto.runs import ENDING_TAG, Ending, decode_ending
 
 CANCEL_SIGNAL = 1
 
@@ -102,6 +103,13 @@ def output_result(payload: bytes) -> Result | None:
             return decode_failure(message.failure)
         case _:
             return None
+
+
+def output_ending(payload: bytes) -> Ending | None:
+    """Returns the ``Ending`` in an Output entry, or None if it has no valid one."""
+    if not payload.startswith(ENDING_TAG):
+        return None
+    return decode_ending(pb.OutputCommandMessage.FromString(payload).ending)
 
 
 def find_value(payload: bytes) -> int:

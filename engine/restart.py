@@ -3,15 +3,17 @@
 The new invocation starts with copies of the entries ``0..from_index``. Completions of these
 commands that arrived later are copied too, behind them. So the replay never waits for results that
 are known. If steps are replayed, random seed and pin are those of the old invocation, because the
-code must repeat these steps.
+code must repeat these steps. perdure's SDK changes to a new seed after them (``next_run``).
 """
 
-from perdure.core.hashing import random_seed_of_run
+import msgspec
+
+from perdure.core.hashing import random_seed, random_seed_of_run
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.actions import Accepted, OperatorResult
 from perdure.engine.admission import start_or_queue
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.apply_version import SEEDS_BY_TIME
+from perdure.engine.apply_version import RUNS, SEEDS_BY_TIME
 from perdure.engine.commands import Restart
 from perdure.engine.tables.invocations import (
     Completed,
@@ -36,8 +38,12 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
 from perdure.proto.journal_commands import COMMANDS
+from perdure.proto.runs import Retained, Run
 
 _PREFIX_VERSION_MIN = 6
+# The server doesn't know how many awakeables a run has created, so the next one skips this many.
+_AWAKEABLES_SKIPPED = 1 << 20
+_AWAKEABLE_NUMBERS = 1 << 31
 _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
 
 
@@ -53,6 +59,12 @@ def restart(context: ApplyContext, command: Restart) -> Accepted | OperatorResul
             pass
         case _:
             return OperatorResult.NOT_COMPLETED
+    return _restart_completed(context, command, row)
+
+
+def _restart_completed(
+    context: ApplyContext, command: Restart, row: Completed
+) -> Accepted | OperatorResult:
     old, pin = row.spec, row.progress.pin
     if row.progress.journal_length <= command.from_index:
         return OperatorResult.JOURNAL_TOO_SHORT
@@ -80,6 +92,13 @@ def restart(context: ApplyContext, command: Restart) -> Accepted | OperatorResul
     if context.store.apply_version >= SEEDS_BY_TIME:
         fresh = random_seed_of_run(command.new_id, context.now_ms)
         seed = old.random_seed if is_resumed else fresh
+    run = None
+    if context.store.apply_version >= RUNS:
+        run = next_run(context, command.new_id, command.id, old, commands - 1)
+        seed = run.retained[0].seed if run.retained else run.seed
+        context.store.invocations.put(
+            command.id, msgspec.structs.replace(row, rerun_as=command.new_id)
+        )
     spec = Spec(
         context.lsn,
         old.target,
@@ -93,10 +112,32 @@ def restart(context: ApplyContext, command: Restart) -> Accepted | OperatorResul
         random_seed=seed,
         flow=old.flow,
         labels=old.labels,
+        run=run,
     )
-    _write_journal(context, command.new_id, entries)
+    write_journal(context, command.new_id, entries)
     start_or_queue(context, command.new_id, spec, has_attachers=False)
     return Accepted(0)
+
+
+def next_run(
+    context: ApplyContext, new_id: InvocationId, old_id: InvocationId, old: Spec, last_command: int
+) -> Run:
+    """Returns the identity of a run that retains the commands up to ``last_command``."""
+    seed = old.random_seed or random_seed(old.prefix.seed_of if old.prefix else old_id)
+    before = old.run or Run(0, seed)
+    retained: list[Retained] = []
+    covered = 0
+    for part in (*before.retained, Retained(last_command, before.seed, before.last_awakeable)):
+        if (end := min(part.last_command, last_command)) > covered:
+            retained.append(Retained(end, part.seed, part.last_awakeable))
+            covered = end
+    return Run(
+        before.number + 1,
+        random_seed_of_run(new_id, before.seed + context.lsn),
+        (before.last_awakeable + _AWAKEABLES_SKIPPED) % _AWAKEABLE_NUMBERS,
+        tuple(retained),
+        before.declared_input,
+    )
 
 
 def _with_completions(journal: list[Entry], length: int) -> list[Entry] | None:
@@ -108,7 +149,7 @@ def _with_completions(journal: list[Entry], length: int) -> list[Entry] | None:
     wanted: set[int] = set()
     for entry in prefix:
         if is_command(entry.type):
-            wanted |= _completion_ids(entry)
+            wanted |= completion_ids(entry)
         else:
             wanted.discard(_notification(entry).completion_id)
     late: list[Entry] = []
@@ -121,14 +162,15 @@ def _with_completions(journal: list[Entry], length: int) -> list[Entry] | None:
     return None if wanted else [*prefix, *late]
 
 
-def _completion_ids(entry: Entry) -> set[int]:
+def completion_ids(entry: Entry) -> set[int]:
     """Returns the completion ids that a command announces."""
     command = COMMANDS[entry.type]
     message = command.message.FromString(entry.payload)
     return {getattr(message, name) for name in command.completion_fields}
 
 
-def _write_journal(context: ApplyContext, target: InvocationId, entries: list[Entry]) -> None:
+def write_journal(context: ApplyContext, target: InvocationId, entries: list[Entry]) -> None:
+    """Writes the entries with which a run begins, and indexes their notifications."""
     gathered: set[int] = set()
     for index, entry in enumerate(entries):
         # ``call`` is not copied, so that killing the new invocation doesn't kill the old children.
@@ -136,7 +178,7 @@ def _write_journal(context: ApplyContext, target: InvocationId, entries: list[En
         context.store.journal.put(target, index_suffix(index), copy)
         if is_command(entry.type):
             if entry.call is not None and entry.call.gather is not None:
-                gathered |= _completion_ids(entry)
+                gathered |= completion_ids(entry)
             continue
         message = _notification(entry)
         if message.completion_id in gathered and message.WhichOneof("result") == "invocation_id":

@@ -57,6 +57,7 @@ from perdure.engine.commands import (
     RemoveSchedule,
     RequestResult,
     RequestResults,
+    Rerun,
     Restart,
     Resume,
     Signal,
@@ -77,6 +78,7 @@ from perdure.engine.pool_commands import (
     ReleasePlace,
 )
 from perdure.engine.pool_queue import PoolTree
+from perdure.engine.rerun import rerun
 from perdure.engine.restart import restart
 from perdure.engine.stream_commands import (
     CreateStream,
@@ -228,6 +230,8 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             return lifecycle.pause(context, command.id)
         case Restart():
             return restart(context, command)
+        case Rerun():
+            return rerun(context, command)
         case PatchState():
             objects.patch_state(context, command)
         case Announce():

@@ -110,7 +110,7 @@ class Future(_message.Message):
     def __init__(self, waiting_completions: _Optional[_Iterable[int]] = ..., waiting_signals: _Optional[_Iterable[int]] = ..., waiting_named_signals: _Optional[_Iterable[str]] = ..., nested_futures: _Optional[_Iterable[_Union[Future, _Mapping]]] = ..., combinator_type: _Optional[_Union[CombinatorType, str]] = ...) -> None: ...
 
 class StartMessage(_message.Message):
-    __slots__ = ("id", "debug_id", "known_entries", "state_map", "partial_state", "key", "retry_count_since_last_stored_entry", "duration_since_last_stored_entry", "random_seed", "scope", "limit_key", "idempotency_key", "declared_input", "step_report", "absent_state_keys")
+    __slots__ = ("id", "debug_id", "known_entries", "state_map", "partial_state", "key", "retry_count_since_last_stored_entry", "duration_since_last_stored_entry", "random_seed", "scope", "limit_key", "idempotency_key", "declared_input", "step_report", "absent_state_keys", "run")
     class StateEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -133,6 +133,7 @@ class StartMessage(_message.Message):
     DECLARED_INPUT_FIELD_NUMBER: _ClassVar[int]
     STEP_REPORT_FIELD_NUMBER: _ClassVar[int]
     ABSENT_STATE_KEYS_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
     id: bytes
     debug_id: str
     known_entries: int
@@ -148,7 +149,8 @@ class StartMessage(_message.Message):
     declared_input: str
     step_report: bytes
     absent_state_keys: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, id: _Optional[bytes] = ..., debug_id: _Optional[str] = ..., known_entries: _Optional[int] = ..., state_map: _Optional[_Iterable[_Union[StartMessage.StateEntry, _Mapping]]] = ..., partial_state: _Optional[bool] = ..., key: _Optional[str] = ..., retry_count_since_last_stored_entry: _Optional[int] = ..., duration_since_last_stored_entry: _Optional[int] = ..., random_seed: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., declared_input: _Optional[str] = ..., step_report: _Optional[bytes] = ..., absent_state_keys: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    run: bytes
+    def __init__(self, id: _Optional[bytes] = ..., debug_id: _Optional[str] = ..., known_entries: _Optional[int] = ..., state_map: _Optional[_Iterable[_Union[StartMessage.StateEntry, _Mapping]]] = ..., partial_state: _Optional[bool] = ..., key: _Optional[str] = ..., retry_count_since_last_stored_entry: _Optional[int] = ..., duration_since_last_stored_entry: _Optional[int] = ..., random_seed: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., declared_input: _Optional[str] = ..., step_report: _Optional[bytes] = ..., absent_state_keys: _Optional[_Iterable[bytes]] = ..., run: _Optional[bytes] = ...) -> None: ...
 
 class SuspensionMessage(_message.Message):
     __slots__ = ("waiting_completions", "waiting_signals", "waiting_named_signals", "awaiting_on")
@@ -227,14 +229,16 @@ class InputCommandMessage(_message.Message):
     def __init__(self, headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., name: _Optional[str] = ..., value: _Optional[_Union[Value, _Mapping]] = ...) -> None: ...
 
 class OutputCommandMessage(_message.Message):
-    __slots__ = ("name", "value", "failure")
+    __slots__ = ("ending", "name", "value", "failure")
+    ENDING_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
+    ending: bytes
     name: str
     value: Value
     failure: Failure
-    def __init__(self, name: _Optional[str] = ..., value: _Optional[_Union[Value, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ...) -> None: ...
+    def __init__(self, ending: _Optional[bytes] = ..., name: _Optional[str] = ..., value: _Optional[_Union[Value, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ...) -> None: ...
 
 class GetLazyStateCommandMessage(_message.Message):
     __slots__ = ("key", "result_completion_id", "name")

@@ -70,6 +70,7 @@ from perdure.admin.api import (
 from perdure.admin.api import audit as audit_endpoints
 from perdure.admin.api import metadata as metadata_endpoints
 from perdure.admin.api.context import Context, Endpoint, Routes, respond
+from perdure.admin.api.invocations import FROM_ENTRY, FROM_STEP
 from perdure.admin.api.json_types import Document
 from perdure.admin.api.leader_forwarding import ForwardRequest, partition_of_request
 from perdure.admin.api.openapi.admin_document import api_document
@@ -93,6 +94,7 @@ from perdure.core.errors import BodyTooLarge, PerdureError, TooManyRequests
 from perdure.core.ids import partition_key_of
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.core.structured_logging import logger
+from perdure.engine.apply_version import RUNS
 from perdure.node.access.audit_log import AuditStatistics
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.caller_message import from_message, to_message
@@ -325,6 +327,9 @@ class AdminApplication:
             path, match.parameters, match.query, gateway.partition_count
         )
         warnings = _check_unread(match, exchange)
+        if FROM_STEP.name in match.query or FROM_ENTRY.name in match.query:
+            # An older leader would ignore these parameters, and restart from the beginning.
+            gateway.check_version(RUNS, "reruns and retries")
         handle = partial(self._handle, match, request, exchange)
         if partition is None:
             response = await handle()

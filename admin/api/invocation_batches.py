@@ -12,6 +12,7 @@ from perdure.admin.api.invocation_listing import read_by_id
 from perdure.admin.api.invocations import KEEP, LATEST, VERBS, act, choose, restart, resume, start
 from perdure.admin.api.leader_forwarding import ForwardRequest
 from perdure.admin.api.requests import Request, Response, json_response, parse_invocation
+from perdure.admin.api.retries import retry
 from perdure.core.errors import BadRequest, PerdureError, Unprocessable
 from perdure.core.ids import (
     InvocationId,
@@ -21,16 +22,17 @@ from perdure.core.ids import (
     partition_of,
 )
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
+from perdure.engine.apply_version import RUNS
 from perdure.node.access.caller import Caller
 from perdure.node.access.rights import Right
 
 _PATH = "/internal/invocations_batch_operations"
-_RESUME, _RESTART, _START = "resume", "restart-as-new", "start"
+_RESUME, _RESTART, _RETRY, _START = "resume", "restart-as-new", "retry", "start"
 ROUTES = Routes("invocations")
 
 
 class InvocationBatch(msgspec.Struct):
-    """Invocations; `deployment` (`keep`, `latest` or an id) is for resume and restart-as-new."""
+    """Invocations; `deployment` (`keep`, `latest` or an id) is for resume and restarts."""
 
     invocation_ids: list[str]
     deployment: Annotated[str, msgspec.Meta(max_length=64)] | None = None
@@ -64,7 +66,21 @@ class BatchRestarts(msgspec.Struct):
     failed: list[FailedInvocation]
 
 
+class SkippedInvocation(msgspec.Struct):
+    """An invocation that needs no retry, and why."""
+
+    invocation_id: str
+    reason: str
+
+
+class BatchRetries(BatchRestarts):
+    """The outcome for each invocation, with the new runs and the invocations that need none."""
+
+    skipped: list[SkippedInvocation]
+
+
 Outcome = BatchOutcome | BatchRestarts
+_OUTCOMES: dict[str, type[Outcome]] = {_RESTART: BatchRestarts, _RETRY: BatchRetries}
 
 
 def _add_verb(verb: str) -> None:
@@ -74,8 +90,8 @@ def _add_verb(verb: str) -> None:
         right=Right.ACT,
         is_filtered=True,
         body=InvocationBatch,
-        returns=BatchRestarts if verb == _RESTART else BatchOutcome,
-        errors=(400, 415, 422, 503),
+        returns=_OUTCOMES.get(verb, BatchOutcome),
+        errors=(400, 415, 422, *((501,) if verb == _RETRY else ()), 503),
         summary=f"Apply {verb} to up to {BATCH_INVOCATIONS_MAX} invocations, each by itself.",
         id=f"batch_{verb.replace('-', '_')}_invocations",
     )
@@ -88,14 +104,16 @@ def _add_verb(verb: str) -> None:
         )
 
 
-for _verb in (*VERBS, _RESUME, _RESTART, _START):
+for _verb in (*VERBS, _RESUME, _RESTART, _RETRY, _START):
     _add_verb(_verb)
 
 
 def warn_about_deployment(request: Request, verb: str, deployment: str | None) -> None:
     """Warns if a deployment is given for a verb that doesn't choose one."""
-    if verb not in (_RESUME, _RESTART):
-        request.ignore(f"it applies only to {_RESUME} and {_RESTART}", deployment=deployment)
+    if verb not in (_RESUME, _RESTART, _RETRY):
+        request.ignore(
+            f"it applies only to {_RESUME}, {_RETRY} and {_RESTART}", deployment=deployment
+        )
 
 
 def acting_viewer(caller: Caller) -> Caller | None:
@@ -126,7 +144,9 @@ async def apply_verb(
     Raises:
         BadRequest: the deployment can't be read.
     """
-    chosen = choose(deployment, LATEST if verb == _RESTART else KEEP)
+    chosen = choose(deployment, LATEST if verb in _OUTCOMES else KEEP)
+    if verb == _RETRY:
+        context.gateway.check_version(RUNS, "reruns and retries")
     if viewer is not None:
         known, _ = await read_by_id(context, targets, viewer)
         unknown = [each for each in targets if format_invocation_id(each) not in known]
@@ -141,6 +161,11 @@ async def apply_verb(
         if verb == _RESTART:
             fresh = await restart(context, target, 0, chosen)
             return RestartedInvocation(text, format_invocation_id(fresh))
+        if verb == _RETRY:
+            run = await retry(context, target, chosen)
+            if isinstance(run, str):
+                return SkippedInvocation(text, run)
+            return RestartedInvocation(text, format_invocation_id(run))
         if verb == _RESUME:
             await resume(context, target, chosen)
         elif verb == _START:
@@ -160,9 +185,18 @@ async def apply_verb(
             for partition, theirs in remote.items()
         ),
     )
-    succeeded = chain.from_iterable(outcome.succeeded for outcome in outcomes)
-    failed = chain.from_iterable(outcome.failed for outcome in outcomes)
-    return BatchOutcome(cast(list[str], [*succeeded]), [*failed])
+    return _merge(verb, outcomes)
+
+
+def _merge(verb: str, outcomes: Sequence[Outcome]) -> BatchOutcome:
+    done: list[Any] = [*chain.from_iterable(outcome.succeeded for outcome in outcomes)]
+    failed = [*chain.from_iterable(outcome.failed for outcome in outcomes)]
+    if verb != _RETRY:
+        return BatchOutcome(done, failed)
+    skipped = [each for each in done if isinstance(each, SkippedInvocation)]
+    skipped += chain.from_iterable(getattr(outcome, "skipped", ()) for outcome in outcomes)
+    started = [each for each in done if isinstance(each, RestartedInvocation)]
+    return cast(BatchOutcome, BatchRetries(started, failed, skipped))
 
 
 def _parse_targets(body: InvocationBatch) -> list[InvocationId]:
@@ -218,9 +252,7 @@ async def _forward(
     request = ForwardRequest(partition, "POST", f"{_PATH}/{verb}", "application/json", None, body)
     try:
         response = await context.forwarder.forward(request)
-        if verb == _RESTART:
-            return msgspec.json.decode(response.body, type=BatchRestarts)
-        return msgspec.json.decode(response.body, type=BatchOutcome)
+        return msgspec.json.decode(response.body, type=_OUTCOMES.get(verb, BatchOutcome))
     except PerdureError as error:
         reason = str(error)
     except msgspec.MsgspecError:  # an error, or the response of another release

@@ -164,7 +164,8 @@ class InvocationEvent(msgspec.Struct, kw_only=True):
 class InvocationDetail(Invocation, kw_only=True):
     """An invocation with a page of its journal. `next_from`: there is more, from there on.
 
-    `step_progress` requires the right `read`.
+    `step_progress` requires the right `read`. `run_number`: 2 or more if it has continued as new or
+    is a rerun. The journal is that of the latest run. `rerun_as`: its latest rerun or retry.
     """
 
     completion_retention_ms: Count
@@ -181,6 +182,8 @@ class InvocationDetail(Invocation, kw_only=True):
     last_attempt_server: Given[str] = UNSET
     running_step: Given[RunningStep] = UNSET
     step_progress: Given[list[ReportedProgress]] = UNSET
+    run_number: Given[Count] = UNSET
+    rerun_as: Given[str] = UNSET
 
 
 def summary(
@@ -241,6 +244,10 @@ def detail(
         journal=[],
         events=[],
     )
+    if row.spec.run is not None:
+        found.run_number = row.spec.run.number + 1
+    if isinstance(row, Completed) and row.rerun_as is not None:
+        found.rerun_as = format_invocation_id(row.rerun_as)
     if isinstance(row, Suspended):
         found.awaiting = _awaited(row.awaiting)
     if isinstance(row, Invoked) and row.is_pausing:

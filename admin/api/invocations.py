@@ -11,6 +11,7 @@ from perdure.admin.api.requests import (
     empty_response,
     parse_invocation,
 )
+from perdure.admin.api.rerun_points import find_cut, find_step
 from perdure.admin.api.routes import Success
 from perdure.core.entropy import ulid
 from perdure.core.errors import (
@@ -30,6 +31,7 @@ from perdure.core.ids import (
 )
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import OperatorResult
+from perdure.engine.apply_version import RUNS
 from perdure.engine.commands import (
     Cancel,
     Command,
@@ -39,6 +41,7 @@ from perdure.engine.commands import (
     Pause,
     Purge,
     PurgeJournal,
+    Rerun,
     Restart,
     Resume,
 )
@@ -75,6 +78,18 @@ VERBS: dict[str, type[Cancel | Kill | Purge | PurgeJournal | Pause]] = {
 ROUTES = Routes("invocations")
 DEPLOYMENT = parameters.text("deployment", "`keep`, `latest` or the id of a deployment.")
 FROM = parameters.number("from", "The first journal index to run again.", 0, _JOURNAL_INDEX_MAX, 0)
+FROM_STEP = parameters.text(
+    "from_step",
+    "The first step or call to run again, such as `charge`, `charge#2` or `charge#last`. "
+    "Workflows are rerun under their own id.",
+)
+FROM_ENTRY = parameters.number(
+    "from_entry",
+    "Like `from_step`, by the journal index of a command. 0 retains only the input.",
+    0,
+    _JOURNAL_INDEX_MAX,
+    0,
+)
 MODE = parameters.choice("mode", "What to do.", ("cancel", "kill", "purge"), "cancel")
 HOST = parameters.text("host", "The new host. By default, the next attempt chooses one.")
 _DONE, _ACCEPTED = Success(200), Success(202, meaning="Accepted, and done shortly.")
@@ -155,7 +170,10 @@ async def restart(
     row = _completed(store.invocations.get(target), text)
     spec = row.spec
     if spec.target.kind in _WORKFLOWS:
-        raise Unprocessable(f"{text} belongs to a workflow, which runs once per key")
+        raise Unprocessable(
+            f"{text} belongs to a workflow, which runs once per key. To replace its run, give "
+            "from_step, or from_entry=0 to run it from the start"
+        )
     entry = store.journal.get(target, index_suffix(0))
     if entry is None:
         raise Gone(f"the journal of {text} is no longer retained: its input is gone")
@@ -181,6 +199,65 @@ async def restart(
             f"{text} can't be restarted from={from_index}: a step before has no result, or was "
             "recorded with service protocol 5"
         )
+    if isinstance(outcome, OperatorResult):
+        raise _refusal(target, "restart-as-new", outcome)
+    log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(fresh))
+    return fresh
+
+
+async def rerun(
+    context: Context,
+    target: InvocationId,
+    point: str | int,
+    deployment: str,
+    is_retry: bool = False,
+) -> InvocationId | None:
+    """Reruns a completed invocation from a step's name or a journal index. Returns the run's id.
+
+    With ``is_retry``, it returns None if the invocation has been rerun before.
+
+    Raises:
+        NotFound, TooEarly, Conflict, Unprocessable, Gone: it can't be rerun.
+        BadRequest: the point or the deployment doesn't fit its journal.
+        NotImplementedHere: some nodes have not been upgraded yet.
+    """
+    context.gateway.check_version(RUNS, "reruns and retries")
+    text, key = format_invocation_id(target), partition_key_of(target)
+    store = context.gateway.store(key)
+    row = _completed(store.invocations.get(target), text)
+    spec = row.spec
+    if is_retry and row.rerun_as is not None:
+        return None
+    if not row.progress.journal_length:
+        raise Gone(f"the journal of {text} is no longer retained: its input is gone")
+    cut = 1
+    if point != 0:
+        journal = [entry for _, entry in store.journal.scan(target)]
+        cut = find_cut(journal, find_step(journal, point) if isinstance(point, str) else point)
+    pin = _pin_to_restart_with(context, row, cut - 1, deployment)
+    if pin is None and cut > 1:
+        pin = row.progress.pin
+    route = context.registry.catalogue.latest(spec.target.service, spec.target.handler)
+    if route is None:
+        raise Conflict(f"no deployment serves {spec.target.handler_name()}: register one")
+    declared = spec.run.declared_input if spec.run is not None else None
+    fresh = target
+    if spec.target.kind != HandlerKind.WORKFLOW_RUN:
+        fresh = make_invocation_id(key, ulid(context.clock.now_ms(), context.entropy))
+    command = Rerun(
+        *(target, spec.accepted_lsn, fresh, cut, pin),
+        *route.effective.retention(spec.target.kind, False),
+        declared_input=declared or route.declared_input(spec.created_at_ms),
+        keeps_awakeables=route.takes_stream_frames,
+        is_retry=is_retry,
+    )
+    outcome = await context.propose(command, key)
+    if is_retry and outcome in (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED):
+        return None  # another request was first
+    if outcome is OperatorResult.JOURNAL_TOO_SHORT:
+        raise Gone(f"the journal of {text} is no longer retained: its input is gone")
+    if outcome is OperatorResult.NOT_RESTARTABLE:
+        raise Unprocessable(f"an earlier call of {text} never started: rerun from that call")
     if isinstance(outcome, OperatorResult):
         raise _refusal(target, "restart-as-new", outcome)
     log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(fresh))
@@ -267,12 +344,21 @@ async def move_invocation(context: Context, request: Request) -> Response:
     "PATCH",
     "/invocations/{id}/restart-as-new",
     right=Right.ACT,
-    query=(FROM, DEPLOYMENT),
-    errors=(400, 404, 409, 410, 422, 425, 503),
+    query=(FROM, FROM_STEP, FROM_ENTRY, DEPLOYMENT),
+    errors=(400, 404, 409, 410, 422, 425, 501, 503),
 )
 async def restart_invocation(context: Context, request: Request) -> Restarted:
-    """Run a completed invocation again, as a new one, from an index of its journal on."""
+    """Run a completed invocation again, as a new one, from a step or a journal index."""
     target = parse_invocation(request.parameters["id"])
+    given = [each.name for each in (FROM, FROM_STEP, FROM_ENTRY) if each.name in request.query]
+    if len(given) > 1:
+        raise BadRequest(f"give only one of {' and '.join(given)}")
+    if given and given != [FROM.name]:
+        step = request.get(FROM_STEP)
+        point = request.get(FROM_ENTRY) if step is None else step
+        run = await rerun(context, target, point, choose(request.get(DEPLOYMENT), LATEST))
+        assert run is not None, "only retries are skipped"
+        return Restarted(format_invocation_id(run))
     from_index = request.get(FROM)
     # Steps are replayed by the code that recorded them; the input alone fits any revision.
     usual = KEEP if from_index > 0 else LATEST
@@ -331,7 +417,9 @@ def _completed(row: Invocation | None, text: str) -> Completed:
         case Scheduled() | Inboxed():
             raise TooEarly(f"{text} has not started: it can't be restarted")
         case _:
-            raise Conflict(f"{text} is still running: cancel or kill it first")
+            raise Conflict(
+                f"{text} is still running, or waits to continue: cancel or kill it first"
+            )
 
 
 def _pin_to_resume_with(context: Context, target: InvocationId, deployment: str) -> Pin | None:

@@ -26,7 +26,15 @@ from perdure.core.structured_logging import logger
 log = logger("admin")
 
 Verb = Literal[
-    "cancel", "kill", "pause", "resume", "start", "restart-as-new", "purge", "purge-journal"
+    "cancel",
+    "kill",
+    "pause",
+    "resume",
+    "start",
+    "restart-as-new",
+    "retry",
+    "purge",
+    "purge-journal",
 ]
 JobState = Literal["running", "done", "stopped", "failed"]
 
@@ -38,6 +46,7 @@ FITTING: dict[Verb, tuple[str, ...]] = {
     "resume": ("paused", "backing-off"),
     "start": ("scheduled",),
     "restart-as-new": ("completed",),
+    "retry": ("completed",),
     "purge": ("completed",),
     "purge-journal": ("completed",),
 }
@@ -57,7 +66,7 @@ class JobStatus(msgspec.Struct, kw_only=True):
 
     `total`: the number of matches when it began, or at least so many with `has_more`. `error`: why
     it ended early. `failed_ids`: up to 1,000 of the invocations that refused the verb, for another
-    job. `started_by`: the name of a caller.
+    job. `started_by`: the name of a caller. `skipped`: invocations that needed no retry.
     """
 
     id: str
@@ -69,6 +78,7 @@ class JobStatus(msgspec.Struct, kw_only=True):
     has_more: bool
     done: Count = 0
     failed: Count = 0
+    skipped: Count = 0
     failures: list[JobFailure]
     failed_ids: list[str]
     ended_at: Given[Time] = UNSET
@@ -84,8 +94,8 @@ class Matches(NamedTuple):
 
 
 ReadPage = Callable[[str | None], Awaitable[Matches]]
-Apply = Callable[[Sequence[str]], Awaitable[Sequence[tuple[str, str]]]]
-"""Applies the verb to invocations; returns the refused ones with the reason."""
+Apply = Callable[[Sequence[str]], Awaitable[Sequence[tuple[str, str | None]]]]
+"""Applies the verb to invocations; returns the refused ones with the reason, or None if skipped."""
 
 
 class Job:
@@ -151,7 +161,10 @@ class Job:
             refused = await self._apply(chosen)
             self.status.done += len(chosen) - len(refused)
             for id, reason in refused:
-                self._add_failure(id, reason)
+                if reason is None:
+                    self.status.skipped += 1
+                else:
+                    self._add_failure(id, reason)
             self._on_progress()
             await asyncio.sleep(max(due_at - loop.time(), 0))
 

@@ -11,7 +11,14 @@ import msgspec
 
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.invocation_batches import acting_viewer, apply_verb, warn_about_deployment
-from perdure.admin.api.invocation_filter import CREATED_BEFORE, FILTERS, SERVICE, STATUS, filter_of
+from perdure.admin.api.invocation_filter import (
+    CREATED_BEFORE,
+    FILTERS,
+    RESULT,
+    SERVICE,
+    STATUS,
+    filter_of,
+)
 from perdure.admin.api.invocation_json import Invocation
 from perdure.admin.api.invocation_listing import (
     BRIEF,
@@ -31,6 +38,7 @@ from perdure.core.entropy import ulid
 from perdure.core.errors import BadRequest, NotFound, PerdureError
 from perdure.core.ids import PartitionId
 from perdure.core.limits import JOB_IDS_MAX, JOB_PAGE_ROWS, JOB_PREVIEW_MS_MAX, JOB_PREVIEW_ROWS_MAX
+from perdure.engine.apply_version import RUNS
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.caller_message import to_message
 from perdure.node.access.rights import Right
@@ -45,7 +53,8 @@ class JobRequest(msgspec.Struct, kw_only=True):
     """A verb for all invocations that match `filter`, or for those in `ids`.
 
     `filter` has the names and values of the query of `GET /perdure/invocations`. `deployment`
-    (`keep`, `latest` or an id) is for resume and restart-as-new. `dry_run`: only a preview.
+    (`keep`, `latest` or an id) is for resume, retry and restart-as-new. `dry_run`: only a preview.
+    Unless the filter has a `result`, retry selects invocations that failed.
     """
 
     verb: Verb
@@ -110,7 +119,7 @@ _decode_row = msgspec.json.Decoder(_Row).decode
         Success(200, JobPreview, "With `dry_run`: the invocations that would change."),
         Success(201, JobStatus),
     ),
-    errors=(400, 415, 422),
+    errors=(400, 415, 422, 501),
 )
 async def create_job(context: Context, request: Request) -> Response:
     """Start a job, or with `dry_run` see what it would change."""
@@ -121,6 +130,8 @@ async def create_job(context: Context, request: Request) -> Response:
         return await context.forwarder.forward(
             ForwardRequest(0, "POST", _JOBS_AT, request.content_type, None, request.body, caller)
         )
+    if body.verb == "retry":
+        context.gateway.check_version(RUNS, "reruns and retries")
     warn_about_deployment(request, body.verb, body.deployment)
     query, viewer = _query(context, body), acting_viewer(request.caller)
     preview = await _preview(context, body, query, viewer)
@@ -229,6 +240,7 @@ def _query(context: Context, body: JobRequest) -> dict[str, str] | None:
     now_ms = context.clock.now_ms() + 1
     before_ms = min(now_ms, wanted.created_before_ms or now_ms)
     return {
+        **({RESULT.name: "failed"} if body.verb == "retry" else {}),
         **body.filter,
         STATUS.name: ",".join(sorted(statuses)),
         CREATED_BEFORE.name: format_time(before_ms),
@@ -275,12 +287,13 @@ async def _preview(
 
 async def _apply(
     context: Context, body: JobRequest, viewer: Caller | None, ids: Sequence[str]
-) -> Sequence[tuple[str, str]]:
+) -> Sequence[tuple[str, str | None]]:
     """Applies a job's verb to some invocations; returns the refused ones with the reason."""
     context.check_accepting()
     targets = [parse_invocation(id) for id in ids]
     outcome = await apply_verb(context, body.verb, body.deployment, targets, viewer)
-    return [(each.invocation_id, each.error) for each in outcome.failed]
+    skipped = [(each.invocation_id, None) for each in getattr(outcome, "skipped", ())]
+    return [*skipped, *((each.invocation_id, each.error) for each in outcome.failed)]
 
 
 async def _read_matches(

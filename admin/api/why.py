@@ -193,7 +193,7 @@ def actions_on(row: Invocation, session: SessionStatistics | None) -> list[Actio
         case Completed():
             if not row.progress.journal_length:
                 return ["purge"]
-            if row.spec.target.kind in _WORKFLOWS:  # they run once per key
+            if row.spec.target.kind in _WORKFLOWS:  # they need `from_step` or `from_entry`
                 return ["purge", "purge-journal"]
             return ["restart-as-new", "purge", "purge-journal"]
 

@@ -17,6 +17,8 @@ FEATURES = {
         "sticky handlers",
         "labels and deadlines",
         "incremental snapshots",
+        "reruns",
+        "continue_as_new",
     ),
 }
 """What began with each apply version, as users know it."""

@@ -285,8 +285,8 @@ PARTS = {
     "long journals": Part(
         _long_journals,
         "an invocation of {} has a very long journal",
-        "every attempt replays the whole journal. Instead of looping forever, let the handler end "
-        "and send itself a delayed call. Split a large batch into several invocations",
+        "every attempt replays the whole journal. Instead of looping forever, let the handler call "
+        "continue_as_new(). Split a large batch into several invocations",
     ),
     "slow queues": Part(
         _slow_queues,

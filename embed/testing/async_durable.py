@@ -123,6 +123,10 @@ class AsyncDurable:
         """Lets time that passes run schedules: see ``Durable.run_schedules``."""
         self._durable.run_schedules()
 
+    async def restart(self, run: Run[R], *, from_step: str | None = None) -> Run[R]:
+        """Reruns an invocation from a step or call, or from the start, and returns the new run."""
+        return await self._do(lambda: run.restart(from_step=from_step))
+
     async def set_limit(self, pattern: str, **rule: Unpack[LimitOptions]) -> None:
         """Sets a concurrency or rate limit: see ``Durable.set_limit``."""
         await self._do(partial(self._durable.set_limit, pattern, **rule))

@@ -12,6 +12,7 @@ from itertools import count
 from os import PathLike
 from pathlib import Path
 from typing import Any, Literal, ParamSpec, TypeVar, Unpack, overload
+from urllib.parse import urlencode
 
 import msgspec
 import pytest
@@ -303,6 +304,16 @@ class Durable:
 
     def cancel(self, invocation_id: str) -> None:
         self._act(self.send_cancel(invocation_id))
+
+    def restart(self, run: Run[R], from_step: str | None) -> Run[R]:
+        query = urlencode({"from_entry": 0} if from_step is None else {"from_step": from_step})
+        path = f"/invocations/{run.id}/restart-as-new?{query}"
+        response = self._do(self._engine.admin.request("PATCH", path, b"", {}))
+        again = Run(self, _decode_json(response)["new_invocation_id"], run.decode)
+        self._replayed.discard(again.id)  # a workflow keeps its id
+        self._open_runs.append(again)
+        self.settle(again)
+        return again
 
     def close(self) -> None:
         guard.remove()

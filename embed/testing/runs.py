@@ -103,6 +103,11 @@ class Run(Generic[R]):
         self._check_thread("this cancels an invocation", "cancel(run)")
         self._durable.cancel(self.id)
 
+    def restart(self, *, from_step: str | None = None) -> "Run[R]":
+        """Reruns the invocation from a step or call, or from the start, and returns the new run."""
+        self._check_thread("this reruns an invocation", "restart(run)")
+        return self._durable.restart(self, from_step)
+
     def _check_thread(self, what: str, call: str) -> None:
         if asyncio._get_running_loop() not in (None, self._durable.loop):
             raise RuntimeError(f"{what}. Async tests write `await durable_async.{call}`")

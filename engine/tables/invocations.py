@@ -20,6 +20,7 @@ from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId
 from perdure.core.labels import Labels
 from perdure.engine.tables.futures import Future
 from perdure.engine.tables.keys import object_group
+from perdure.proto.runs import Run
 
 
 class HandlerKind(IntEnum):
@@ -195,6 +196,7 @@ class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     flow: Flow | None = None
     labels: Labels = ()
     deadline_ms: int = 0
+    run: Run | None = None  # None in the first run
 
 
 class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -297,13 +299,14 @@ class Paused(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
 class Completed(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
     """The invocation has ended. While retained, its result is in ``results``.
 
-    ``journal_length`` is 0 if the journal was deleted.
+    ``journal_length`` is 0 if the journal was deleted. ``rerun_as``: its latest rerun or restart.
     """
 
     spec: Spec
     progress: Progress
     completed_at_ms: int
     is_success: bool
+    rerun_as: InvocationId | None = None
 
 
 class Queued(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):

@@ -13,6 +13,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.cancellation import cancelled_at
 
 log = logger("invoker")
+_ADVICE = "call continue_as_new() in long loops"
 
 
 class LongJournals:
@@ -37,7 +38,9 @@ class LongJournals:
         if length >= LONG_JOURNAL_ENTRIES and (known is None or not _is_active(store, known)):
             self._examples[handler] = id
             name = format_invocation_id(id)
-            log.warning("invoker.journal.long", id=name, handler=handler, entries=length)
+            log.warning(
+                "invoker.journal.long", id=name, handler=handler, entries=length, advice=_ADVICE
+            )
         limit = self._entries_max
         if limit is None or length < limit or cancelled_at(store, id) is not None:
             return None

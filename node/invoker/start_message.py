@@ -2,11 +2,13 @@
 
 from perdure.core.hashing import random_seed
 from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.engine.apply_version import RUNS
 from perdure.engine.objects import first_state_entries, get_state
 from perdure.engine.tables.invocations import Completed, Spec, Started, object_of
 from perdure.engine.tables.objects import StateEntry
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.registry.catalogue import Effective, Route
+from perdure.proto import runs
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType, encode_frame
 
@@ -42,6 +44,11 @@ def start_frame(
         start.key = target.key
         _add_state(start, route.effective, store, object_of(row.spec))
     declared = route.declared_input(row.spec.created_at_ms)
+    if route.takes_stream_frames and store.apply_version >= RUNS:
+        run = row.spec.run
+        start.run = b"" if run is None else runs.encode(run)
+        if run is not None and run.declared_input is not None:
+            declared = run.declared_input
     if declared is not None:
         start.declared_input = declared
     if step_report is not None:

@@ -20,6 +20,7 @@ from perdure.engine.commands import (
     Invoke,
     PatchState,
     PlanSchedules,
+    Rerun,
     Restart,
     StartRuns,
 )
@@ -160,7 +161,15 @@ class DiskSpace:
 def is_new_work(command: Command) -> bool:
     """Returns whether a command adds data that no accepted invocation needs in order to finish."""
     match command:
-        case Invoke() | Restart() | PlanSchedules() | StartRuns() | Ingest() | CreateStream():
+        case (
+            Invoke()
+            | Restart()
+            | Rerun()
+            | PlanSchedules()
+            | StartRuns()
+            | Ingest()
+            | CreateStream()
+        ):
             return True
         case PatchState():
             return bool(command.entries)  # clearing state frees space

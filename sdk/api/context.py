@@ -162,7 +162,8 @@ def get_rng(invocation: Invocation, purpose: str) -> Random:
     """Returns the invocation's generator for one purpose, which no other purpose advances."""
     found = invocation.rngs.get(purpose)
     if found is None:
-        found = invocation.rngs[purpose] = Random(f"{invocation.start.seed} {purpose}")
+        seed = invocation.start.seed if invocation.part_seed is None else invocation.part_seed
+        found = invocation.rngs[purpose] = Random(f"{seed} {purpose}")
     return found
 
 

@@ -21,8 +21,9 @@ from typing import (
 )
 
 from perdure.sdk.api.calls import Call, CallOptions, Sent
+from perdure.sdk.api.continuation import check_is_running, continue_as_new
 from perdure.sdk.api.handler_options import HandlerOptions, ServiceOptions
-from perdure.sdk.api.inputs import read_input
+from perdure.sdk.api.inputs import declared_by, read_input
 from perdure.sdk.api.members import check_members, check_settable
 from perdure.sdk.api.middleware import around_handlers, enter_handler
 from perdure.sdk.api.promises import check_completed
@@ -34,6 +35,7 @@ from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.causes import find_result, without_results
 from perdure.sdk.runtime.invocation import Invocation, current
 from perdure.sdk.runtime.logs import invocation_id
+from perdure.sdk.runtime.runs import find_continuation
 from perdure.sdk.runtime.threads import HandlerThread
 from perdure.sdk.serialization.copies import copy_value
 from perdure.sdk.serialization.signature import Signature, encode_result, read_signature
@@ -118,6 +120,11 @@ class Handler(Generic[P, R]):
             limit_key=limit_key,
         )
 
+    def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
+        """Like ``perdure.continue_as_new``, with arguments that type checkers can verify."""
+        check_is_running(*self.target)
+        continue_as_new(*args, **kwargs)
+
     def run(self, invocation: Invocation) -> Coroutine[Any, Any, bytes]:
         """Runs the function for an invocation, and returns its encoded result."""
         if propagated or around_handlers:
@@ -139,6 +146,10 @@ class Handler(Generic[P, R]):
             result = await self.run_plainly(invocation, *target, **arguments)
             await check_completed(invocation.completed_promises)
         except BaseException as error:  # bulkhead: it may be a result
+            if (continuation := find_continuation(error)) is not None:
+                await check_completed(invocation.completed_promises)
+                invocation.next_declaration = declared_by(self)
+                return continuation.content
             failure = find_result(error, self.final, is_replayed=True)
             if failure is None and isinstance(error, SystemExit):
                 raise RuntimeError("the handler wants to end the process") from error
@@ -284,6 +295,11 @@ class BoundHandler(Generic[P, R]):
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:
         """Starts the handler without waiting for it."""
         return self.using().send(*args, **kwargs)
+
+    def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
+        """Like ``perdure.continue_as_new``, with arguments that type checkers can verify."""
+        check_is_running(*self.target)
+        continue_as_new(*args, **kwargs)
 
     def using(
         self,

@@ -10,6 +10,7 @@ from typing import Any, ParamSpec, Self
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.runtime.causes import find_result
 from perdure.sdk.runtime.invocation import current, is_in_handler, running_invocation
+from perdure.sdk.runtime.runs import find_continuation
 
 P = ParamSpec("P")
 
@@ -29,6 +30,9 @@ class Saga:
 
     def __init__(self) -> None:
         self._undo: list[Callable[[], Any]] = []
+        self._first_command = (
+            running_invocation().journal.last_command + 1 if is_in_handler() else 0
+        )
 
     def undo(self, function: Callable[P, Any], *args: P.args, **kwargs: P.kwargs) -> None:
         """Registers a step or handler that undoes what comes next, if that was done at all."""
@@ -50,11 +54,14 @@ class Saga:
 
     def take(self, error: BaseException | None) -> Iterator[Callable[[], Any]]:
         """Yields what has to be undone after an error, the last first."""
-        if error is None or not self._undo:
+        if error is None or not self._undo or find_continuation(error):
             return
         is_final = _is_final(error)
         if not is_final and not _is_cancelled():
             return
+        if is_in_handler():  # a rerun must not retain what is undone now
+            invocation = running_invocation()
+            invocation.undone += ((self._first_command, invocation.journal.last_command + 1),)
         while self._undo:
             yield self._undo.pop()
         if not is_final:

@@ -150,7 +150,9 @@ class StepExecution:
         self._codec = codec
         self._has_copies = has_copies
         self._context = copy_context()  # of the handler
-        self._pieces = StepPieces(self.completion, invocation.steps.streams)
+        # A stream outlives its run, and a later run must not replace the pieces of an earlier one.
+        number = self.completion if start.run is None else start.run.number << 32 | self.completion
+        self._pieces = StepPieces(number, invocation.steps.streams)
         self._task: asyncio.Task[None] | None = None
         self.outcome: bytes | Failure | None = None
         self._early: Callable[[], Any] | None = None  # returns what the function already has

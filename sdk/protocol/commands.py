@@ -19,6 +19,7 @@ _CALLEE_ID_COMPLETION, _RESULT_COMPLETION, _NAME = 10, 11, 12
 _VOID, _VALUE, _FAILURE = 13, 14, 15  # the result in an output, or in an eager read of state
 # These belong to particular commands:
 _STATE_VALUE = 3
+_ENDING = 1000
 _WAKE_UP_TIME = 1
 _COMPLETION_VALUE, _COMPLETION_FAILURE = 2, 3  # of a promise or awakeable
 _SIGNAL_NUMBER, _SIGNAL_NAME = 2, 3
@@ -310,6 +311,11 @@ def complete_awakeable(awakeable: str, result: bytes | Failure) -> Command:
 
 def output(result: bytes | Failure) -> Command:
     return Command(MessageType.OUTPUT_COMMAND, _encode_result(result, _VALUE, _FAILURE))
+
+
+def with_ending(output: Command, ending: bytes) -> Command:
+    """Returns an output with an encoded ``Ending``, which the server expects to come first."""
+    return Command(output.kind, wire.data(_ENDING, ending) + output.payload)
 
 
 def read_output_failure(payload: bytes) -> Failure | None:

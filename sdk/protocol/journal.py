@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from perdure.core.limits import FRAME_BYTES_MAX, HANDLER_UNSENT_BYTES_HIGH
 from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode_frame, is_command
+from perdure.proto.runs import Run, decode_run
 from perdure.proto.stream_frames import STORED
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
 from perdure.sdk.protocol import wire
@@ -41,6 +42,8 @@ class Start(NamedTuple):
     scope: str = ""
     declared_input: str | None = None  # by the handler, when the server accepted the call
     step_report: bytes | None = None  # the last one. None: the server accepts none
+    knows_runs: bool = False  # the server accepts an ``Ending``
+    run: Run | None = None  # None in the first run
 
 
 class Notification(NamedTuple):
@@ -59,6 +62,9 @@ class Notification(NamedTuple):
 class Journal:
     """Reads the server's messages and collects those to send."""
 
+    _awaited_command = 0  # see ``call_after``
+    _on_command: Callable[[], None] | None = None
+
     def __init__(self, version: int) -> None:
         self.version = version
         self.start: Start | None = None
@@ -73,7 +79,7 @@ class Journal:
         self._known_notifications = 0  # of earlier attempts, and not yet taken
         self._commands = 0
         self._completions = 0
-        self._signals = _FIRST_SIGNAL - 1
+        self.last_signal = _FIRST_SIGNAL - 1  # the number of the latest awakeable
         self._output: list[bytes] = []
         self._unsent_bytes = 0  # of commands
         self.on_much_unsent: Callable[[], None] = _ignore  # called when a limit is reached
@@ -148,8 +154,12 @@ class Journal:
 
     def next_signal(self) -> int:
         """Returns the number of a new awakeable."""
-        self._signals += 1
-        return self._signals
+        self.last_signal += 1
+        return self.last_signal
+
+    def call_after(self, number: int, callback: Callable[[], None]) -> None:
+        """Calls back once the code has repeated the recorded command with this number."""
+        self._awaited_command, self._on_command = number, callback
 
     def add(self, command: Command, place: str = "") -> Command:
         """Sends a command, or compares it with the recorded one, which it returns.
@@ -178,6 +188,9 @@ class Journal:
             was, now = tell_apart(recorded, command)
             raise self._mismatch(was, f"{now}   {place}" if place != "?" else now)
         self.last_place = place
+        if self._commands == self._awaited_command and (callback := self._on_command):
+            self._on_command = None
+            callback()
         return recorded
 
     def peek(self) -> Command | None:
@@ -295,6 +308,7 @@ def _read_start(payload: bytes) -> Start:
             state[content.decode()] = None
         else:
             found[field] = content
+    run = decode_run(found[1010]) if found.get(1010) else None
     return Start(
         id=found.get(1, b""),
         name=found.get(2, b"").decode(),
@@ -303,10 +317,12 @@ def _read_start(payload: bytes) -> Start:
         is_state_complete=not found.get(5, 0),
         key=found.get(6, b"").decode(),
         retries=found.get(7, 0),
-        seed=found.get(9, 0),
+        seed=found.get(9, 0) if run is None else run.seed,
         scope=found.get(10, b"").decode(),
         declared_input=found[1000].decode() if 1000 in found else None,
         step_report=found.get(1001),
+        knows_runs=1010 in found,
+        run=run,
     )
 
 

@@ -1,7 +1,7 @@
 """Runs one attempt of an invocation: the journal, the durable loop, and the handler on it."""
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from functools import partial
@@ -38,6 +38,7 @@ from perdure.sdk.runtime.failures import (
 )
 from perdure.sdk.runtime.live_steps import LiveStep, LiveSteps, Registry, make_report
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
+from perdure.sdk.runtime.runs import encode_ending, enter_part
 from perdure.sdk.runtime.slots import HandlerSlots
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.runtime.waiting import Condition, encode_suspension, find_condition
@@ -66,6 +67,10 @@ class Invocation:
     _report_due_at = inf  # uvloop's handles for delays below 1 ms have no `when`
     _progress_sent_at = -inf
     _long_timer = -1  # the completion id of the latest one
+    part_seed: int | None = None  # for random numbers, if it isn't that of the Start message
+    next_declaration: str | None = None  # of the next run's input, if the handler continues as new
+    undone: tuple[tuple[int, int], ...] = ()  # by sagas: see ``Ending``
+    _received: Counter[int | str] | None = None  # signals that were delivered, by name
 
     def __init__(
         self,
@@ -393,6 +398,8 @@ class Invocation:
     def cancel(self) -> None:
         """Raises a cancellation where the handler waits, unless it runs: then it does it itself."""
         self._is_cancelled = True
+        if self._task is not None and not self._task.done():
+            self._count_signal(CANCEL_SIGNAL)
         if self._task not in (None, asyncio.current_task()) and not self.loop.is_paused:
             self._task.cancel()
 
@@ -445,7 +452,9 @@ class Invocation:
         """Takes on the steps and the progress that earlier attempts have left."""
         start = self.start
         if start.id in self._registry:
-            self.hold_live_steps()
+            for step in [*self.hold_live_steps().steps.values()]:
+                if step.history[0] != start.seed:  # it belongs to an earlier run
+                    step.cancel()
         if start.step_report:
             recorded = decode_report(start.step_report)
             self.steps.progress = {each.completion: each for each in recorded.progress}
@@ -494,6 +503,8 @@ class Invocation:
     def _run(self) -> None:
         loop = self.loop
         if self._task is None:
+            if self.start.run is not None:
+                enter_part(self)
             self._task = loop.create_task(self._main(self), context=self.context)
         while True:
             loop.run_until_idle()
@@ -523,6 +534,7 @@ class Invocation:
         elif signal == CANCEL_SIGNAL:
             self.cancel()
         elif signal is not None:
+            self._count_signal(signal)
             self.add_to_history(signal, notification.content)
             waiting = self._signals.get(signal, ())
             while waiting:
@@ -531,6 +543,11 @@ class Invocation:
                     future.settle(future.read, notification)
                     return
             self._early_signals.setdefault(signal, deque()).append(notification)
+
+    def _count_signal(self, signal: int | str) -> None:
+        if self._received is None:
+            self._received = Counter()
+        self._received[signal] += 1
 
     # --- Endings ----------------------------------------------------------------------------------
 
@@ -554,7 +571,12 @@ class Invocation:
             self.fault = failure
             return
         place = find_raising_line(failure) if failure is not None else ""
-        self.journal.add(commands.output(result), place)
+        output = commands.output(result)
+        if (self.next_declaration is not None or self.undone) and self.start.knows_runs:
+            early = Counter({name: len(each) for name, each in self._early_signals.items()})
+            received = (self._received or Counter()) - early
+            output = commands.with_ending(output, encode_ending(self, received))
+        self.journal.add(output, place)
         self.journal.check_complete("the end of the handler")
         if self.runs_steps:
             self.loop.log_unseen_failures()

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from perdure.sdk.api.context import sleep_until as sleep_until
     from perdure.sdk.api.context import stream as stream
     from perdure.sdk.api.context import uuid4 as uuid4
+    from perdure.sdk.api.continuation import continue_as_new as continue_as_new
     from perdure.sdk.api.current_step import CurrentStep as CurrentStep
     from perdure.sdk.api.current_step import current_step as current_step
     from perdure.sdk.api.gathering import Gather as Gather
@@ -87,6 +88,7 @@ _MODULES = {
     "sdk.api.calls": "Call Sent",
     "sdk.api.context": "awakeable changed invocation now reject resolve rng running signal "
     "sleep_until stream uuid4",
+    "sdk.api.continuation": "continue_as_new",
     "sdk.api.current_step": "CurrentStep current_step",
     "sdk.api.gathering": "Gather",
     "sdk.api.handlers": "Handler Object Service Workflow handler",

@@ -1,6 +1,7 @@
 """The words of ``perdure`` for handlers without ``await``: see docs/python.md."""
 
 from perdure.sdk.api.context import changed, invocation, now, reject, resolve, rng, uuid4
+from perdure.sdk.api.continuation import continue_as_new
 from perdure.sdk.api.current_step import current_step
 from perdure.sdk.api.handlers import Object, Workflow
 from perdure.sdk.api.middleware import Attempt, handler_middleware, step_middleware
@@ -43,6 +44,7 @@ __all__ = [
     "Workflow",
     "awakeable",
     "changed",
+    "continue_as_new",
     "current_step",
     "handler",
     "handler_middleware",

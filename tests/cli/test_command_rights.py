@@ -43,6 +43,7 @@ USES = {
     "invocations resume": (ID,),
     "invocations move": (ID,),
     "invocations restart-as-new": (ID,),
+    "invocations retry": (ID,),
     "limits set": ("a --concurrency 1",),
     "limits list": ("",),
     "limits show": ("a",),

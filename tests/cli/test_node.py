@@ -324,6 +324,19 @@ def test_restart_as_new(shop: Shop) -> None:
     refused = shop.type("invocations", "restart-as-new", old, "--from", "99")
     assert refused.code == exit_codes.FAILED
     assert "from=99" in refused.err
+    refused = shop.type("invocations", "restart-as-new", old, "--from-step", "missing")
+    assert "no step or call named 'missing'" in refused.err
+
+
+def test_retry_starts_a_failed_invocation_once(shop: Shop) -> None:
+    old = shop.send("/Greeter/refuse")
+    shop.wait_status(old, "completed")
+    words = ("invocations", "retry", "--status", "failed", "--since", "1d", "--yes", "--json")
+    started = {each["old_invocation_id"]: each for each in shop.type(*words).json["succeeded"]}
+    assert shop.describe(old)["rerun_as"] == started[old]["new_invocation_id"]
+    again = shop.type("invocations", "retry", old)
+    assert (again.code, "1 skipped: it has been retried before" in again.err) == (0, True)
+    assert shop.type("invocations", "retry", "--since", "soon").code == exit_codes.USAGE
 
 
 def test_watch_prints_changes_until_end(shop: Shop) -> None:

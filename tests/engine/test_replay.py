@@ -19,6 +19,7 @@ from tests.engine.engine_harness import (
     invoked,
     outgoing_count,
 )
+from tests.engine.test_runs import continuation, rerun, upgraded
 
 from perdure.core.ids import InvocationId
 from perdure.engine.attempt_effects import AttemptFailed, Effect, End, Fail, PauseAttempt, Suspend
@@ -116,10 +117,10 @@ _STEP: st.SearchStrategy[Step] = st.one_of(
 OPERATIONS = (Cancel, Kill, Purge, PurgeJournal, Pause, Resume)
 
 
-def play(harness: EngineHarness, steps: list[Step]) -> None:
+def play(harness: EngineHarness, steps: list[Step], ids: list[InvocationId] | None = None) -> None:
     """Applies the steps of a random history."""
     count = harness.partition_count
-    ids = [harness.new_id(number % count) for number in range(8)]
+    ids = ids or [harness.new_id(number % count) for number in range(8)]
     for step in steps:
         match step:
             case Submit((a, b, c)):
@@ -206,6 +207,26 @@ def test_replay_from_checkpoint_gives_same_tables(steps: list[Step], data: st.Da
     for record in original.log[cut:]:
         tail.apply(record)
     assert tail.tables() == original.tables()
+
+
+@pytest.mark.slow
+@given(st.lists(st.tuples(st.lists(_STEP, max_size=12), _CHOICE), max_size=8), st.integers(1, 3))
+@settings(max_examples=60)
+def test_replay_with_further_runs_gives_same_tables(
+    rounds: list[tuple[list[Step], Choice]], partition_count: int
+) -> None:
+    harness = upgraded(partition_count)
+    ids = [harness.new_id(number % partition_count) for number in range(8)]
+    for steps, (a, b, c) in rounds:
+        play(harness, steps, ids)
+        for id in ids[b % 2 :: 2]:
+            row = harness.row(id)
+            if isinstance(row, Completed):
+                rerun(harness, id, 1 + c % (row.progress.journal_length or 1), is_retry=a == 0)
+            elif isinstance(row, Invoked):
+                harness.end(id, continuation(cancels=c % 2) if a % 2 else e.output())
+    play(harness, [Wait(0)], ids)
+    harness.check()
 
 
 def test_new_leader_finds_all_work_in_tables() -> None:

@@ -284,6 +284,7 @@ def test_completed_invocation_runs_again_from_a_step(
     page.get_by_role("button", name="result").click()
     page.get_by_role("button", name=re.compile("import_row")).click()
     page.get_by_role("button", name="Run again from here").click()
+    page.get_by_role("dialog").get_by_role("button", name="Run again").click()
     page.get_by_role("link", name=re.compile("open")).click()
     page.get_by_role("heading", level=1).filter(has_text="Succeeded after").wait_for()
 

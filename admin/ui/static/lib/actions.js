@@ -1,7 +1,7 @@
 // What can be done with an invocation: words, requests, and what is asked before. Pure.
 
 /** @typedef {{ verb: string, root?: string, query?: Record<string, string>, title: string, done: string, icon?: string, isMain?: boolean, isDanger?: boolean,
- *   question?: string, button?: string }} Action  `root`: of the request's path. `question`: asked before; `button`: of its dialog. */
+ *   question?: string, heading?: string, button?: string }} Action  `root`: of the request's path. `question`: asked before; `heading`, `button`: of its dialog. */
 
 /** @type {Record<string, Action>} */
 export const ACTIONS = {
@@ -15,7 +15,11 @@ export const ACTIONS = {
   },
   pause: { verb: "pause", title: "Pause", done: "Paused" },
   "restart-as-new": { verb: "restart-as-new", title: "Run again", done: "Runs again" },
-  "restart-from": { verb: "restart-as-new", title: "Run again from here", done: "Runs again, with the steps before this one" },
+  "restart-from": {
+    ...{ verb: "restart-as-new", title: "Run again from here", done: "Runs again, with the steps before this one", button: "Run again" },
+    heading: "Run again from this step?",
+    question: "Earlier results are kept. This step and all later ones run again, on the latest version. A workflow's new run replaces this one.",
+  },
   cancel: {
     ...{ verb: "cancel", title: "Cancel", done: "Cancelled", isDanger: true, button: "Cancel the invocation" },
     question: "Its handler gets an error at the step that it waits for, and may clean up. What it called is cancelled, too.",

@@ -52,7 +52,7 @@ export default function Invocation({ parts }) {
       <div class="column-main">
         <${Chain} why=${why.value} id=${id} onDone=${reload} />
         <${Streams} id=${id} isOver=${isOver} />
-        <${Steps} invocation=${found} times=${times} canRestart=${why.value?.actions.includes("restart-as-new")} />
+        <${Steps} invocation=${found} times=${times} canRestart=${why.value?.actions.includes("purge-journal")} />
       </div>
       <${Facts} of=${found} times=${times} />
     </div>
@@ -114,7 +114,9 @@ function Facts({ of, times }) {
     ["Starts", of.scheduled_at && of.status === "scheduled" && html`<${At} at=${of.scheduled_at} />`],
     ["Called by", html`<${Callers} of=${of} />`],
     ["Scope", of.scope && html`<a href="limits">${of.scope}${of.limit_key && `/${of.limit_key}`}</a>`],
-    ["Long journal", of.status !== "completed" && of.journal_length >= LONG_JOURNAL_ENTRIES && `Every attempt replays ${of.journal_length.toLocaleString("en")} entries. Let the handler end and send itself a delayed call.`],
+    ["Long journal", of.status !== "completed" && of.journal_length >= LONG_JOURNAL_ENTRIES && `Every attempt replays ${of.journal_length.toLocaleString("en")} entries. Let the handler call continue_as_new().`],
+    ["Run", of.run_number],
+    ["Rerun as", of.rerun_as && html`<a href=${address(["invocations", of.rerun_as])}><code>${of.rerun_as.slice(0, 12)}…</code></a>`],
     ["Attempts", of.attempt_count],
     [step?.is_waiting_for_slot ? "Waiting for a slot" : "Running step", step && html`<code>${step.name}</code> <span class="muted">(${step.is_waiting_for_slot ? "queued" : "started"} <${Ago} at=${step.started_at} />)</span>`],
     ["Sticky host", of.sticky_host],

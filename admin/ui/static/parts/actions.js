@@ -24,7 +24,7 @@ export function Actions({ id, names, onDone, isSmall = false, from }) {
     ask(null);
     setBusy(name);
     try {
-      const query = new URLSearchParams({ ...action.query, ...(from !== undefined && { from: String(from) }) });
+      const query = new URLSearchParams({ ...action.query, ...(from !== undefined && { from_entry: String(from) }) });
       const { value, isDone } = await patch(`${action.root ?? ""}${path`invocations/${id}/${action.verb}`}?${query}`);
       const link = value?.new_invocation_id && address(["invocations", value.new_invocation_id]);
       setOutcome({ text: isDone ? action.done : `${action.title}: accepted, and done shortly`, tone: "good", link });
@@ -50,12 +50,12 @@ export function Actions({ id, names, onDone, isSmall = false, from }) {
       ${outcome && (outcome.link ? html`<a href=${outcome.link}>${outcome.text}: open</a>` : outcome.text)}
       ${outcome?.code && html` <a href=${address(["docs", "errors", outcome.code])}>What to do</a>`}
     </span>
-    ${asked && html`<${Dialog} title=${`${ACTIONS[asked].title} this invocation?`} onClose=${() => ask(null)}>
+    ${asked && html`<${Dialog} title=${ACTIONS[asked].heading ?? `${ACTIONS[asked].title} this invocation?`} onClose=${() => ask(null)}>
       <p>${ACTIONS[asked].question}</p>
       ${word && html`<label class="field">Type ${word} to confirm<input type="text" autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value.trim())} /></label>`}
       <div class="dialog-buttons">
         <button type="button" onClick=${() => ask(null)}>Back</button>
-        <button type="button" class="danger solid" disabled=${word && typed !== word} onClick=${() => act(/** @type {string} */ (asked))}>${ACTIONS[asked].button}</button>
+        <button type="button" class=${ACTIONS[asked].isDanger ? "danger solid" : "main"} disabled=${word && typed !== word} onClick=${() => act(/** @type {string} */ (asked))}>${ACTIONS[asked].button}</button>
       </div>
     <//>`}
   </div>`;

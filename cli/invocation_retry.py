@@ -1,0 +1,76 @@
+"""``perdure invocations retry``: starts failed invocations again, each of them at most once."""
+
+from collections import Counter
+
+import click
+
+from perdure.cli.admin_client import Document, rows_of
+from perdure.cli.invocation_selection import Selection, filters
+from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, identifier
+from perdure.cli.output import print_error, print_message
+from perdure.core.clock import SystemClock
+from perdure.core.limits import BATCH_INVOCATIONS_MAX
+from perdure.core.timestamps import format_time
+from perdure.node.config.durations import parse_duration
+
+
+@click.command()
+@click.argument("ids", metavar="[ID...]", type=identifier, nargs=-1)
+@click.option("--service", metavar="NAME", help="Select invocations of this service.")
+@click.option("--handler", metavar="NAME", help="Select invocations of this handler.")
+@click.option("--key", metavar="KEY", help="Select invocations of the object with this key.")
+@click.option(
+    "--status",
+    type=click.Choice(("failed", "cancelled", "killed"), case_sensitive=False),
+    multiple=True,
+    help="Select invocations that ended like this. May be repeated. The default is failed.",
+)
+@click.option("--since", metavar="DURATION", help="Select invocations created in the last 1d, 2h….")
+@confirm_option
+@admin_options
+def retry(
+    context: CliContext,
+    ids: tuple[str, ...],
+    status: tuple[str, ...],
+    since: str | None,
+    yes: bool,
+    **target: str | None,
+) -> None:
+    """Start failed invocations again on the latest code. None is retried twice."""
+    query = filters(target["service"], target["handler"], target["key"], ())
+    if status:
+        query["result"] = ",".join(status)
+    if since is not None:
+        query["created_after"] = _time_before(since)
+    if bool(ids) == bool(query):
+        raise click.UsageError("select invocations either by id or with options such as --since")
+    chosen = [*ids]
+    if not ids:
+        chosen = Selection(ids=(), query={"result": "failed", **query}).find(context, "retry")
+        if chosen:
+            confirm(f"Retry up to {len(chosen)} invocations from the start?", yes)
+    found: dict[str, list[Document]] = {"succeeded": [], "skipped": [], "failed": []}
+    for start in range(0, len(chosen), BATCH_INVOCATIONS_MAX):
+        body: Document = {"invocation_ids": chosen[start : start + BATCH_INVOCATIONS_MAX]}
+        path = "/internal/invocations_batch_operations/retry"
+        response = context.client.request("POST", path, body).document
+        for name, rows in found.items():
+            rows.extend(rows_of(response, name))
+    for row in found["failed"]:
+        print_error(str(row["error"]), None, where=str(row["invocation_id"]))
+
+    def show() -> None:
+        print_message(f"retry: {len(found['succeeded'])} of {len(chosen)} started")
+        for reason, count in Counter(row["reason"] for row in found["skipped"]).items():
+            print_message(f"{count} skipped: {reason}")
+
+    context.emit({"operation": "retry", **found}, show)
+    if found["failed"]:
+        raise click.exceptions.Exit(1)
+
+
+def _time_before(duration: str) -> str:
+    try:
+        return format_time(max(SystemClock().now_ms() - parse_duration(duration), 0))
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--since") from error

@@ -1,0 +1,46 @@
+"""Ends a run of a long loop, and continues with new arguments and an empty journal."""
+
+from typing import Any, NoReturn
+
+from perdure.sdk.runtime.invocation import current
+from perdure.sdk.runtime.runs import ContinueAsNew
+from perdure.sdk.source_location import find_user_code
+
+
+def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
+    """Ends this run, and starts the same handler again with an empty journal.
+
+        @watch.handler
+        async def monitor(url: str, checks: int = 0) -> None:
+            await check(url)
+            await asyncio.sleep(3600)
+            continue_as_new(url, checks + 1)
+
+    The invocation keeps its id, callers, streams, state and pending signals. Type checkers can
+    verify the arguments if you call ``monitor.continue_as_new(...)`` instead.
+
+    Args:
+        args: The handler's arguments for the next run.
+        kwargs: The same, by name.
+
+    Raises:
+        RuntimeError: the server doesn't support this yet. The attempt is retried.
+    """
+    invocation = current()
+    content = invocation.handler.signature.encode(args, kwargs)
+    if not invocation.start.knows_runs and invocation.runs_steps:
+        raise RuntimeError(
+            f"{find_user_code()} calls continue_as_new, which needs perdure 0.6.0 or later on "
+            "every node of the server: upgrade the nodes"
+        )
+    raise ContinueAsNew(invocation.payloads.encode(content) if content else content)
+
+
+def check_is_running(handler: object, key: str | None) -> None:
+    """Checks that a handler, with the key of its object, is the one that this invocation runs."""
+    invocation = current()
+    if handler is not invocation.handler or (key is not None and key != invocation.start.key):
+        raise TypeError(
+            f"{find_user_code()} continues {handler!r} as new, but an invocation can only continue "
+            f"with its own handler and key. Use `send` to start another one"
+        )

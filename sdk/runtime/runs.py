@@ -1,0 +1,56 @@
+"""The identity of a run: its random numbers and awakeables, and how it ends.
+
+A rerun replays commands that earlier runs recorded. Up to the last such command, the code gets the
+random numbers and awakeable ids of the run that recorded it. After that it gets new ones.
+"""
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from perdure.proto import runs
+from perdure.sdk.protocol.commands import CANCEL_SIGNAL
+
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.invocation import Invocation
+
+
+class ContinueAsNew(BaseException):
+    """Unwinds a handler that continues as new. ``content`` is the input of the next run."""
+
+    def __init__(self, content: bytes) -> None:
+        self.content = content
+
+
+def find_continuation(error: BaseException | None) -> ContinueAsNew | None:
+    """Returns the request to continue as new, also if a ``TaskGroup`` has wrapped it."""
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    return error if isinstance(error, ContinueAsNew) else None
+
+
+def enter_part(invocation: "Invocation") -> None:
+    """Adopts the identity of the run to which the next command belongs."""
+    journal, run = invocation.journal, invocation.start.run
+    assert run is not None
+    ahead = (part for part in run.retained if part.last_command > journal.last_command)
+    part = next(ahead, None)
+    identity = part or run
+    invocation.part_seed = identity.seed
+    for purpose, generator in invocation.rngs.items():  # the handler may hold on to them
+        generator.seed(f"{identity.seed} {purpose}")
+    journal.last_signal = max(journal.last_signal, identity.last_awakeable)
+    if part is not None:
+        journal.call_after(part.last_command, lambda: enter_part(invocation))
+
+
+def encode_ending(invocation: "Invocation", received: Counter[int | str]) -> bytes:
+    """Returns what the server needs to know beyond the result. ``received`` counts signals."""
+    continuation = None
+    if invocation.next_declaration is not None:
+        continuation = runs.Continuation(
+            invocation.next_declaration,
+            invocation.journal.last_signal,
+            {name: count for name, count in received.items() if isinstance(name, str)},
+            received[CANCEL_SIGNAL],
+        )
+    return runs.encode(runs.Ending(continuation, invocation.undone))
