@@ -129,6 +129,14 @@ class NeedsCorrection(PauseForPeople):
     """Pauses an invocation that no retry can get further. Waiting clients get an error."""
 
 
+class UndecodablePayload(NeedsCorrection):
+    """The payload codec can't decode a value, for example because its key is missing.
+
+    Clients raise this. In a worker it pauses the invocation, and the handler can't catch it. Its
+    message is stored unencrypted.
+    """
+
+
 class InvocationPaused(RuntimeError):
     """The handler that a client waits for can't go on until people correct and resume it.
 

@@ -78,6 +78,7 @@ FENCES = {
     "botocore": ("node/invoker/aws_lambda.py", "storage/s3_store.py"),
     "zstandard": ("node/invoker/lambda_payload.py",),
     "cryptography": (
+        "sdk/serialization/aes_gcm.py",
         "cluster/transport/certificates.py",
         "node/invoker/request_identity.py",
         "node/bootstrap/own_certificate.py",

@@ -37,6 +37,7 @@ from perdure.sdk.protocol import wire
 from perdure.sdk.runtime import guard
 from perdure.sdk.runtime.failures import describe_error
 from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.serving.replay import Recording
 
@@ -277,14 +278,17 @@ class Durable:
         """Returns what an invocation has published, as its readers see it now."""
         path = f"/perdure/streams/{invocation_id}"
         content = self._do(self._engine.ingress.request("GET", path, b"", {}))
-        messages: list[Any] = msgspec.json.decode(content)
+        messages: list[Any] = msgspec.json.decode(
+            self._services.app.payloads.decode_messages(content)
+        )
         return messages
 
     def find_reasons(self) -> list[str]:
         """Returns why invocations don't go on by themselves."""
         page = self._do(self._read("/perdure/invocations?limit=1000"))
         failures = self._failing_steps + [
-            f"{row['target']} can't go on: {row['last_failure']['message']}"
+            f"{row['target']} can't go on: "
+            + decode_text(row["last_failure"]["message"], self._services.app.payloads.codec)
             for row in page["invocations"]
             if row["status"] in ("backing-off", "paused") and "last_failure" in row
         ]
@@ -360,7 +364,9 @@ class Durable:
 
     async def _open(self, handler: Any) -> None:
         if not self._engine.is_open:
-            await self._engine.open(self._services.connect(handler, self._engine.clock))
+            link = self._services.connect(handler, self._engine.clock)
+            self._engine.payloads = self._services.app.payloads
+            await self._engine.open(link)
             self._engine.link.interruption, self._interruption = self._interruption, None
             for pattern in self._limits:
                 await self._send_limit(pattern)
@@ -390,7 +396,8 @@ class Durable:
         self._open_runs.remove(run)
         path = f"/restate/invocation/{run.id}/output"
         try:
-            run.end(run.decode(await self._engine.ingress.request("GET", path, b"", {})))
+            content = await self._engine.ingress.request("GET", path, b"", {})
+            run.end(run.decode(content and self._engine.ingress.payloads.decode(content)))
         except TerminalError as error:
             run.end(error)
 

@@ -26,6 +26,7 @@ from perdure.node.invoker.journal_replay import read_replay
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.registry.model import OnMaxAttempts
 from perdure.sdk.client.async_client import Client
+from perdure.sdk.runtime.payloads import UNCHANGED
 from perdure.sdk.serving.replay import Recording
 from perdure.server.host_process import HostProcess
 from perdure.storage.memory import MemoryStorage
@@ -66,6 +67,7 @@ class EngineInTest:
         self.has_schedules = False
         self.link: ServiceLink
         self.ingress: Client
+        self.payloads = UNCHANGED  # of the services
         self.admin: Client
         self._node: EmbeddedNode | None = None  # None after a crash, too
         self._is_up = asyncio.Event()
@@ -90,6 +92,7 @@ class EngineInTest:
         )
         await node.start(has_new_services=not self.is_open)
         self.ingress, self.admin = node.connect(Listener.INGRESS), node.connect(Listener.ADMIN)
+        self.ingress.payloads = self.payloads
         self._node = node
         self.is_open = True
         self._is_up.set()

@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Callable
 from contextvars import copy_context
+from copy import copy
 from typing import Any
 from urllib.parse import quote
 
@@ -66,7 +67,8 @@ class ServicesInTest:
         if first is not None and not hasattr(first, "service_name") and not isinstance(first, App):
             self._asgi = AsgiService(first, clock)
         elif isinstance(first, App):
-            self.app = first
+            self.app = copy(first)
+            self.app.services = {**first.services, _helper.service_name: _helper}
         else:
             called = None if handler is None else target_of(handler)[0]
             services = self._chosen or _find_services(called, self._module)

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 
 from perdure.sdk import strict_mode
+from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.propagation import add_context, propagated
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.options import Duration, to_seconds
@@ -14,9 +15,9 @@ from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.awaited import watch_future
 from perdure.sdk.runtime.invocation import Invocation, current, is_in_handler
 from perdure.sdk.runtime.loop import DurableFuture
+from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.results import read_declared, read_result
 from perdure.sdk.serialization.codec_interface import Codec
-from perdure.sdk.serialization.error_codec import to_failure
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.source_location import find_user_code
 
@@ -76,11 +77,16 @@ class Sent(Generic[R]):
     """An invocation that runs beside this one."""
 
     def __init__(
-        self, invocation: Invocation, target: "DurableFuture[str] | str", codec: Codec
+        self,
+        invocation: Invocation,
+        target: "DurableFuture[str] | str",
+        codec: Codec,
+        payloads: Payloads | None = None,
     ) -> None:
         self._invocation = invocation
         self._target = target
         self._codec = codec
+        self._payloads = payloads
 
     def __await__(self) -> Generator[None, None, Self]:
         """Returns this at once: ``send`` of a client needs ``await``, so handlers may write it."""
@@ -98,7 +104,9 @@ class Sent(Generic[R]):
         target = await self.id()
         journal = self._invocation.journal
         completion = journal.next_completion()
-        future = self._invocation.expect(completion, partial(read_result, self._codec))
+        future = self._invocation.expect(
+            completion, partial(read_result, self._codec, payloads=self._payloads)
+        )
         journal.add(commands.attach(completion, target))
         found: R = await future
         return found
@@ -115,7 +123,7 @@ class Sent(Generic[R]):
     async def reject_signal(self, name: str, error: str | TerminalError) -> None:
         """Makes ``signal(name, type)`` in the invocation raise an error."""
         failed = error if isinstance(error, TerminalError) else TerminalError(error)
-        failure = to_failure(failed)
+        failure = self._invocation.payloads.encode_error(failed)
         _record(self._invocation, commands.signal(await self.id(), name, failure))
 
 
@@ -155,6 +163,8 @@ class CallOptions(Generic[P, R]):
         id_completion, completion = journal.next_completion(), journal.next_completion()
         made: Call[R] = Call(invocation, id_completion, completion)
         read = partial(read_declared, made, self._handler, self._handler.signature.result)
+        if invocation.payloads.codec is not None:
+            read = partial(read, payloads=payloads_of(self._handler, invocation.payloads))
         invocation.expect_into(made, read)
         journal.add(commands.call(request, id_completion=id_completion, completion=completion))
         made.place = journal.last_place
@@ -170,7 +180,8 @@ class CallOptions(Generic[P, R]):
             due_ms = invocation.clock.now_ms() + round(self._delay * 1000)
         completion = invocation.journal.next_completion()
         identity = invocation.expect(completion, lambda found: found.content.decode())
-        sent: Sent[R] = Sent(invocation, identity, self._handler.signature.result)
+        payloads = payloads_of(self._handler, invocation.payloads)
+        sent: Sent[R] = Sent(invocation, identity, self._handler.signature.result, payloads)
         invocation.journal.add(commands.send(request, id_completion=completion, due_ms=due_ms))
         return sent
 
@@ -186,13 +197,15 @@ class CallOptions(Generic[P, R]):
                 f"`{handler.name}.function`"
             )
         invocation = current()
-        argument = handler.signature.encode(args, kwargs)
+        argument, headers = handler.signature.encode(args, kwargs), self._headers
+        if invocation.payloads.codec is not None:
+            argument, headers = encode_input(handler, invocation.payloads, argument, headers)
         request = commands.Request(
             handler.service_name,
             handler.name,
             self._key,
-            invocation.payloads.encode(argument) if argument else argument,
-            add_context(self._headers) if propagated else self._headers,
+            argument,
+            add_context(headers) if propagated else headers,
             self._idempotency_key,
             *self._limits,
         )

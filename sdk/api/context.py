@@ -21,7 +21,6 @@ from perdure.sdk.runtime.invocation import Invocation, current
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.results import read_result, read_signal
 from perdure.sdk.serialization.codecs import Use, codec_for
-from perdure.sdk.serialization.error_codec import to_failure
 from perdure.sdk.serialization.untyped import encode_message, encode_untyped
 
 T = TypeVar("T")
@@ -85,7 +84,9 @@ def reject(awakeable_id: str, error: str | Exception) -> None:
     """Makes an awakeable of another invocation raise an error."""
     _check_id(awakeable_id)
     failed = error if isinstance(error, TerminalError) else TerminalError(str(error))
-    current().journal.add(commands.complete_awakeable(awakeable_id, to_failure(failed)))
+    invocation = current()
+    failure = invocation.payloads.encode_error(failed)
+    invocation.journal.add(commands.complete_awakeable(awakeable_id, failure))
 
 
 def _check_id(awakeable_id: str) -> None:
@@ -116,9 +117,9 @@ async def stream(*messages: Any, name: str = "") -> None:
     """
     invocation = current()
     journal = invocation.journal
-    items = b",".join(map(encode_message, messages))
+    items = b",".join(invocation.payloads.encode_message(encode_message(each)) for each in messages)
     place = b',"stream":%b' % encode_message(f"/{name}") if name else b""
-    content = b'{"messages":[%b]%b}' % (items, place)  # for the server, and not for the codec
+    content = b'{"messages":[%b]%b}' % (items, place)  # the server reads this envelope
     request = commands.Request("perdure.Streams", "append", "", content, {}, None)
     id_completion, completion = journal.next_completion(), journal.next_completion()
     made: Call[None] = Call(invocation, id_completion, completion)

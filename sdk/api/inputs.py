@@ -14,7 +14,9 @@ from zlib import crc32
 import msgspec
 
 from perdure.proto.frames import MessageType
-from perdure.sdk.errors import RetryLater, TerminalError
+from perdure.sdk.api.encoded_inputs import decode_input
+from perdure.sdk.errors import RetryLater, TerminalError, UndecodablePayload
+from perdure.sdk.runtime.payloads import refuse
 from perdure.sdk.serialization.codec_interface import BINARY
 from perdure.sdk.serialization.compatibility import (
     check_bytes,
@@ -24,6 +26,7 @@ from perdure.sdk.serialization.compatibility import (
 )
 from perdure.sdk.serialization.json_text import split_object
 from perdure.sdk.serialization.markers import marker_of
+from perdure.sdk.serialization.payloads import ENCRYPTED
 from perdure.sdk.serialization.signature import PLAIN_RULES, Signature, checked
 from perdure.sdk.source_location import describe_function
 
@@ -34,6 +37,7 @@ if TYPE_CHECKING:
 METADATA = "perdure.input"
 """The server keeps this field of a handler's metadata with the time in which it was declared."""
 _PAUSE_S_MAX = 60
+_NO_CODEC = "the input is encrypted, and this worker has no key: pass an AesGcmCodec to its App"
 _PLAIN = f":{crc32(msgspec.json.encode(PLAIN_RULES)):08x}"
 """Ends the declaration of a single argument of type ``bytes``, whose payload is no JSON."""
 
@@ -63,13 +67,15 @@ def read_input(handler: "Handler[..., Any]", invocation: "Invocation") -> dict[s
         UnreadableInput: the handler has accepted it, before its code was changed.
     """
     signature, content = handler.signature, invocation.journal.input
-    payload = invocation.payloads.decode(content) if content else content
+    payload = content if invocation.payloads.codec is None else decode_input(invocation)
     declared = invocation.start.declared_input
     try:
         if not declared or _is_same(declared, declared_by(handler)):
             return signature.complete(signature.decode(payload))
         return signature.complete(_read_former(signature, declared, payload))
     except TerminalError as failure:
+        if payload.startswith(ENCRYPTED):
+            refuse(UndecodablePayload(_NO_CODEC))
         is_present = declared is None or _is_same(declared, declared_by(handler))
         if _has_begun(invocation) or not is_present:
             raise _unreadable(handler, invocation, failure) from failure

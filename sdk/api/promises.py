@@ -14,7 +14,6 @@ from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.results import read_result
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import codec_for
-from perdure.sdk.serialization.error_codec import to_failure
 from perdure.sdk.source_location import find_user_code
 
 if TYPE_CHECKING:
@@ -67,7 +66,7 @@ class Promise(Generic[T]):
     def reject(self, error: str | TerminalError) -> "DurableFuture[None]":
         """Makes the promise raise an error where it is awaited."""
         failed = error if isinstance(error, TerminalError) else TerminalError(error)
-        return self._complete(to_failure(failed))
+        return self._complete(current().payloads.encode_error(failed))
 
     def _ask(self, make: Any, codec: Codec) -> "DurableFuture[Any]":
         invocation = current()

@@ -41,6 +41,7 @@ from perdure.sdk.errors import (
     RetryLater,
     StepFailed,
     TerminalError,
+    UndecodablePayload,
 )
 from perdure.sdk.options import to_seconds
 from perdure.sdk.own_log import log as _log
@@ -56,7 +57,7 @@ from perdure.sdk.runtime.causes import (
     name_error,
     without_results,
 )
-from perdure.sdk.runtime.failures import CommandPlace, describe_error, log_fault
+from perdure.sdk.runtime.failures import CommandPlace, describe_error, encode_description, log_fault
 from perdure.sdk.runtime.invocation import Invocation
 from perdure.sdk.runtime.live_steps import KeptResult, LiveSteps
 from perdure.sdk.runtime.loop import DurableFuture, HandlerExecutor
@@ -65,7 +66,6 @@ from perdure.sdk.runtime.stream_address import StepPieces, step_pieces
 from perdure.sdk.runtime.threads import are_computing
 from perdure.sdk.serialization.codec_interface import ONE_TYPE, Ambiguous, Codec
 from perdure.sdk.serialization.copies import copy_call, find_change
-from perdure.sdk.serialization.error_codec import to_failure
 from perdure.sdk.serialization.signature import advise
 from perdure.sdk.source_location import describe_function
 
@@ -152,7 +152,7 @@ class StepExecution:
         self._context = copy_context()  # of the handler
         # A stream outlives its run, and a later run must not replace the pieces of an earlier one.
         number = self.completion if start.run is None else start.run.number << 32 | self.completion
-        self._pieces = StepPieces(number, invocation.steps.streams)
+        self._pieces = StepPieces(number, invocation.steps.streams, invocation.payloads)
         self._task: asyncio.Task[None] | None = None
         self.outcome: bytes | Failure | None = None
         self._early: Callable[[], Any] | None = None  # returns what the function already has
@@ -198,7 +198,11 @@ class StepExecution:
             return
         live.steps[self.completion], self._live = self, live
         if (recorded := invocation.steps.progress.get(self.completion)) is not None:
-            self.progress = invocation.payloads.decode(recorded.value)
+            try:
+                self.progress = invocation.payloads.decode(recorded.value)
+            except UndecodablePayload as error:
+                loop.call_soon(self._fail_attempt, error, None)
+                return
         if self._has_copies:
             self._copy_arguments()
         is_quick = self._step.is_quick and not tracing.is_used() and not around_steps
@@ -375,7 +379,7 @@ class StepExecution:
             tries += crash.attempts
             if self._fails_by_crashing and retry.tries is not None and tries >= retry.tries:
                 text = f"step {self.name} failed {tries} times: its process {crash.cause}"
-                return to_failure(StepFailed(text))
+                return self._invocation.payloads.encode_error(StepFailed(text))
         while True:
             tries += 1
             raised: BaseException | None = None
@@ -395,7 +399,7 @@ class StepExecution:
                 cause = self._pause_if_in_doubt(caught, is_last)
                 result = find_result(cause, options.final, is_replayed=False)
                 if result is not None:
-                    return to_failure(result)
+                    return self._invocation.payloads.encode_error(result)
                 error = without_results(cause, options.final, is_replayed=False)
                 fault = find_fault(error)
                 if retry.is_mistake(fault) and (is_last or tries >= TRIES_OF_MISTAKES):
@@ -405,7 +409,7 @@ class StepExecution:
                 log_fault(subject, error, is_passing=tries == 1 and not is_last, is_last=is_last)
                 if is_last:
                     text = f"step {self.name} failed {tries} times: {name_error(fault)}"
-                    return to_failure(StepFailed(text))
+                    return self._invocation.payloads.encode_error(StepFailed(text))
                 delay_s = fault.seconds if isinstance(fault, RetryLater) else retry.delay(tries)
                 is_for_server = delay_s * 1000 > STEP_WAIT_MS or isinstance(fault, PauseForPeople)
                 if is_for_server and self._invocation.steps.is_single:
@@ -460,7 +464,8 @@ class StepExecution:
         """Tells the server about retries that it would otherwise never see."""
         now_ms = self._invocation.clock.now_ms()
         if tries >= PERSISTENT_FAILURES and now_ms - self._failure_at_ms >= STEP_FAILURE_REPORT_MS:
-            message = describe_error(error)[:STEP_FAILURE_CHARACTERS_MAX]
+            payloads = self._invocation.payloads
+            message = encode_description(error, payloads, STEP_FAILURE_CHARACTERS_MAX)
             self.failure = StepFailure(self.name, tries, message.encode(errors="replace").decode())
             self._failure_at_ms = now_ms
             self._invocation.report_steps()

@@ -27,6 +27,7 @@ from perdure.sdk.api.stream_requests import StreamClosed as StreamClosed
 from perdure.sdk.api.stream_requests import StreamRequests
 from perdure.sdk.errors import OutsideHandler, OutsideStep
 from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.payloads import UNCHANGED
 from perdure.sdk.runtime.stream_address import HEADER, step_pieces
 from perdure.sdk.runtime.stream_channel import StreamChannel
 from perdure.sdk.serialization.untyped import encode_message
@@ -86,6 +87,7 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
         opened = StreamWriter(writer, pieces.find_address, pieces.find_channel)
     else:
         opened = _WriterInThread(writer, pieces.find_address, pieces.find_channel, home)
+    opened._payloads = pieces.payloads
     pieces.writers.append(opened)
     return opened
 
@@ -134,6 +136,7 @@ class StreamWriter:
         self._writer = writer
         self._find_address = find_address
         self._find_channel = find_channel
+        self._payloads = UNCHANGED
         self._new: list[bytes] = []
         self._unsent: deque[_Batch] = deque()
         self._sent: deque[_Batch] = deque()  # through the channel, and not confirmed
@@ -181,6 +184,8 @@ class StreamWriter:
             Unreachable: the server doesn't answer.
         """
         data = encode_message(message)
+        if self._payloads.covers_text:
+            data = self._payloads.encode_message(data)
         self._check()
         self._new.append(data)
         self._unstored_bytes += len(data)

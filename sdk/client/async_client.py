@@ -16,16 +16,17 @@ from perdure.core.limits import CLIENT_TIMEOUT_MS, CLIENT_UPLOAD_BYTES_PER_SECON
 from perdure.proto.automatic_keys import BUCKETS_HEADER, decode_buckets, make_key
 from perdure.sdk.api.calls import handler_of, target_of
 from perdure.sdk.api.current_step import awaiting_invocation
+from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.propagation import add_context, propagated
 from perdure.sdk.client.started import ENCODED
 from perdure.sdk.client.started import Started as Started
-from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, Unreachable
+from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, TerminalError, Unreachable
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime import tracing
+from perdure.sdk.runtime.payloads import Payloads, payloads_for
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
-from perdure.sdk.serialization.error_codec import from_failure
-from perdure.sdk.serialization.payloads import PayloadCodec, Unchanged
+from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.web.codec_interface import Headers
 from perdure.web.codec_selection import make_client_codec
@@ -92,7 +93,7 @@ class Client:
         self._http = http
         self._response_count = 0
         self._buckets: dict[str, int] = {}  # by service: those that the server has advised
-        self.payloads = codec or Unchanged()
+        self.payloads = payloads_for(codec)
 
     async def __aenter__(self) -> Self:
         return self
@@ -162,6 +163,7 @@ class Client:
     async def reject(self, awakeable_id: str, message: str) -> None:
         """Makes a handler that waits for an awakeable get a ``TerminalError``."""
         path = f"/restate/awakeables/{quote(awakeable_id, safe='')}/reject"
+        message = self.payloads.encode_error(TerminalError(message)).message
         await self.request("POST", path, message.encode(), {"content-type": "text/plain"})
 
     async def request(
@@ -221,7 +223,7 @@ class Client:
                 share, has_timed_out = 1 - share, True
                 continue
             try:
-                return _checked(response)
+                return _checked(response, self.payloads)
             except Unreachable:
                 if tries == _TRIES or not (may_repeat or _is_unused(response)):
                     raise
@@ -278,6 +280,8 @@ class ClientCall:
         with awaiting_invocation():
             codec, content = await self._request(handler, args, kwargs, is_send=False)
         payloads = self._client.payloads
+        if payloads.codec is not None:
+            payloads = payloads_of(handler_of(handler), payloads)
         found: R = codec.decode(payloads.decode(content) if content else content)
         return found
 
@@ -312,7 +316,9 @@ class ClientCall:
         body = signature.encode(args, kwargs)
         if body:
             headers["content-type"] = signature.content_type or BINARY
-            body = self._client.payloads.encode(body)
+            if self._client.payloads.codec is not None:
+                body, extended = encode_input(handler, self._client.payloads, body, headers)
+                headers = dict(extended)
         wait_s = 0 if is_send else None
         response = await self._client.fetch("POST", path, body, headers, wait_s=wait_s)
         for name, value in response.headers:
@@ -329,7 +335,7 @@ def _is_unused(response: WholeResponse | StreamFailure) -> bool:
     return headers.get(_ERROR_SOURCE) == b"ingress" and b"x-restate-id" not in headers
 
 
-def _checked(response: WholeResponse | StreamFailure) -> WholeResponse:
+def _checked(response: WholeResponse | StreamFailure, payloads: Payloads) -> WholeResponse:
     """Returns a response, or raises the error that it stands for."""
     if isinstance(response, StreamFailure):
         raise Unreachable(response.message)
@@ -344,7 +350,7 @@ def _checked(response: WholeResponse | StreamFailure) -> WholeResponse:
         raise InvocationPaused(failure.message, invocation_id)
     if response.status in _REFUSED and source != b"invocation":
         raise AccessRefused(failure.message, code=failure.code)
-    raise from_failure(failure)
+    raise payloads.decode_error(failure)
 
 
 def _failure_in(status: int, content: bytes) -> Failure:

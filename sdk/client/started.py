@@ -10,7 +10,6 @@ from perdure.core.limits import STREAM_POLL_MS
 from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.errors import Failure, TerminalError
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
-from perdure.sdk.serialization.error_codec import from_failure
 from perdure.sdk.serialization.untyped import encode_untyped
 
 if TYPE_CHECKING:
@@ -91,7 +90,7 @@ class Started(msgspec.Struct, Generic[R], frozen=True, dict=True):
         if found.error is None:
             return Status(found.stage)
         failure = Failure(found.error.code, found.error.message, found.error.metadata)
-        return Status(found.stage, from_failure(failure))
+        return Status(found.stage, client.payloads.decode_error(failure))
 
     async def cancel(self) -> None:
         """Cancels the invocation: its handler may clean up, and gets a ``CancelledError``."""
@@ -105,6 +104,8 @@ class Started(msgspec.Struct, Generic[R], frozen=True, dict=True):
 
     async def reject(self, name: str, message: str) -> None:
         """Makes ``signal(name, type)`` in the handler raise a ``TerminalError``."""
+        client, _ = self._origin
+        message = client.payloads.encode_error(TerminalError(message)).message
         await self._post(f"signals/{quote(name, safe='')}/reject", message.encode(), _TEXT)
 
     async def stream(self, name: str = "") -> AsyncIterator[Any]:
@@ -165,7 +166,7 @@ class Started(msgspec.Struct, Generic[R], frozen=True, dict=True):
         fields = {key.decode(): value.decode("latin-1") for key, value in response.headers}
         rewound = fields.get("x-perdure-rewind")
         return _Part(
-            response.body,
+            client.payloads.decode_messages(response.body),
             int(rewound) if rewound is not None else None,
             fields["stream-next-offset"],
             "stream-closed" in fields,

@@ -6,10 +6,17 @@ import traceback
 from typing import NamedTuple
 
 from perdure.core.limits import FAULTS_NOTED_MAX
-from perdure.sdk.errors import NeedsCorrection, PauseForPeople, RetryLater, text_of
+from perdure.sdk.errors import (
+    NeedsCorrection,
+    PauseForPeople,
+    RetryLater,
+    UndecodablePayload,
+    text_of,
+)
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime.causes import find_fault, find_root, name_error
+from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.source_location import find_last_line, find_raising_line, skip_to_users
 
 MISMATCH, PROTOCOL_VIOLATION, FAILED = 570, 571, 500
@@ -38,7 +45,10 @@ def encode_fault(code: int, message: str, delay_ms: int | None = None) -> bytes:
 
 
 def encode_error(
-    error: BaseException, delay_s: float | None = None, command: CommandPlace | None = None
+    error: BaseException,
+    payloads: Payloads,
+    delay_s: float | None = None,
+    command: CommandPlace | None = None,
 ) -> bytes:
     """Returns the message for an exception. It names the line of the user's code.
 
@@ -47,8 +57,8 @@ def encode_error(
     fault = find_fault(error)
     if isinstance(fault, RetryLater):
         delay_s = fault.seconds
-    message = describe_error(error)
-    stack = "".join(traceback.format_exception(error))
+    message = encode_description(error, payloads)
+    stack = payloads.encode_text("".join(traceback.format_exception(error)), "stack trace")
     delay_ms = None if delay_s is None else max(round(delay_s * 1000), 0)
     code = NEEDS_CORRECTION if isinstance(fault, NeedsCorrection) else FAILED
     payload = encode_fault(code, message, delay_ms) + wire.error_text(3, stack)
@@ -58,6 +68,17 @@ def encode_error(
     if isinstance(fault, PauseForPeople):
         payload += wire.number(9, _PAUSE)
     return payload
+
+
+def encode_description(
+    error: BaseException, payloads: Payloads, characters_max: int | None = None
+) -> str:
+    """Returns an error's message for the server. A codec leaves its class and line readable."""
+    fault, message = find_fault(error), describe_error(error)[:characters_max]
+    if not payloads.covers_text or isinstance(fault, UndecodablePayload):
+        return message
+    place = find_raising_line(fault) or find_raising_line(error)
+    return payloads.encode_text(message, f"{type(fault).__name__}{place and f' at {place}'}")
 
 
 def log_fault(

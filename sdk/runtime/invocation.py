@@ -7,7 +7,7 @@ from contextvars import Context
 from functools import partial
 from math import inf
 from random import Random
-from typing import Any
+from typing import Any, NoReturn
 
 from perdure.core.clock import Clock
 from perdure.core.limits import LONG_TIMER_MS, STEP_LASTING_MS, STEP_PROGRESS_MS, THREAD_WAIT_MS
@@ -38,18 +38,16 @@ from perdure.sdk.runtime.failures import (
 )
 from perdure.sdk.runtime.live_steps import LiveStep, LiveSteps, Registry, make_report
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
+from perdure.sdk.runtime.payloads import UNCHANGED, Payloads
 from perdure.sdk.runtime.runs import encode_ending, enter_part
 from perdure.sdk.runtime.slots import HandlerSlots
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.runtime.waiting import Condition, encode_suspension, find_condition
-from perdure.sdk.serialization.error_codec import to_failure
-from perdure.sdk.serialization.payloads import PayloadCodec, Unchanged
 from perdure.sdk.source_location import find_raising_line
 
 Read = Callable[[Notification], Any]
 """Returns the result in a notification, or raises the failure."""
 
-_UNCHANGED = Unchanged()
 _OUTDATED = StepReport(since_ms=-1)
 """Differs from every report. What the server has is about an earlier attempt."""
 
@@ -78,7 +76,7 @@ class Invocation:
         version: int,
         output: Output,
         clock: Clock,
-        payloads: PayloadCodec = _UNCHANGED,
+        payloads: Payloads = UNCHANGED,
         live_steps: Registry | None = None,
     ) -> None:
         """``live_steps``: all steps running in this process, including from earlier attempts."""
@@ -202,7 +200,7 @@ class Invocation:
             self._postponed.append(partial(self.fail_step, completion, error, delay_s, command))
             return
         if self.steps.fail(completion):
-            self._fail(encode_error(error, delay_s, command))
+            self._fail(encode_error(error, self.payloads, delay_s, command))
             self._flush()
 
     def resume(self) -> None:
@@ -210,6 +208,8 @@ class Invocation:
         self.loop.is_paused = False
         if self.is_over:
             self._unwind()
+            if self.fault is not None:  # the thread has called `abort`
+                self._flush()
         else:
             self.drive()
         while self._postponed and not self.loop.is_paused:
@@ -300,6 +300,16 @@ class Invocation:
         """Ends the task if the attempt is over. Every durable operation begins with this."""
         if self.is_over:
             raise AttemptOver
+
+    def abort(self, error: Exception) -> NoReturn:
+        """Fails the attempt from within the handler, which can't record anything after this."""
+        if not self.is_over:
+            self.fault = error
+            if self.runs_steps:
+                log_fault(self.start.name, error)
+            self._add_report(is_failing=True)
+            self.journal.end(MessageType.ERROR, encode_error(error, self.payloads))
+        raise AttemptOver
 
     def hold_live_steps(self) -> LiveSteps:
         """Returns the invocation's live steps, and makes this attempt responsible for them."""
@@ -422,7 +432,12 @@ class Invocation:
         except JournalMismatch as mismatch:
             if self.runs_steps:
                 log_fault(self.start.name, mismatch)
-            self._fail(encode_fault(MISMATCH, str(mismatch)))
+            message = str(mismatch)
+            if mismatch is not self.journal.mismatch:  # it is about a value, and may quote it
+                message = self.payloads.encode_text(message, "JournalMismatch")
+            self._fail(encode_fault(MISMATCH, message))
+        except AttemptOver:  # see `abort`
+            self._unwind()
         except Exception as error:  # bulkhead: state that can't be encoded
             self.fault = error
         finally:
@@ -430,7 +445,7 @@ class Invocation:
         if self.fault is not None and not self.is_over:
             if self.runs_steps:
                 log_fault(self.start.name, self.fault)
-            self._fail(encode_error(self.fault))
+            self._fail(encode_error(self.fault, self.payloads))
         if not self.journal.is_ended:
             if self.loop.is_paused:
                 return
@@ -510,6 +525,8 @@ class Invocation:
             loop.run_until_idle()
             if loop.is_paused or loop.is_held:
                 return
+            if self.fault is not None:
+                raise AttemptOver
             if self.journal.mismatch is not None:
                 raise self.journal.mismatch
             for check in self.on_idle:
@@ -564,7 +581,7 @@ class Invocation:
             warn_of_unawaited(self.loop, is_replay=not self.runs_steps)
             result = task.result()
         elif isinstance(failure, TerminalError):
-            result = to_failure(failure)
+            result = self.payloads.encode_error(failure)
         elif isinstance(failure, JournalMismatch):
             raise failure
         else:

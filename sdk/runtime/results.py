@@ -9,8 +9,8 @@ from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.wire import FAILURE, INVOCATION_ID, VALUE
 from perdure.sdk.runtime.invocation import running_invocation
 from perdure.sdk.runtime.loop import DurableFuture
+from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.codec_interface import Codec
-from perdure.sdk.serialization.error_codec import from_failure
 from perdure.sdk.source_location import describe_function
 
 
@@ -23,13 +23,16 @@ class _Source(Protocol):
     def function(self) -> Callable[..., Any]: ...
 
 
-def read_result(codec: Codec, notification: Notification) -> Any:
-    """Returns the value, or raises the failure that another handler or a step ended with."""
+def read_result(codec: Codec, notification: Notification, payloads: Payloads | None = None) -> Any:
+    """Returns the value, or raises the failure that another handler or a step ended with.
+
+    ``payloads``: how a value is encoded, if not as the invocation's own.
+    """
     if notification.kind == VALUE:
         content = wire.read_value(notification.content)
-        return codec.decode(running_invocation().payloads.decode(content))
+        return codec.decode((payloads or running_invocation().payloads).decode(content))
     if notification.kind == FAILURE:
-        raise from_failure(wire.read_failure(notification.content))
+        raise running_invocation().payloads.decode_error(wire.read_failure(notification.content))
     return notification.content.decode() if notification.kind == INVOCATION_ID else None
 
 
@@ -46,7 +49,11 @@ def read_signal(codec: Codec, name: str, notification: Notification) -> Any:
 
 
 def read_declared(
-    future: DurableFuture[Any], source: _Source, codec: Codec, found: Notification
+    future: DurableFuture[Any],
+    source: _Source,
+    codec: Codec,
+    found: Notification,
+    payloads: Payloads | None = None,
 ) -> Any:
     """Returns the same for a step or handler, whose declared type may be newer than the result.
 
@@ -54,7 +61,7 @@ def read_declared(
         JournalMismatch: the type can't read it. A handler can't catch that and do something else.
     """
     try:
-        return read_result(codec, found)
+        return read_result(codec, found, payloads)
     except ValueError as error:
         lines = [
             f"{source.name} returned something else than it declares now.",

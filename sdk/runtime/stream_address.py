@@ -3,6 +3,7 @@
 from contextvars import ContextVar
 from typing import Protocol
 
+from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.stream_channel import AttemptStreams, StreamChannel
 from perdure.web.in_process import InProcessServer
 
@@ -27,9 +28,10 @@ class StepPieces:
     the step outlives its attempt, and the next one takes it over.
     """
 
-    def __init__(self, step: int, streams: AttemptStreams) -> None:
+    def __init__(self, step: int, streams: AttemptStreams, payloads: Payloads) -> None:
         """``step``: the number of the call in the journal."""
         self.streams = streams
+        self.payloads = payloads
         self._step = step
         self._tries = 0
         self._used: dict[str, int] = {}

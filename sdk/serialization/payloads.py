@@ -1,12 +1,28 @@
-"""A codec for all payloads that leave the process, such as an encryption."""
+"""Payload codecs, such as encryption, and the form of encoded values where only text is allowed.
 
+Errors and stream messages must be text. There, an encoded value is stored as a token such as
+``[encoded ValueError at shop.py:12: BASE64]``. The label before the colon is for people.
+"""
+
+import re
+from base64 import b64decode, b64encode
 from typing import Protocol
+
+ENCRYPTED = b"\xffPE1"
+"""Begins every payload of ``AesGcmCodec``. No UTF-8 text begins like this."""
+
+TOKEN = re.compile(r"\[encoded [^\[\]]{1,200}: ([A-Za-z0-9+/=]*)\]")
+_NOT_IN_LABEL = re.compile(r"[^\w ./:<>-]", re.ASCII)
 
 
 class PayloadCodec(Protocol):
-    """Turns the bytes of every argument, result and state into others, and back.
+    """Transforms payloads before they leave the process, for example to encrypt them.
 
-    The server stores and shows what ``encode`` returns. Clients must use the same codec.
+    The server stores what ``encode`` returns. Workers and clients must use the same codec.
+
+    A codec covers arguments, results, state, signals, promises and progress. If it has the
+    attribute ``full_coverage = True``, it also covers errors and streams, and any exception in
+    ``decode`` pauses the invocation.
     """
 
     def encode(self, content: bytes) -> bytes: ...
@@ -14,11 +30,27 @@ class PayloadCodec(Protocol):
     def decode(self, content: bytes) -> bytes: ...
 
 
-class Unchanged:
-    """Leaves payloads as they are."""
+def decode_text(text: str, codec: PayloadCodec | None) -> str:
+    """Decodes an error message, stack trace or stream message that was read from the server.
 
-    def encode(self, content: bytes) -> bytes:
-        return content
+        reason = decode_text(event["data"]["failure"]["message"], codec)
 
-    def decode(self, content: bytes) -> bytes:
-        return content
+    Clients and handlers do this automatically. Use it for text from a hook's event, the admin API
+    or SQL. A stream message decodes to JSON text. Anything that the codec can't decode is returned
+    unchanged.
+    """
+    if codec is None:
+        return text
+
+    def decode(token: re.Match[str]) -> str:
+        try:
+            return codec.decode(b64decode(token[1])).decode(errors="replace")
+        except Exception:  # bulkhead: one unreadable message must not break a whole listing
+            return token[0]
+
+    return TOKEN.sub(decode, text)
+
+
+def make_token(label: str, encoded: bytes) -> str:
+    """Returns an encoded value as text. It needs no escaping in JSON."""
+    return f"[encoded {_NOT_IN_LABEL.sub('_', label)[:200]}: {b64encode(encoded).decode()}]"

@@ -8,11 +8,13 @@ from typing import Any
 
 from perdure.core.clock import Clock
 from perdure.sdk.api.handlers import Handler, ServiceLike, declared
+from perdure.sdk.own_log import log
 from perdure.sdk.protocol.output import Output
 from perdure.sdk.runtime.invocation import Invocation
 from perdure.sdk.runtime.live_steps import Registry
+from perdure.sdk.runtime.payloads import payloads_for
 from perdure.sdk.runtime.slots import Slots
-from perdure.sdk.serialization.payloads import PayloadCodec, Unchanged
+from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serving.asgi import AsgiAdapter
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.sdk.serving.identity import RequestVerifier
@@ -27,7 +29,8 @@ class App:
     """Services and objects that are served together.
 
     Without arguments: all that the program declares. ``identity_keys``: only requests of servers
-    with one of these public keys are answered. ``codec`` encodes all payloads.
+    with one of these public keys are answered. ``codec`` encodes payloads, for example to encrypt
+    them: see ``AesGcmCodec`` and ``PayloadCodec``.
     """
 
     def __init__(
@@ -38,7 +41,13 @@ class App:
     ) -> None:
         self.project = ""  # tells apart programs with the same name: the Django project
         self.has_blocking_requests = False  # its async steps may block until the server responds
-        self.payloads = codec or Unchanged()
+        self.payloads = payloads_for(codec)
+        if codec not in (None, self.payloads) and not hasattr(codec, "full_coverage"):
+            log.warning(
+                "the codec %s leaves errors and streams in plain text. Set its attribute "
+                "full_coverage to True to encode them, or to False to silence this warning",
+                type(codec).__name__,
+            )
         self.live_steps: Registry = {}
         found: list[ServiceLike] = list(services) or list(declared)
         for each in found:
@@ -65,7 +74,7 @@ class App:
     @property
     def encodes_payloads(self) -> bool:
         """Returns whether the application has a codec of its own for payloads."""
-        return not isinstance(self.payloads, Unchanged)
+        return self.payloads.codec is not None
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         """Serves the application in an ASGI server: ``uvicorn shop:app``."""

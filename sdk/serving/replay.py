@@ -13,11 +13,13 @@ from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.proto.frames import FrameReader, MessageType
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.inputs import UnreadableInput, read_input
-from perdure.sdk.errors import TerminalError
+from perdure.sdk.errors import TerminalError, UndecodablePayload
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.commands import describe, read_output_failure
+from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.failures import MISMATCH
 from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
 
@@ -130,6 +132,10 @@ def _input_fault(
     except kinds as error:
         reason = error.__cause__ if isinstance(error, UnreadableInput) else error
         return f"  recorded #0  the input\n  now          {handler.name} refuses it: {reason}"
+    except TerminalError:
+        pass  # the caller's mistake, which fails the invocation with any code
+    except Exception as error:  # bulkhead: the codec is the program's code
+        return f"  recorded #0  the input\n  now          it can't be decoded: {name_error(error)}"
     return ""
 
 
@@ -140,10 +146,13 @@ def _fault(invocation: Invocation, sent: bytes, known: str) -> str:
     if ended is None:
         return ""
     found = dict(wire.fields(ended.payload))
-    message = found.get(2, b"").decode()
+    codec = invocation.payloads.codec
+    message, known = decode_text(found.get(2, b"").decode(), codec), decode_text(known, codec)
     if found[1] == MISMATCH:
         return "\n".join(line for line in message.splitlines() if line.startswith(" "))
     error = invocation.fault
+    if isinstance(error, UndecodablePayload):
+        return f"  now          {message}"
     if known and message == known:
         return ""
     if error is None or 8 in found or 9 in found:  # a later retry, or a pause, is no mistake

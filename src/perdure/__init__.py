@@ -71,10 +71,14 @@ if TYPE_CHECKING:
     from perdure.sdk.errors import RetryLater as RetryLater
     from perdure.sdk.errors import StepFailed as StepFailed
     from perdure.sdk.errors import TerminalError as TerminalError
+    from perdure.sdk.errors import UndecodablePayload as UndecodablePayload
     from perdure.sdk.errors import Unreachable as Unreachable
     from perdure.sdk.retries import Retry as Retry
     from perdure.sdk.runtime.logs import logger as logger
+    from perdure.sdk.serialization.aes_gcm import AesGcmCodec as AesGcmCodec
     from perdure.sdk.serialization.custom_types import register_type as register_type
+    from perdure.sdk.serialization.payloads import PayloadCodec as PayloadCodec
+    from perdure.sdk.serialization.payloads import decode_text as decode_text
     from perdure.sdk.serving.app import App as App
     from perdure.sdk.serving.aws_lambda import aws_lambda as aws_lambda
     from perdure.sdk.serving.web_application import connected as connected
@@ -107,10 +111,12 @@ _MODULES = {
     "sdk.client.step_pruning": "prune_step_table",
     "sdk.client.sync_client": "SyncClient",
     "sdk.errors": "AccessRefused InvocationPaused OutsideHandler OutsideStep PauseForPeople "
-    "RetryLater StepFailed TerminalError Unreachable",
+    "RetryLater StepFailed TerminalError UndecodablePayload Unreachable",
     "sdk.retries": "Retry",
     "sdk.runtime.logs": "logger",
+    "sdk.serialization.aes_gcm": "AesGcmCodec",
     "sdk.serialization.custom_types": "register_type",
+    "sdk.serialization.payloads": "PayloadCodec decode_text",
     "sdk.serving.app": "App",
     "sdk.serving.aws_lambda": "aws_lambda",
     "sdk.serving.web_application": "connected lifespan",

@@ -25,6 +25,7 @@ from tests.test_package import build, copy_checkout
 INSTALLATIONS = {
     "": (),
     "fast": ("uvloop", "perdure.web.zttp_http1", "perdure.web.zttp_http2"),
+    "encryption": ("perdure.sdk.serialization.aes_gcm", "cryptography.hazmat.primitives.ciphers"),
     "identity": ("jwt", "cryptography.hazmat.primitives.asymmetric.ed25519"),
     "google-adk": ("perdure.ai.google_adk",),
     "langchain": ("perdure.ai.langgraph", "langchain.agents"),

@@ -38,6 +38,7 @@ from perdure.django.execution import (
 )
 from perdure.django.json_values import check_size, to_json_value
 from perdure.django.lookup import find_task
+from perdure.django.payloads import find_payloads
 from perdure.django.tasks_api import (
     BaseTaskBackend,
     InvalidTask,
@@ -52,12 +53,14 @@ from perdure.sdk.client.async_client import TIMEOUT_S
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.codecs import codec_for
 
 _OPTIONS: dict[str, tuple[type[Any], ...]] = {
     "url": (str,),
     "admin_url": (str,),
     "token": (str, type(None)),
+    "codec": (str, type(None)),
     "timeout": (float, int),
     "tries": (int,),
     "database": (str,),
@@ -191,7 +194,8 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
                 "because its commit can't be detected. Use transaction.atomic(), or the outbox."
             )
         elif (step := find_step_connection()) is not None:
-            stored = codec_for(outbox.Entry).encode(entry).decode()
+            content = codec_for(outbox.Entry).encode(entry)
+            stored = find_payloads().encode_json(content, "task").decode()
             deliver = partial(self._deliver, entry, result, is_robust=True)
             after_commit([step], PendingTask(result.id, stored, deliver))
         else:
@@ -245,7 +249,8 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         return results.decode(stored.input, outbox.Entry)
 
     def _connect(self, url: str) -> SyncClient:
-        return _client(url, self.options.get("token"), self.options.get("timeout", TIMEOUT_S))
+        timeout_s = self.options.get("timeout", TIMEOUT_S)
+        return _client(url, self.options.get("token"), timeout_s, find_payloads())
 
 
 def find_outboxes() -> list[Backend]:
@@ -303,9 +308,9 @@ def _make_entry(task: Any, args: Any, kwargs: Any) -> outbox.Entry:
 
 
 @cache
-def _client(url: str, token: str | None, timeout_s: float) -> SyncClient:
+def _client(url: str, token: str | None, timeout_s: float, payloads: Payloads) -> SyncClient:
     """Returns the client that all threads of this process share."""
-    return SyncClient(url, token=token, timeout=timeout_s)
+    return SyncClient(url, token=token, timeout=timeout_s, codec=payloads)
 
 
 def _find_problem(option: str, value: Any) -> tuple[str, str | None]:

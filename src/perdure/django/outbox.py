@@ -15,6 +15,7 @@ from django.db import Error, connections
 from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import format_invocation_id
 from perdure.django.execution import Enqueued, call_options, service_of
+from perdure.django.payloads import find_payloads
 from perdure.sdk.api.context import now
 from perdure.sdk.api.handlers import Workflow, handler
 
@@ -70,8 +71,9 @@ def write(database: str, id: str, entry: Entry) -> None:
     table = _table(database)
     statement = f"insert into {table} (handler, key, input, headers) values (%s, %s, %s, %s)"
     headers = msgspec.json.encode(entry.context).decode() if entry.context else None
+    content = find_payloads().encode_json(msgspec.json.encode(entry), "task")
     with connections[database].cursor() as cursor:
-        cursor.execute(statement, [HANDLER, id, msgspec.json.encode(entry).decode(), headers])
+        cursor.execute(statement, [HANDLER, id, content.decode(), headers])
 
 
 def find(database: str, id: str) -> Entry | None:
@@ -80,7 +82,9 @@ def find(database: str, id: str) -> Entry | None:
     with connections[database].cursor() as cursor:
         cursor.execute(statement, [HANDLER, id])
         row = cursor.fetchone()
-    return msgspec.json.decode(row[0], type=Entry) if row else None
+    if not row:
+        return None
+    return msgspec.json.decode(find_payloads().decode_json(row[0].encode()) or row[0], type=Entry)
 
 
 def find_schema(database: str) -> str | None:

@@ -11,6 +11,7 @@ from django.utils import timezone
 from perdure.django.execution import DjangoTask, Enqueued, Outcome, TaskFailed, make_result
 from perdure.django.failures import class_path, read_failed_attempt
 from perdure.django.lookup import restore_task
+from perdure.django.payloads import find_payloads
 from perdure.django.tasks_api import TaskError, TaskResultDoesNotExist, TaskResultStatus, set_fields
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import TerminalError
@@ -39,7 +40,8 @@ def fetch(admin: SyncClient, id: str) -> Stored | None:
 
 def decode(content: bytes, kind: type[T]) -> T:
     """Decodes a payload as a handler would. Unlike msgspec, that accepts NaN."""
-    found: T = codec_for(kind).decode(content)
+    payloads = find_payloads()
+    found: T = codec_for(kind).decode(payloads.decode_json(content) or payloads.decode(content))
     return found
 
 
@@ -57,8 +59,11 @@ def read_result(id: str, stored: Stored, ingress: SyncClient, backend: str) -> A
     except ValueError as error:
         raise TaskResultDoesNotExist(id) from error
     result = make_result(details["key"], id, call)
+    decode_text = find_payloads().decode_text
     for event in details.get("events", ()):
-        if failed := read_failed_attempt(event.get("failure", {})):
+        failure = event.get("failure", {})
+        texts = {name: decode_text(failure.get(name, "")) for name in ("message", "stacktrace")}
+        if failed := read_failed_attempt(texts):
             result.worker_ids.append(failed.worker)
             result.errors.append(failed.error)
             set_fields(result, last_attempted_at=_as_moment(event["at"]))

@@ -1,0 +1,158 @@
+"""Applies a program's payload codec to what it sends and receives: values, errors and streams."""
+
+import asyncio
+import json
+import sys
+from base64 import b64decode
+from collections.abc import Callable
+from typing import Any, NoReturn
+
+from perdure.core.limits import ENCODED_ERROR_TEXT_BYTES_MAX, ENCODED_EVENT_TEXT_BYTES_MAX
+from perdure.sdk import strict_mode
+from perdure.sdk.errors import Failure, TerminalError, UndecodablePayload
+from perdure.sdk.runtime.causes import name_error
+from perdure.sdk.runtime.loop import DurableLoop
+from perdure.sdk.serialization.error_codec import from_failure, to_failure
+from perdure.sdk.serialization.json_text import join_items, split_items
+from perdure.sdk.serialization.payloads import TOKEN, PayloadCodec, make_token
+
+_METADATA = "perdure-encoded"  # holds all the metadata of a failure
+_ENDINGS = [Failure(409, message, {}) for message in ("canceled", "cancelled", "killed")]
+"""The server recognizes these by their text, even when a caller passes them on."""
+
+
+class Payloads:
+    """The payloads of a program without a codec, which are sent as they are.
+
+    Tokens are always decoded if there is a codec, but errors and streams are encoded only if it
+    ``covers_text``. So readers can be upgraded before writers.
+    """
+
+    codec: PayloadCodec | None = None
+    covers_text = False
+
+    def encode(self, content: bytes) -> bytes:
+        return content
+
+    def decode(self, content: bytes) -> bytes:
+        return content
+
+    def encode_error(self, error: TerminalError) -> Failure:
+        """Returns the failure to store. Only its code and the name of its class are readable."""
+        failure = to_failure(error)
+        if not self.covers_text or failure in _ENDINGS:
+            return failure
+        label = type(error).__name__
+        message = self.encode_text(failure.message, label, ENCODED_ERROR_TEXT_BYTES_MAX)
+        fields = make_token("fields", self.encode(json.dumps(failure.metadata).encode()))
+        return Failure(failure.code, message, {_METADATA: fields} if failure.metadata else {})
+
+    def decode_error(self, failure: Failure) -> TerminalError:
+        if self.codec is not None:
+            metadata = dict(failure.metadata)
+            if (fields := metadata.pop(_METADATA, None)) is not None:
+                metadata |= json.loads(self.decode_text(fields))
+            failure = Failure(failure.code, self.decode_text(failure.message), metadata)
+        return from_failure(failure)
+
+    def encode_text(
+        self, text: str, label: str, bytes_max: int | None = ENCODED_EVENT_TEXT_BYTES_MAX
+    ) -> str:
+        """Returns a token for the beginning of a text. ``label`` stays readable."""
+        if not self.covers_text:
+            return text
+        content = text.encode(errors="backslashreplace")[:bytes_max]
+        return make_token(label, self.encode(content))
+
+    def decode_text(self, text: str) -> str:
+        """Replaces the tokens in a text. The server may have added words around them."""
+        if self.codec is None:
+            return text
+        return TOKEN.sub(lambda token: self._read(token[1]).decode(errors="ignore"), text)
+
+    def encode_message(self, content: bytes) -> bytes:
+        """Returns a JSON value for a stream."""
+        return self.encode_json(content, "message") if self.covers_text else content
+
+    def decode_messages(self, content: bytes) -> bytes:
+        """Decodes a JSON array of a stream's messages."""
+        if self.codec is None or b'"[encoded ' not in content:
+            return content
+        return join_items([self.decode_json(each) or each for each in split_items(content) or ()])
+
+    def encode_json(self, content: bytes, label: str) -> bytes:
+        """Encodes a value as a JSON string, for places in which the server requires JSON."""
+        encoded = self.encode(content)
+        return content if encoded == content else b'"%b"' % make_token(label, encoded).encode()
+
+    def decode_json(self, content: bytes) -> bytes | None:
+        """Reverses ``encode_json``. Returns None if the value isn't a token."""
+        is_string = content.startswith(b'"[encoded ')
+        token = TOKEN.fullmatch(content[1:-1].decode("latin-1")) if is_string else None
+        return None if token is None else self._read(token[1])
+
+    def _read(self, base64: str) -> bytes:
+        try:
+            content = b64decode(base64)
+        except ValueError:
+            refuse(UndecodablePayload("an encoded text is corrupt: it isn't valid base64"))
+        return self.decode(content)
+
+
+class _EncodedPayloads(Payloads):
+    codec: PayloadCodec
+
+    def __init__(self, codec: PayloadCodec) -> None:
+        self.codec = codec
+        self.covers_text = bool(getattr(codec, "full_coverage", False))
+
+    def encode(self, content: bytes) -> bytes:
+        return _call_unwatched(self.codec.encode, content)
+
+    def decode(self, content: bytes) -> bytes:
+        try:
+            return _call_unwatched(self.codec.decode, content)
+        except UndecodablePayload as error:
+            refuse(error)
+        except Exception as error:  # bulkhead: the codec is the program's code
+            if not self.covers_text:
+                raise
+            refuse(UndecodablePayload(f"the codec can't decode a payload: {name_error(error)}"))
+
+
+UNCHANGED = Payloads()
+
+
+def payloads_for(codec: PayloadCodec | None) -> Payloads:
+    if isinstance(codec, Payloads):
+        return codec
+    return UNCHANGED if codec is None else _EncodedPayloads(codec)
+
+
+def refuse(error: UndecodablePayload) -> NoReturn:
+    """Raises the error. In a handler it ends the attempt instead, so that it can't be caught.
+
+    A handler that caught it would record commands that a replay with the right key doesn't repeat.
+    """
+    loop = asyncio._get_running_loop()
+    if isinstance(loop, DurableLoop) and loop.invocation is not None:
+        loop.invocation.abort(error)
+    raise error
+
+
+def _call_unwatched(function: Callable[[bytes], bytes], content: bytes) -> bytes:
+    """Calls a codec without the checks for determinism: it may draw a nonce, or fetch a key."""
+    loop = asyncio._get_running_loop() if strict_mode.is_enabled else None
+    if not isinstance(loop, DurableLoop):
+        return function(content)
+    watch: Any = sys.getprofile()
+    is_watched = watch is not None and watch is DurableLoop.watch
+    if is_watched:
+        sys.setprofile(None)
+    asyncio._set_running_loop(None)
+    try:
+        return function(content)
+    finally:
+        asyncio._set_running_loop(loop)
+        if is_watched:
+            sys.setprofile(watch)

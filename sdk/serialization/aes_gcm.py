@@ -1,0 +1,138 @@
+"""The payload codec that perdure ships: AES-256-GCM with key ids.
+
+A payload consists of ``ENCRYPTED``, the length of the key id (1 byte), the key id, a salt (12
+bytes), a nonce (12 bytes), and the ciphertext with its tag. Each payload has its own key, which is
+the HMAC-SHA256 of everything before the nonce. With one key for all, random nonces would be safe
+for only 2**32 payloads, which a busy cluster writes in days.
+"""
+
+import hmac
+import re
+from base64 import b64decode
+from collections.abc import Mapping
+
+from perdure.core.entropy import SystemEntropy
+from perdure.sdk.errors import UndecodablePayload
+from perdure.sdk.serialization.payloads import ENCRYPTED, PayloadCodec
+
+_KEY_ID = re.compile(r"[\w.-]{1,64}", re.ASCII)
+_KEY_BYTES, _SALT_BYTES, _NONCE_BYTES = 32, 12, 12
+_ID_AT = len(ENCRYPTED) + 1
+_ENTROPY = SystemEntropy()
+
+
+class AesGcmCodec:
+    """Encrypts payloads, errors and streams with AES-256-GCM. Needs the ``encryption`` extra.
+
+        codec = AesGcmCodec({"2026-12": os.environ["PAYLOAD_KEY"]})
+        app = App(shop, codec=codec)
+        client = Client(url, codec=codec)
+
+    An invocation that needs a key which its worker lacks is paused.
+    """
+
+    def __init__(
+        self,
+        keys: Mapping[str, bytes | str],
+        *,
+        previous: PayloadCodec | None = None,
+        accept_plaintext: bool = True,
+        encrypt: bool = True,
+    ) -> None:
+        """Creates a codec.
+
+        Args:
+            keys: Keys by id, each 32 random bytes or their base64. The first key encrypts, and all
+                of them decrypt.
+            previous: The codec that was used before. It decodes all payloads that this class
+                didn't encrypt.
+            accept_plaintext: Whether to accept unencrypted payloads, such as old data and
+                webhooks. It doesn't apply if there is a ``previous`` codec.
+            encrypt: If False, data is still written as before. Deploy this first, so that every
+                process can decrypt by the time that one of them encrypts.
+
+        Raises:
+            ImportError: ``cryptography`` isn't installed.
+            ValueError: there is no key, or a key or its id is invalid.
+        """
+        try:
+            from cryptography.exceptions import InvalidTag
+            from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+        except ModuleNotFoundError:
+            raise ImportError(
+                "AesGcmCodec needs the package cryptography: pip install 'perdure[encryption]'"
+            ) from None
+        if not keys:
+            raise ValueError("AesGcmCodec needs at least one key")
+        if not encrypt and not accept_plaintext and previous is None:
+            raise ValueError("encrypt=False writes plaintext, which accept_plaintext=False rejects")
+        self._cipher, self._invalid_tag = AESGCM, InvalidTag
+        self._keys = {id: _read_key(id, key) for id, key in keys.items()}
+        self._previous = previous
+        self._accepts_plaintext = accept_plaintext
+        self._encrypts = encrypt
+        self.full_coverage: bool = encrypt or getattr(previous, "full_coverage", False)
+
+    def encode(self, content: bytes) -> bytes:
+        """Encrypts a payload with the first key."""
+        if not self._encrypts:
+            return content if self._previous is None else self._previous.encode(content)
+        id, key = next(iter(self._keys.items()))
+        random = _ENTROPY.bits(8 * (_SALT_BYTES + _NONCE_BYTES)).to_bytes(
+            _SALT_BYTES + _NONCE_BYTES
+        )
+        head = ENCRYPTED + bytes([len(id)]) + id.encode() + random[:_SALT_BYTES]
+        nonce = random[_SALT_BYTES:]
+        cipher = self._cipher(hmac.digest(key, head, "sha256"))
+        return head + nonce + cipher.encrypt(nonce, content, None)
+
+    def decode(self, content: bytes) -> bytes:
+        """Decrypts a payload.
+
+        Raises:
+            UndecodablePayload: its key is missing or wrong, or it has been modified.
+        """
+        if not content.startswith(ENCRYPTED) or len(content) <= _ID_AT:
+            return self._decode_other(content)
+        salt_at = _ID_AT + content[_ID_AT - 1]
+        nonce_at = salt_at + _SALT_BYTES
+        data_at = nonce_at + _NONCE_BYTES
+        id = content[_ID_AT:salt_at].decode(errors="replace")
+        if id not in self._keys:
+            raise UndecodablePayload(
+                f"a payload is encrypted with the key {id!r}, but this process has only "
+                f"{', '.join(map(repr, self._keys))}. Add the key to AesGcmCodec"
+            )
+        cipher = self._cipher(hmac.digest(self._keys[id], content[:nonce_at], "sha256"))
+        try:
+            return cipher.decrypt(content[nonce_at:data_at], content[data_at:], None)
+        except (self._invalid_tag, ValueError):
+            raise UndecodablePayload(
+                f"a payload can't be decrypted with the key {id!r}: its writer has a different key "
+                "with this id, or the payload is corrupt. Check the keys of AesGcmCodec"
+            ) from None
+
+    def _decode_other(self, content: bytes) -> bytes:
+        if self._previous is not None:
+            return self._previous.decode(content)
+        if content and not self._accepts_plaintext:
+            raise UndecodablePayload(
+                "a payload isn't encrypted, and AesGcmCodec has accept_plaintext=False. Give its "
+                "sender the codec, or accept plaintext"
+            )
+        return content
+
+
+def _read_key(id: str, key: bytes | str) -> bytes:
+    if not _KEY_ID.fullmatch(id):
+        raise ValueError("a key id consists of 1 to 64 letters, digits, dots, hyphens or '_'")
+    try:
+        found = b64decode(key.strip(), validate=True) if isinstance(key, str) else key
+    except ValueError:
+        found = b""
+    if len(found) != _KEY_BYTES:
+        raise ValueError(
+            f"the key {id!r} must be {_KEY_BYTES} random bytes, or their base64. Generate one with "
+            "`openssl rand -base64 32`"
+        )
+    return found

@@ -1,0 +1,27 @@
+"""The project's payload codec, which the ``codec`` option of a backend names."""
+
+from functools import cache
+
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string
+
+from perdure.sdk.runtime.payloads import UNCHANGED, Payloads, payloads_for
+
+
+def find_payloads() -> Payloads:
+    """Returns the encoding for all tasks and handlers, because the same workers run them.
+
+    Raises:
+        ImproperlyConfigured: two backends have different codecs.
+    """
+    backends = getattr(settings, "TASKS", {}).values()
+    paths = {each.get("OPTIONS", {}).get("codec") for each in backends} - {None}
+    if len(paths) > 1:
+        raise ImproperlyConfigured("All backends in TASKS must have the same 'codec' option.")
+    return _load(paths.pop()) if paths else UNCHANGED
+
+
+@cache
+def _load(path: str) -> Payloads:
+    return payloads_for(import_string(path))
