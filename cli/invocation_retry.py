@@ -5,7 +5,7 @@ from collections import Counter
 import click
 
 from perdure.cli.admin_client import Document, rows_of
-from perdure.cli.invocation_selection import Selection, filters
+from perdure.cli.invocation_selection import Selection, filters, label_option
 from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, identifier
 from perdure.cli.output import print_error, print_message
 from perdure.core.clock import SystemClock
@@ -26,6 +26,7 @@ from perdure.node.config.durations import parse_duration
     help="Select invocations that ended like this. May be repeated. The default is failed.",
 )
 @click.option("--since", metavar="DURATION", help="Select invocations created in the last 1d, 2h….")
+@label_option
 @confirm_option
 @admin_options
 def retry(
@@ -33,11 +34,12 @@ def retry(
     ids: tuple[str, ...],
     status: tuple[str, ...],
     since: str | None,
+    label: tuple[str, ...],
     yes: bool,
     **target: str | None,
 ) -> None:
     """Start failed invocations again on the latest code. None is retried twice."""
-    query = filters(target["service"], target["handler"], target["key"], ())
+    query = filters(target["service"], target["handler"], target["key"], (), label)
     if status:
         query["result"] = ",".join(status)
     if since is not None:

@@ -1,4 +1,4 @@
-"""Selects the invocations that a command changes: by id, or by service, handler, key and status."""
+"""Selects the invocations that a command changes: by id, or by filters such as labels."""
 
 import re
 from collections.abc import Callable
@@ -10,6 +10,7 @@ import msgspec
 from perdure.cli.admin_client import Document, rows_of
 from perdure.cli.options import CliContext, confirm, identifier
 from perdure.cli.output import print_error, print_message
+from perdure.core.labels import check_label, format_labels, parse_labels
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
 
 # The statuses of the admin API. "inboxed" and "invoked" each include several others.
@@ -65,15 +66,53 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
         found: list[str] = []
         while True:
             document = context.client.get("/perdure/invocations", query)
-            found += [str(row["id"]) for row in rows_of(document, "invocations")]
+            found += [str(row["id"]) for row in matching_rows(document, query)]
             if "cursor" not in document:
                 return found
             query["cursor"] = str(document["cursor"])
 
 
+def matching_rows(page: Document, query: dict[str, str]) -> list[Document]:
+    """Returns the invocations of a page, after checking that the node applied the label filter.
+
+    Raises:
+        click.ClickException: the node has an older release, which ignores that filter.
+    """
+    rows = rows_of(page, "invocations")
+    wanted = set(parse_labels(query.get("label", "")))
+    for row in rows:
+        if not wanted <= cast(dict[str, str], row.get("labels", {})).items():
+            raise click.ClickException("--label requires a node of perdure 0.6 or later")
+    return rows
+
+
+def _encode_labels(
+    _: click.Context, __: click.Parameter, texts: tuple[str, ...]
+) -> tuple[str, ...]:
+    pairs = [text.partition("=") for text in texts]
+    try:
+        for name, sign, value in pairs:
+            if not sign:
+                raise ValueError(f"expected NAME=VALUE, not {name!r}")
+            check_label(name, value)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from error
+    return tuple(format_labels([(name, value)]) for name, _, value in pairs)
+
+
+label_option = click.option(
+    "--label",
+    metavar="NAME=VALUE",
+    multiple=True,
+    callback=_encode_labels,
+    help="Select invocations with this label. If repeated, all labels must match.",
+)
+
+
 def selection_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Adds ``ID...``, ``--service``, ``--handler``, ``--key`` and ``--status`` to a command."""
+    """Adds ``ID...`` and the filters, such as ``--service`` and ``--label``, to a command."""
     for option in (
+        label_option,
         click.option(
             "--status",
             type=click.Choice(STATUSES, case_sensitive=False),
@@ -92,14 +131,18 @@ def selection_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def filters(
-    service: str | None, handler: str | None, key: str | None, status: tuple[str, ...]
+    service: str | None,
+    handler: str | None,
+    key: str | None,
+    status: tuple[str, ...],
+    label: tuple[str, ...] = (),
 ) -> dict[str, str]:
     """Returns the options as filters of the admin API.
 
     An empty text is a filter too: an object's key may be empty, and an unset variable in a script
     must not select all invocations.
     """
-    given = {"service": service, "handler": handler, "key": key}
+    given = {"service": service, "handler": handler, "key": key, "label": ",".join(label) or None}
     query = {name: value for name, value in given.items() if value is not None}
     return {**query, "status": ",".join(status)} if status else query
 
@@ -110,13 +153,14 @@ def make_selection(
     handler: str | None,
     key: str | None,
     status: tuple[str, ...],
+    label: tuple[str, ...] = (),
 ) -> Selection:
     """Makes a selection from the arguments of ``selection_options``.
 
     Raises:
         click.UsageError: there are neither ids nor options, or both.
     """
-    query = filters(service, handler, key, status)
+    query = filters(service, handler, key, status, label)
     if ids and query:
         raise click.UsageError("use either ids or options to select invocations, not both")
     if not ids and not query:

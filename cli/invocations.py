@@ -14,7 +14,9 @@ from perdure.cli.invocation_selection import (
     Selection,
     act_on_matching,
     filters,
+    label_option,
     make_selection,
+    matching_rows,
     selection_options,
 )
 from perdure.cli.invocation_watch import watch
@@ -74,6 +76,7 @@ class SelectionOptions(TypedDict):
     handler: str | None
     key: str | None
     status: tuple[str, ...]
+    label: tuple[str, ...]
 
 
 @invocations.command("list")
@@ -86,6 +89,7 @@ class SelectionOptions(TypedDict):
     multiple=True,
     help="Only invocations with this status. May be repeated.",
 )
+@label_option
 @click.option(
     "--limit",
     type=click.IntRange(1, _LIMIT_MAX),
@@ -100,16 +104,17 @@ def list_(
     handler: str | None,
     key: str | None,
     status: tuple[str, ...],
+    label: tuple[str, ...],
     limit: int,
 ) -> None:
     """List invocations, newest first: all or a selection."""
-    query = {**filters(service, handler, key, status), "order": "newest"}
+    query = {**filters(service, handler, key, status, label), "order": "newest"}
     rows: list[Document] = []
     document: Document = {}
     while len(rows) < limit:
         query["limit"] = str(min(limit - len(rows), _PAGE))
         document = context.client.get("/perdure/invocations", query)
-        rows += rows_of(document, "invocations")
+        rows += matching_rows(document, query)
         if "cursor" not in document:
             break
         query["cursor"] = str(document["cursor"])
@@ -208,6 +213,8 @@ def _fact(name: str, value: object) -> tuple[str, object]:
     words = name.replace("_", " ")
     if isinstance(value, int) and words.endswith(" ms"):
         return words.removesuffix(" ms"), format_duration(value)
+    if name == "labels":
+        return words, ", ".join(f"{key}={text}" for key, text in cast(Document, value).items())
     if name == "running_step":
         return words, _running_step(cast(Document, value))
     if name == "step_progress":

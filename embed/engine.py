@@ -181,12 +181,22 @@ class Embedded(Client):
             TerminalError: the handler failed, or the engine refused the request.
             Unreachable: the engine doesn't run.
         """
-        if not self._is_running:
-            reason = f"has failed: {self.failure}" if self.failure else "doesn't run"
-            raise Unreachable(f"the embedded engine {reason}")
+        self._check_running()
         return await super().fetch(
             method, path, body, headers, may_repeat=may_repeat, wait_s=wait_s
         )
+
+    def _admin(self) -> Client:
+        self._check_running()
+        return super()._admin()
+
+    def _connect_admin(self, kind: type[Client] | None = None) -> Client:
+        return self._engine.connect(Listener.ADMIN)
+
+    def _check_running(self) -> None:
+        if not self._is_running:
+            reason = f"has failed: {self.failure}" if self.failure else "doesn't run"
+            raise Unreachable(f"the embedded engine {reason}")
 
     async def _watch(self) -> None:
         """Stops an engine that has failed."""

@@ -27,7 +27,7 @@ _GROUPS = {
     "step_table prune_step_table",
     "In handlers": "awakeable resolve reject signal now sleep_until rng uuid4 changed invocation "
     "running stream logger Saga",
-    "Calls of handlers": "Handler Call Sent Started Rewind",
+    "Calls of handlers": "Handler Call Sent Started Rewind Selection Listed BulkResult",
     "Middleware": "handler_middleware step_middleware Attempt propagate",
     "Errors": "TerminalError StepFailed RetryLater PauseForPeople Unreachable AccessRefused "
     "InvocationPaused OutsideStep OutsideHandler",
@@ -47,7 +47,7 @@ _PLACES = {
 # Made by perdure, not by users.
 _WITHOUT_SIGNATURE = (
     "Object Workflow State Handler Call Sent Started Pending Durable AsyncDurable Run Stub Stuck "
-    "ReplayDiffers Attempt CurrentStep"
+    "ReplayDiffers Attempt CurrentStep Selection Listed BulkResult"
 )
 # Public for other modules of perdure only.
 _INTERNAL = {
@@ -104,6 +104,10 @@ def _entry(place: str, name: str, title: str) -> str:
         is_adapter = place.startswith("perdure.ai.")  # its methods are for the framework
         internal = _INTERNAL.get(name, "").split()
         members = "" if is_adapter else "".join(_members(found, internal))
+        if name == "Started":  # it inherits most of its methods
+            base, _ = _find(place, "Handle")
+            assert isinstance(base, ast.ClassDef)
+            members += "".join(_members(base, internal))
     else:
         signature, members = _signature(found), ""
     is_plain = name in _WITHOUT_SIGNATURE.split() or signature == "(*)"

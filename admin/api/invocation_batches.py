@@ -25,6 +25,7 @@ from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.engine.apply_version import RUNS
 from perdure.node.access.caller import Caller
 from perdure.node.access.rights import Right
+from perdure.node.ingress.awakeables import make_signal
 
 _PATH = "/internal/invocations_batch_operations"
 _RESUME, _RESTART, _RETRY, _START = "resume", "restart-as-new", "retry", "start"
@@ -116,16 +117,20 @@ def warn_about_deployment(request: Request, verb: str, deployment: str | None) -
         )
 
 
-def acting_viewer(caller: Caller) -> Caller | None:
-    """Returns a caller that sees only what this one may change. None: that is everything."""
-    if caller.may(Right.ACT):
+def acting_viewer(caller: Caller, *also: Right) -> Caller | None:
+    """Returns a caller that sees only what this one may change. None: that is everything.
+
+    ``also``: rights that the change needs in addition to ``act``.
+    """
+    limited = {right for right in (Right.ACT, *also) if not caller.may(right)}
+    if not limited:
         return None
     return Caller(
         caller.name,
         [
             msgspec.structs.replace(grant, role=None, rights=(Right.LOOK,))
             for grant in caller.grants
-            if Right.ACT in grant.all_rights()
+            if limited <= grant.all_rights()
         ],
     )
 
@@ -221,6 +226,18 @@ def _divide(
         else:
             remote.setdefault(partition, []).append(target)
     return local, remote
+
+
+async def send_signal(
+    context: Context, name: str, value: bytes, targets: Sequence[InvocationId]
+) -> BatchOutcome:
+    """Sends a signal to invocations. Any that have completed in the meantime ignore it."""
+
+    async def send(target: InvocationId) -> object:
+        await context.propose(make_signal(target, name, True, value), partition_key_of(target))
+        return format_invocation_id(target)
+
+    return await _apply_each(targets, send)
 
 
 async def _apply_each(

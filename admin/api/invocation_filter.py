@@ -16,6 +16,8 @@ from perdure.admin.api.requests import Request
 from perdure.admin.api.why import ENDINGS
 from perdure.admin.sql.invocation_status import ALIASES, STATUSES
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
+from perdure.core.labels import parse_labels
+from perdure.core.limits import LABELS_MAX
 from perdure.engine.tables import invocations
 from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Scheduled
 from perdure.node.access.caller import Caller
@@ -45,6 +47,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     service: str | None = None
     handler: str | None = None
     key: str | None = None
+    labels: frozenset[tuple[str, str]] = frozenset()
     not_services: frozenset[str] = frozenset()
     not_handlers: frozenset[str] = frozenset()
     deployment: str | None = None
@@ -67,6 +70,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             (self.service is None or target.service == self.service)
             and (self.handler is None or target.handler == self.handler)
             and (self.key is None or target.key == self.key)
+            and self.labels.issubset(row.spec.labels)
             and target.service not in self.not_services
             and target.handler not in self.not_handlers
             and (self.caller is None or row.spec.source.invocation == self.caller)
@@ -92,6 +96,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             and (self.deployment is None or found.deployment == self.deployment)
             and (self.error is None or _contains(_error_text(found), self.error))
             and (self.caller is None or found.invoked_by_id == format_invocation_id(self.caller))
+            and self.labels.issubset((found.labels or {}).items())
             and found.service not in self.not_services
             and found.handler not in self.not_handlers
             and (self.attention_before_ms is None or self._needs_attention(found))
@@ -179,6 +184,14 @@ def _parse_endings(text: str) -> frozenset[str]:
     return endings
 
 
+def _parse_labels(text: str) -> frozenset[tuple[str, str]]:
+    # Pairs are parsed separately, so that a second value for a name doesn't replace the first.
+    pairs = [parse_labels(pair) for pair in text.split(",")]
+    if not all(pairs) or len(pairs) > LABELS_MAX:
+        raise ValueError(f"expected 1 to {LABELS_MAX} pairs of the form name=value")
+    return frozenset(label for (label,) in pairs)
+
+
 def _parse_names(text: str) -> frozenset[str]:
     return frozenset(name.strip() for name in text.split(","))
 
@@ -213,6 +226,16 @@ CALLER: Parameter[InvocationId | None] = Parameter(
     parse_invocation_id,
     None,
 )
+LABEL: Parameter[frozenset[tuple[str, str]]] = Parameter(
+    "label",
+    {
+        "type": "string",
+        "description": "Labels that must all match, as `name=value` with commas between them. "
+        "Within a value, write `%2C` for a comma and `%25` for a percent sign.",
+    },
+    _parse_labels,
+    frozenset(),
+)
 SERVICE = parameters.text(
     "service",
     "The service's name. Lists have timers of `perdure.Subscriptions` and finished calls of "
@@ -234,7 +257,7 @@ ATTENTION = parameters.flag(
 
 FILTERS = (
     *(STATUS, RESULT, SERVICE, HANDLER, KEY, NOT_SERVICE, NOT_HANDLER, DEPLOYMENT, CALLER, ERROR),
-    *(CREATED_AFTER, CREATED_BEFORE, ATTENTION),
+    *(CREATED_AFTER, CREATED_BEFORE, ATTENTION, LABEL),
 )
 
 
@@ -254,6 +277,7 @@ def filter_of(request: Request, now_ms: int) -> Filter:
         service=request.get(SERVICE),
         handler=request.get(HANDLER),
         key=request.get(KEY),
+        labels=request.get(LABEL),
         not_services=request.get(NOT_SERVICE),
         not_handlers=request.get(NOT_HANDLER),
         deployment=request.get(DEPLOYMENT),

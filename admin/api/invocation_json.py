@@ -116,6 +116,8 @@ class Invocation(msgspec.Struct, kw_only=True):
     is_cancelling: Given[bool] = UNSET
     deadlocked_with: Given[str] = UNSET
     sticky_host: Given[str] = UNSET
+    labels: Given[dict[str, str]] = UNSET
+    deadline_at: Given[Time] = UNSET
     reason: Given[Reason] = UNSET
 
 
@@ -210,6 +212,8 @@ def summary(
         invoked_by_target=given(spec.source.target),
         idempotency_key=given(spec.idempotency_key),
         scheduled_at=format_time(scheduled_at_ms) if scheduled_at_ms else UNSET,
+        labels=dict(spec.labels) or UNSET,
+        deadline_at=format_time(spec.deadline_ms) if spec.deadline_ms else UNSET,
     )
     if not isinstance(row, Scheduled | Inboxed):
         _add_progress(found, row.progress)

@@ -2,9 +2,9 @@
 
 Tables are read in short turns on the event loop: rows may change between turns, so a page shows no
 single moment. By default, partitions are read one after the other, each in the order of its table,
-and the cursor is the last id read. With ``order=newest``, or a filter by status or result, their
-indexes are merged, and the cursor is a place in that order. In both cases, an invocation that stays
-is neither missed nor repeated.
+and the cursor is the last id read. With ``order=newest``, or a filter by status, result or label,
+their indexes are merged, and the cursor is a place in that order. In both cases, an invocation that
+stays is neither missed nor repeated.
 
 A page is short if few of the rows that were read match. Then ``looked_until`` says how far back the
 newest ones were searched.
@@ -13,6 +13,7 @@ newest ones were searched.
 import asyncio
 import math
 from collections.abc import Iterator, Sequence
+from functools import partial
 from heapq import merge
 from itertools import islice
 from typing import Annotated, cast
@@ -35,12 +36,15 @@ from perdure.admin.api.json_types import format_time, given
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, ForwardRequest
 from perdure.admin.api.newest_invocations import (
     START_PLACE,
+    Index,
     Run,
     invocation_at,
     parse_place,
     place_of,
     place_of_time,
     places_after,
+    places_in_all,
+    places_of_label,
     places_of_target,
     read_newest,
     time_of_place,
@@ -126,7 +130,7 @@ async def list_invocations(context: Context, request: Request) -> Response:
     has_id_cursor = (request.get(CURSOR) or "").startswith(_ID_PREFIX)
     has_status = wanted.statuses is not None or wanted.endings is not None
     # A node of an older release that asks for one partition expects an id as the cursor.
-    prefers_index = has_status and request.get(ONE_PARTITION) is None
+    prefers_index = (has_status or bool(wanted.labels)) and request.get(ONE_PARTITION) is None
     if (request.get(ORDER) == _NEWEST or prefers_index) and not has_id_cursor:
         page = await _list_newest(context, request, wanted)
         if page is not None:
@@ -234,11 +238,20 @@ def _places(context: Context, wanted: Filter, partition: int, before: bytes) -> 
     names = STATUSES if wanted.statuses is None else wanted.statuses
     if wanted.endings is not None:
         names = ("completed",)
-    # Few invocations are unfinished, so their statuses are the shorter index.
-    if "completed" in names and (groups := _groups(store, wanted)):
+
+    def of_targets(before: bytes) -> Iterator[bytes]:
         found = (places_of_target(store, group, before, oldest) for group in groups)
         return merge(*found, reverse=True)
-    return places_after(store, stored_statuses(names), before, oldest)
+
+    indexes: list[Index] = [
+        partial(places_of_label, store, label, oldest=oldest) for label in sorted(wanted.labels)
+    ]
+    # Few invocations are unfinished, so their statuses are the shorter index.
+    if "completed" in names and (groups := _groups(store, wanted)):
+        indexes.append(of_targets)
+    elif "completed" not in names or not indexes:
+        indexes.append(partial(places_after, store, stored_statuses(names), oldest=oldest))
+    return places_in_all(indexes, before)
 
 
 def _groups(store: PartitionStore, wanted: Filter) -> list[bytes]:

@@ -35,6 +35,7 @@ Verb = Literal[
     "retry",
     "purge",
     "purge-journal",
+    "signal",
 ]
 JobState = Literal["running", "done", "stopped", "failed"]
 
@@ -42,6 +43,7 @@ _UNFINISHED = ("scheduled", "pending", "ready", "running", "backing-off", "suspe
 FITTING: dict[Verb, tuple[str, ...]] = {
     "cancel": _UNFINISHED,
     "kill": _UNFINISHED,
+    "signal": _UNFINISHED,
     "pause": ("ready", "running", "backing-off", "suspended"),
     "resume": ("paused", "backing-off"),
     "start": ("scheduled",),

@@ -10,7 +10,12 @@ from typing import Annotated, cast
 import msgspec
 
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.invocation_batches import acting_viewer, apply_verb, warn_about_deployment
+from perdure.admin.api.invocation_batches import (
+    acting_viewer,
+    apply_verb,
+    send_signal,
+    warn_about_deployment,
+)
 from perdure.admin.api.invocation_filter import (
     CREATED_BEFORE,
     FILTERS,
@@ -41,6 +46,7 @@ from perdure.core.limits import JOB_IDS_MAX, JOB_PAGE_ROWS, JOB_PREVIEW_MS_MAX, 
 from perdure.engine.apply_version import RUNS
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.caller_message import to_message
+from perdure.node.access.gate import check_somewhere
 from perdure.node.access.rights import Right
 from perdure.node.partition.hints import Topic
 
@@ -49,12 +55,20 @@ _SAMPLE_COUNT = 10
 ROUTES = Routes("invocations")
 
 
+class JobSignal(msgspec.Struct):
+    """The name of a signal, and its value in base64."""
+
+    name: Annotated[str, msgspec.Meta(min_length=1)]
+    value: bytes = b""
+
+
 class JobRequest(msgspec.Struct, kw_only=True):
     """A verb for all invocations that match `filter`, or for those in `ids`.
 
     `filter` has the names and values of the query of `GET /perdure/invocations`. `deployment`
     (`keep`, `latest` or an id) is for resume, retry and restart-as-new. `dry_run`: only a preview.
     Unless the filter has a `result`, retry selects invocations that failed.
+    `signal` is for the verb of that name, which needs a `filter` and also the right `complete`.
     """
 
     verb: Verb
@@ -62,6 +76,7 @@ class JobRequest(msgspec.Struct, kw_only=True):
     ids: Annotated[list[str], msgspec.Meta(max_length=JOB_IDS_MAX)] = []
     deployment: Annotated[str, msgspec.Meta(max_length=64)] | None = None
     dry_run: bool = False
+    signal: JobSignal | None = None
 
 
 class ServiceCount(msgspec.Struct):
@@ -134,6 +149,9 @@ async def create_job(context: Context, request: Request) -> Response:
         context.gateway.check_version(RUNS, "reruns and retries")
     warn_about_deployment(request, body.verb, body.deployment)
     query, viewer = _query(context, body), acting_viewer(request.caller)
+    if body.signal is not None:
+        check_somewhere(request.caller, Right.COMPLETE)
+        viewer = acting_viewer(request.caller, Right.COMPLETE)
     preview = await _preview(context, body, query, viewer)
     if body.dry_run:
         return json_response(200, preview)
@@ -230,6 +248,10 @@ def _query(context: Context, body: JobRequest) -> dict[str, str] | None:
     """
     if bool(body.filter) == bool(body.ids):
         raise BadRequest("select invocations by `filter` or by `ids`")
+    if (body.verb == "signal") != (body.signal is not None) or (body.signal and body.ids):
+        raise BadRequest(
+            "the verb signal needs `signal` and `filter`, and no other verb takes `signal`"
+        )
     known = {parameter.name for parameter in FILTERS}
     if unknown := body.filter.keys() - known:
         raise BadRequest(f"filter: {min(unknown)!r} is none of {', '.join(sorted(known))}")
@@ -291,7 +313,10 @@ async def _apply(
     """Applies a job's verb to some invocations; returns the refused ones with the reason."""
     context.check_accepting()
     targets = [parse_invocation(id) for id in ids]
-    outcome = await apply_verb(context, body.verb, body.deployment, targets, viewer)
+    if body.signal is not None:  # the ids come from a list that only shows the viewer's own
+        outcome = await send_signal(context, body.signal.name, body.signal.value, targets)
+    else:
+        outcome = await apply_verb(context, body.verb, body.deployment, targets, viewer)
     skipped = [(each.invocation_id, None) for each in getattr(outcome, "skipped", ())]
     return [*skipped, *((each.invocation_id, each.error) for each in outcome.failed)]
 

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from perdure.admin.api.parameters import parse_time
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.tables.invocations import TIME_AND_ID_BYTES, Status
+from perdure.engine.tables.labels import label_prefix
 from perdure.engine.tables.partition_store import PartitionStore
 
 START_PLACE = b"\xff" * TIME_AND_ID_BYTES
@@ -28,6 +29,9 @@ class Run(NamedTuple):
     rows: list[tuple[bytes, object]]
     reached: bytes | None
 
+
+Index = Callable[[bytes], Iterator[bytes]]
+"""Yields the places of an index that follow a place."""
 
 ReadRun = Callable[[int, bytes, int], Awaitable[Run | None]]
 """Reads up to a number of rows of a partition that follow a place. None: they have no order."""
@@ -76,6 +80,35 @@ def places_of_target(
     return (
         key[-TIME_AND_ID_BYTES:] for key in store.targets.keys_back(group + oldest, group + before)
     )
+
+
+def places_of_label(
+    store: PartitionStore, label: tuple[str, str], before: bytes, oldest: bytes
+) -> Iterator[bytes]:
+    """Yields the places of invocations between two places, for a label."""
+    prefix = label_prefix(*label)
+    return (
+        key[-TIME_AND_ID_BYTES:] for key in store.labels.keys_back(prefix + oldest, prefix + before)
+    )
+
+
+def places_in_all(indexes: Sequence[Index], before: bytes) -> Iterator[bytes]:
+    """Yields a superset of the places that are in every index, no larger than the smallest index.
+
+    Each place costs one seek per index. Yielding the misses too lets the caller limit its work,
+    even if two large indexes have nothing in common.
+    """
+    if len(indexes) == 1:
+        yield from indexes[0](before)
+        return
+    while True:
+        for index in indexes:
+            place = next(index(before), None)
+            if place is None:
+                return
+            before = place + b"\x00"
+        before = before[:-1]
+        yield before
 
 
 def invocation_at(place: bytes) -> InvocationId:

@@ -206,5 +206,7 @@ def _parse_query(query: str) -> dict[str, str]:
         raise BadRequest(f"the query string can't be read: {error}") from error
     found: dict[str, str] = {}
     for name, value in pairs:
+        if name == "label" and name in found:  # ignoring one would widen the selection
+            found[name] += f",{value}"
         found.setdefault(name, value)
     return found

@@ -20,6 +20,7 @@ from perdure.admin.sql.key_ranges import (
     whole_tables,
 )
 from perdure.admin.sql.key_search import groups_of_keys, searched_keys
+from perdure.admin.sql.label_index import label_ranges, narrowest
 from perdure.admin.sql.read_view import RawRow, ReadView
 from perdure.admin.sql.status_index import (
     STATUS_KEY_COLUMNS,
@@ -74,6 +75,9 @@ def invocation_rows(
         ranges = _find_by_key(names, view, need, ranges)
     elif table_of(ranges) is TableId.TARGETS:
         ranges = _split_by_object(names, view, need, ranges)
+    if len(need.scans) == 1:  # the labels of several scans could select a row twice
+        by_label = label_ranges(need.scans[0], {each.partition for each in ranges})
+        ranges = narrowest(view, [*by_label, ranges])
     read = _row_reader(table_of(ranges), need)
     order = need.order
     batches = view.scan(ranges) if order is None else view.merge(ranges, TIME_AND_ID_BYTES, order)
@@ -165,6 +169,8 @@ _RowReader = Callable[[ReadView, RawRow], InvocationRow | None]
 def _row_reader(table: TableId, need: Need) -> _RowReader:
     if table is TableId.STATUSES:
         return _row_from_status_key if _is_covered(STATUS_KEY_COLUMNS, need) else read_by_status
+    if table is TableId.LABELS:
+        return _row_by_target  # its keys end the same way
     if table is not TableId.TARGETS:
         return _row_from_table
     if not _is_covered(TARGET_KEY_COLUMNS, need):

@@ -371,6 +371,8 @@ INVOCATION: dict[str, Callable[[InvocationRow], Any]] = {
     **{name: _session_column(pick) for name, pick in _SESSION_COLUMNS.items()},
     **{name: _failure_column(pick) for name, pick in _FAILURE_COLUMNS.items()},
     "status": _public_status,
+    "labels": lambda r: msgspec.json.encode(dict(r.row.spec.labels)).decode(),
+    "deadline_at": lambda r: min(r.row.spec.deadline_ms, _TIME_MS_MAX) or None,
 }
 
 # --- sys_invocation_state -------------------------------------------------------------------------

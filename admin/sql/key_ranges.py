@@ -78,6 +78,8 @@ class Need(msgspec.Struct, frozen=True):
 
 _PARTITION_KEY_END = 1 << 64
 SERVICE_COLUMN, KEY_COLUMN = "target_service_name", "target_service_key"
+LABEL_COLUMN_PREFIX = "labels."
+"""A filter on ``labels->>'name'`` is one on a column with this prefix and the name."""
 SCOPE_COLUMN = "scope"
 """Its filters may have None as a value, for ``scope IS NULL``."""
 

@@ -10,7 +10,15 @@ from typing import Any
 
 import msgspec
 
-from perdure.admin.sql.key_ranges import ALWAYS, SCOPE_COLUMN, Order, Restriction, Span
+from perdure.admin.sql.json_operators import FUNCTIONS
+from perdure.admin.sql.key_ranges import (
+    ALWAYS,
+    LABEL_COLUMN_PREFIX,
+    SCOPE_COLUMN,
+    Order,
+    Restriction,
+    Span,
+)
 from perdure.admin.sql.lazy_imports import arrow
 from perdure.admin.sql.lazy_imports import expressions as ast
 
@@ -225,7 +233,16 @@ def _is_never_true(condition: Any) -> bool:
 
 def _column(expression: Any) -> str | None:
     node = _variant(expression)
-    return node.name() if isinstance(node, ast.Column) else None
+    if isinstance(node, ast.Column):
+        return str(node.name())
+    if expression.variant_name() != "ScalarFunction":
+        return None
+    if expression.rex_call_operator() != FUNCTIONS["->>"]:
+        return None
+    document, key = expression.rex_call_operands()
+    name = _literal(key)
+    is_label = _column(document) == "labels" and isinstance(name, str)
+    return f"{LABEL_COLUMN_PREFIX}{name}" if is_label else None
 
 
 def _literal(expression: Any) -> object | None:

@@ -28,6 +28,7 @@ _OBJECT = _Target("service_name", key="service_key")
 _TARGETS = {
     "sys_invocation": _INVOCATION,
     "sys_invocation_status": _INVOCATION,
+    "perdure_invocations": _INVOCATION,
     "sys_inbox": _OBJECT,
     "sys_keyed_service_status": _OBJECT,
     "sys_promise": _OBJECT,

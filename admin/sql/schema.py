@@ -141,6 +141,8 @@ _TABLES = {
         partition_key:u64 name planned_at:time status cause invocation_id started_at:time
         ended_at:time reason""",
 }
+# A separate table, because older nodes refuse a `select *` that includes columns they don't know.
+_TABLES["perdure_invocations"] = _TABLES["sys_invocation"] + " labels deadline_at:time"
 
 
 PAYLOADS: dict[str, frozenset[str]] = {

@@ -515,14 +515,16 @@ def _of_entries(columns: Mapping[str, Column]) -> Source:
     )
 
 
+_INVOCATIONS = Source(
+    columns=INVOCATION,
+    rows=partial(invocation_rows, PUBLIC_STATUS_NAMES),
+    ranges=partial(access_ranges, PUBLIC_STATUS_NAMES),
+    can_order=can_order,
+    needs_sessions=True,
+)
 SOURCES: dict[str, Source] = {
-    "sys_invocation": Source(
-        columns=INVOCATION,
-        rows=partial(invocation_rows, PUBLIC_STATUS_NAMES),
-        ranges=partial(access_ranges, PUBLIC_STATUS_NAMES),
-        can_order=can_order,
-        needs_sessions=True,
-    ),
+    "sys_invocation": _INVOCATIONS,
+    "perdure_invocations": _INVOCATIONS,
     "sys_invocation_status": Source(
         columns=STATUS,
         rows=partial(invocation_rows, STORED_STATUS_NAMES),

@@ -8,11 +8,13 @@ from functools import partial
 from typing import Any, ParamSpec, TypeVar, Unpack, overload
 
 from perdure.embed.testing.durable import Durable, Replay
+from perdure.embed.testing.fixture_client import FixtureClient
 from perdure.embed.testing.limit_rules import LimitOptions
 from perdure.embed.testing.runs import Run
 from perdure.embed.testing.stubs import Replaceable, Stub
 from perdure.sdk.api import step_execution
 from perdure.sdk.api.handlers import BoundHandler, Handler
+from perdure.sdk.client.async_client import Client
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -33,6 +35,11 @@ class AsyncDurable:
     def serve(self, *services: Any, replay: Replay = "once") -> None:
         """Chooses the services: see ``Durable.serve``."""
         self._durable.serve(*services, replay=replay)
+
+    @property
+    def client(self) -> Client:
+        """A client of the test's engine: see ``Durable.client``."""
+        return FixtureClient(self._durable, self._do)
 
     def stub(
         self,

@@ -20,9 +20,10 @@ import pytest
 from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.embed.check.journals import Comparison, describe, load
 from perdure.embed.testing.engine_in_test import FAILURES_MAX, EngineInTest
+from perdure.embed.testing.fixture_client import FixtureClient, run_here
 from perdure.embed.testing.limit_rules import LimitOptions, encode_rule
 from perdure.embed.testing.outside_waits import Wait
-from perdure.embed.testing.runs import ReplayDiffers, Run
+from perdure.embed.testing.runs import ReplayDiffers, Run, Stuck
 from perdure.embed.testing.service_link import Interruption
 from perdure.embed.testing.services import ServicesInTest, call_by_name, send_signals
 from perdure.embed.testing.stubs import Replaceable, Stub
@@ -32,6 +33,7 @@ from perdure.sdk.api import step_execution
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.resources import close_resources
 from perdure.sdk.api.steps import Step
+from perdure.sdk.client.sync_client import InlineRunner, SyncClient
 from perdure.sdk.errors import TerminalError, Unreachable
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime import guard
@@ -189,6 +191,14 @@ class Durable:
         self._act(self.send_value(awakeable_id, value))
 
     @property
+    def client(self) -> SyncClient:
+        """A client of the test's engine, for code that starts, lists or manages invocations.
+
+        After each request, handlers run until they wait. Time jumps while it waits for a result.
+        """
+        return SyncClient(client=FixtureClient(self, run_here), runner=InlineRunner())
+
+    @property
     def now(self) -> datetime:
         """The present moment in virtual time."""
         return datetime.fromtimestamp(self._engine.clock.now_ms() / 1000, UTC)
@@ -334,6 +344,20 @@ class Durable:
             return
         self._do(work)
         self.settle(until_ms=self._engine.clock.now_ms())
+
+    def _request(self, send: Callable[[], Coroutine[Any, Any, T]], *, skips_time: bool) -> T:
+        """Makes a request of ``client``, and lets handlers run until they wait again."""
+        self._do(self._open(None))
+        self._services.use_context()
+        request = self.loop.create_task(send())
+        if skips_time:
+            self._do(self._engine.settle(request.done, None))
+            if not request.done():
+                request.cancel()
+                raise Stuck("; ".join(self.find_reasons()))
+        response = self.loop.run_until_complete(request)
+        self.settle(until_ms=self._engine.clock.now_ms())
+        return response
 
     def _do(self, work: Coroutine[Any, Any, T]) -> T:
         return self._engine.loop.run_until_complete(work)

@@ -17,6 +17,7 @@ from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.context import running
 from perdure.sdk.api.handlers import Handler, Service, declared
 from perdure.sdk.client.async_client import Client
+from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.sdk.serving.replay import Recording
@@ -88,6 +89,12 @@ class ServicesInTest:
                 f"this test doesn't serve {called}. Declare its service before the first call of a "
                 "test, and name it in serve() if the test uses that"
             )
+
+    @property
+    def payloads(self) -> PayloadCodec | None:
+        """The payload codec of the chosen ``App``."""
+        first = self._chosen[0] if self._chosen else None
+        return first.payloads if isinstance(first, App) else None
 
     def use_context(self) -> None:
         """Gives handlers the context variables of the test, which may replace a model with them."""

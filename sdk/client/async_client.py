@@ -4,13 +4,15 @@ import asyncio
 import ssl
 import sys
 from collections.abc import Mapping
+from datetime import UTC, datetime
 from functools import partial
 from types import TracebackType
-from typing import Any, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar, Unpack
 from urllib.parse import quote, urlsplit
 
 import msgspec
 
+from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.limits import CLIENT_TIMEOUT_MS, CLIENT_UPLOAD_BYTES_PER_SECOND_MIN
 from perdure.proto.automatic_keys import BUCKETS_HEADER, decode_buckets, make_key
@@ -19,7 +21,7 @@ from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.propagation import add_context, propagated
-from perdure.sdk.client.started import ENCODED
+from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
 from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, TerminalError, Unreachable
 from perdure.sdk.options import Duration, to_seconds
@@ -34,9 +36,13 @@ from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin, StreamFailure
 from perdure.web.whole_response import Timeout, WholeResponse, fetch
 
+if TYPE_CHECKING:
+    from perdure.sdk.client.selection import Filters, Selection
+
 P = ParamSpec("P")
 R = TypeVar("R")
 TIMEOUT_S = CLIENT_TIMEOUT_MS / 1000
+_DEFAULT_URL, _DEFAULT_ADMIN_URL = "http://localhost:8080", "http://localhost:9070"
 _TRIES = 3
 _FIRST_SHARE = (
     1 / 3
@@ -62,6 +68,7 @@ class Client:
         self,
         url: str = "http://localhost:8080",
         *,
+        admin_url: str | None = None,
         token: str | None = None,
         codec: PayloadCodec | None = None,
         timeout: Duration | None = TIMEOUT_S,
@@ -71,6 +78,8 @@ class Client:
 
         Args:
             url: The address of the server's ingress.
+            admin_url: The address of the server's admin API, for listing and managing
+                invocations. With the default ``url``, it defaults to ``http://localhost:9070``.
             token: An API key or token, which is sent as a bearer token.
             codec: The payload codec of the ``App``, if it has one.
             timeout: How long to wait for a server that doesn't respond, including retries. It
@@ -91,6 +100,10 @@ class Client:
         self._base = parts.path.rstrip("/")
         self._headers = {"authorization": f"Bearer {token}"} if token else {}
         self._http = http
+        is_default = admin_url is None and url.rstrip("/") == _DEFAULT_URL
+        self._admin_url = _DEFAULT_ADMIN_URL if is_default else admin_url
+        self._token = token
+        self._admin_client: Client | None = None
         self._response_count = 0
         self._buckets: dict[str, int] = {}  # by service: those that the server has advised
         self.payloads = payloads_for(codec)
@@ -111,6 +124,9 @@ class Client:
         if self._http is not None:
             self._http.close()
             self._http = None
+        admin, self._admin_client = self._admin_client, None
+        if admin is not None:
+            admin.close()
 
     def using(
         self,
@@ -153,6 +169,58 @@ class Client:
         started: Started[R] = Started(invocation_id)
         started.__dict__["origin"] = self, handler_of(handler).signature.result
         return started
+
+    async def lookup(
+        self,
+        handler: Handler[P, R] | BoundHandler[P, R],
+        *,
+        idempotency_key: str | None = None,
+        scope: str | None = None,
+    ) -> Started[R]:
+        """Returns an invocation by its workflow key or idempotency key.
+
+            run = await client.lookup(Signup("ada").run)
+            order = await client.lookup(buy, idempotency_key="order-17")
+
+        Args:
+            handler: The handler that was called, with the key of its object or workflow.
+            idempotency_key: The key of the call. A workflow's ``run`` needs none.
+            scope: The scope of the call, if it had one.
+
+        Raises:
+            TerminalError: there is no such invocation (``code`` 404).
+        """
+        declared, key = target_of(handler)
+        service = declared.service_name
+        if declared.kind == "WORKFLOW":
+            target = {"target": "workflow", "workflowName": service, "workflowKey": key}
+        elif idempotency_key:
+            target = {"target": "idempotentInvocation", "idempotencyKey": idempotency_key}
+            target |= {"service": service, "handler": declared.name, "key": key}
+        else:
+            raise TypeError(f"{declared!r} is not a workflow's run, so pass idempotency_key=")
+        body = msgspec.json.encode({**target, "scope": scope})
+        headers = {"content-type": "application/json"}
+        content = await self.request("POST", "/restate/lookup", body, headers)
+        started = self.invocation(handler, msgspec.json.decode(content)["invocationId"])
+        await started.status()  # the id is derived from the key, even if it was never used
+        return started
+
+    def list(self, **filters: "Unpack[Filters]") -> "Selection":
+        """Selects invocations, to iterate over them or to change all of them.
+
+        Args:
+            labels: Labels that an invocation must have, all with exactly these values.
+            service: A service, an object or workflow class, or its name.
+            handler: A handler or its name. With a handler, results have its declared type.
+            key: The key of an object or workflow.
+            status: One or more statuses, such as ``"paused"``, or outcomes, such as ``"failed"``.
+            since: The earliest time of creation, as a ``datetime`` or as a duration before now.
+            until: The exclusive upper bound for the time of creation, in the same form.
+        """
+        from perdure.sdk.client.selection import Selection  # rarely needed
+
+        return Selection(self, filters)
 
     async def resolve(self, awakeable_id: str, value: Any = None) -> None:
         """Gives a value to a handler that waits for an awakeable."""
@@ -229,6 +297,31 @@ class Client:
                     raise
                 await self._pause(0.2 * tries)
         raise AssertionError("the last try returns or raises")
+
+    async def _describe(self, invocation_id: str, codec: Codec) -> Listed:
+        from perdure.sdk.client.selection import read_listed  # rarely needed
+
+        path = f"/perdure/invocations/{quote(invocation_id, safe='')}?limit=1"
+        return read_listed(await self._admin().request("GET", path, b"", {}), self, codec)
+
+    def _admin(self) -> "Client":
+        """Returns the client of the admin API."""
+        if self._admin_client is None:
+            self._admin_client = self._connect_admin()
+        return self._admin_client
+
+    def _connect_admin(self, kind: "type[Client] | None" = None) -> "Client":
+        if not self._admin_url:  # a guessed address could hand the token to another server
+            raise ValueError(
+                "listing and managing invocations requires the address of the admin API: pass "
+                'admin_url to the client, such as admin_url="http://perdure.internal:9070"'
+            )
+        return (kind or Client)(
+            self._admin_url, token=self._token, timeout=self._timeout_s, http=self._http
+        )
+
+    def _now(self) -> datetime:
+        return datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC)
 
     # These two methods do all the I/O. ``SyncClient`` replaces them with ones that block.
 
@@ -358,7 +451,7 @@ def _failure_in(status: int, content: bytes) -> Failure:
     try:
         found = msgspec.json.decode(content)
         metadata = {str(key): str(text) for key, text in (found.get("metadata") or {}).items()}
-        return Failure(int(found["code"]), str(found["message"]), metadata)
+        return Failure(int(found.get("code", status)), str(found["message"]), metadata)
     except (msgspec.MsgspecError, KeyError, TypeError, AttributeError, ValueError):
         text = content.decode(errors="replace") or f"the server responded with status {status}"
         return Failure(status, text, {})

@@ -1,6 +1,7 @@
 """Invocations that run, as clients see them: to wait for, to look at, to cancel, to signal."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Mapping
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Self, TypeVar
 from urllib.parse import quote
 
@@ -59,15 +60,14 @@ class _Part(NamedTuple):
     status: str
 
 
-class Started(msgspec.Struct, Generic[R], frozen=True, dict=True):
-    """An invocation that a client has started, or knows by its id.
+class _Restarted(msgspec.Struct):
+    new_invocation_id: str
 
-        order = await client.send(buy, "tea", "4242")
-        receipt = await order.result()
 
-    ``client.invocation(buy, id)`` returns the same elsewhere.
-    """
+class Handle(Generic[R]):
+    """The methods that ``Started`` and ``Listed`` share."""
 
+    __slots__ = ()
     id: str
 
     async def result(self) -> R:
@@ -82,8 +82,7 @@ class Started(msgspec.Struct, Generic[R], frozen=True, dict=True):
         found: R = codec.decode(client.payloads.decode(content) if content else content)
         return found
 
-    async def status(self) -> Status:
-        """Returns how far the invocation is, without waiting."""
+    async def _read_status(self) -> Status:
         client, _ = self._origin
         content = await client.request("GET", f"{self._path}/status", b"", {})
         found = msgspec.json.decode(content, type=_Progress)
@@ -95,6 +94,41 @@ class Started(msgspec.Struct, Generic[R], frozen=True, dict=True):
     async def cancel(self) -> None:
         """Cancels the invocation: its handler may clean up, and gets a ``CancelledError``."""
         await self._post("cancel", b"", {})
+
+    async def describe(self) -> "Listed":
+        """Returns the invocation's current status, labels, times and error."""
+        client, codec = self._origin
+        return await client._describe(self.id, codec)
+
+    async def pause(self) -> None:
+        """Pauses the invocation after its current step."""
+        await self._change("pause")
+
+    async def resume(self) -> None:
+        """Resumes a paused invocation, or immediately retries one that is backing off."""
+        await self._change("resume")
+
+    async def kill(self) -> None:
+        """Ends the invocation and its calls immediately, without cleanup."""
+        await self._change("kill")
+
+    async def purge(self) -> None:
+        """Deletes a completed invocation, with its result and journal."""
+        await self._change("purge")
+
+    async def restart(self, *, from_step: str | None = None) -> "Started[R]":
+        """Reruns a completed invocation with the latest code, and returns the new run.
+
+        Args:
+            from_step: The name of the first step to run again. Earlier steps keep their results.
+                By default, all steps run again.
+        """
+        await _check_reruns(self._origin[0]._admin())
+        query = "from_entry=0" if from_step is None else f"from_step={quote(from_step, safe='')}"
+        content = await self._change(f"restart-as-new?{query}")
+        run: Started[R] = Started(msgspec.json.decode(content, type=_Restarted).new_invocation_id)
+        run.__dict__["origin"] = self._origin
+        return run
 
     async def resolve(self, name: str, value: Any = None) -> None:
         """Sends a value to ``signal(name, type)`` in the handler."""
@@ -156,6 +190,11 @@ class Started(msgspec.Struct, Generic[R], frozen=True, dict=True):
         # Each signal counts, and a second cancellation would interrupt the cleanup after the first.
         await client.fetch("POST", path, body, headers, may_repeat=False)
 
+    async def _change(self, what: str) -> bytes:
+        client, _ = self._origin
+        path = f"/invocations/{quote(self.id, safe='')}/{what}"
+        return (await client._admin().fetch("PATCH", path, b"", {}, may_repeat=False)).body
+
     async def _read(self, name: str, offset: str) -> _Part:
         """Waits for messages after an offset, or until the server ends the long poll."""
         client, _ = self._origin
@@ -174,13 +213,55 @@ class Started(msgspec.Struct, Generic[R], frozen=True, dict=True):
         )
 
 
+class Started(msgspec.Struct, Handle[R], frozen=True, dict=True):
+    """An invocation that a client has started, or knows by its id.
+
+        order = await client.send(buy, "tea", "4242")
+        receipt = await order.result()
+
+    ``client.invocation(buy, id)`` returns the same elsewhere.
+    """
+
+    id: str
+
+    async def status(self) -> Status:
+        """Returns how far the invocation is, without waiting."""
+        return await self._read_status()
+
+
+class Details(msgspec.Struct, frozen=True, kw_only=True, dict=True):
+    """The fields that ``Listed`` and its synchronous counterpart share."""
+
+    id: str
+    service: str
+    handler: str
+    key: str | None
+    status: str
+    reason: str
+    labels: dict[str, str]
+    error: str | None
+    created_at: datetime
+    started_at: datetime | None
+    completed_at: datetime | None
+    deadline: datetime | None
+
+
+class Listed(Details, Handle[Any], frozen=True):
+    """An invocation as it was when it was listed, with the methods of ``Started``.
+
+    Its fields are ``id``, ``service``, ``handler``, ``key``, ``status``, ``reason``, ``labels``,
+    ``error``, ``created_at``, ``started_at``, ``completed_at`` and ``deadline``. ``status`` is a
+    string here, such as ``"paused"`` or ``"failed"``, and ``reason`` explains it.
+    """
+
+
 class Events(AsyncIterator[bytes]):
     """Server-sent events of an invocation.
 
     Await this to check that there is such an invocation.
     """
 
-    def __init__(self, started: Started[Any], events: AsyncGenerator[bytes]) -> None:
+    def __init__(self, started: Handle[Any], events: AsyncGenerator[bytes]) -> None:
         self._started = started
         self._events = events
 
@@ -190,7 +271,7 @@ class Events(AsyncIterator[bytes]):
         Raises:
             TerminalError: there is no such invocation (``code`` 404).
         """
-        yield from self._started.status().__await__()
+        yield from self._started._read_status().__await__()
         return self
 
     async def __anext__(self) -> bytes:
@@ -199,6 +280,14 @@ class Events(AsyncIterator[bytes]):
     async def aclose(self) -> None:
         """Ends the request that waits for events."""
         await self._events.aclose()
+
+
+async def _check_reruns(admin: "Client") -> None:
+    """Refuses servers that would ignore ``from_step``, and so repeat every step."""
+    found = msgspec.json.decode(await admin.request("GET", "/version", b"", {}))
+    release = found.get("server_version", "0.0") if found.get("server") == "perdure" else "0.0"
+    if tuple(map(int, release.split(".")[:2])) < (0, 6):
+        raise TerminalError("restart() requires perdure 0.6 or later", code=501)
 
 
 def _to_events(part: _Part, offset: str) -> bytes:

@@ -4,7 +4,7 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
 from types import TracebackType
-from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
 
 import msgspec
 
@@ -12,7 +12,7 @@ from perdure.core.clock import sleep
 from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.client.async_client import TIMEOUT_S, Client, ClientCall
-from perdure.sdk.client.started import Started, Status
+from perdure.sdk.client.started import Details, Handle, Listed, Started, Status
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.options import Duration
 from perdure.sdk.runtime import tracing
@@ -22,6 +22,10 @@ from perdure.web.blocking_client import BlockingHttpClient
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import StreamFailure
 from perdure.web.whole_response import WholeResponse
+
+if TYPE_CHECKING:
+    from perdure.sdk.client.selection import Filters
+    from perdure.sdk.client.sync_selection import SyncSelection
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -36,23 +40,43 @@ class Runner(Protocol):
     def close(self) -> None: ...
 
 
-class SyncStarted(msgspec.Struct, Generic[R], frozen=True, dict=True):
-    """An invocation that ``SyncClient`` has started, with the methods of ``Started``."""
+class SyncHandle(Generic[R]):
+    """The methods that ``SyncStarted`` and ``SyncListed`` share."""
 
-    id: str
+    __slots__ = ()
 
     def result(self) -> R:
         """Waits for the end of the invocation, and returns its result."""
         with awaiting_invocation():
             return self._do(self._started.result())
 
-    def status(self) -> Status:
-        """Returns how far the invocation is, without waiting."""
-        return self._do(self._started.status())
-
     def cancel(self) -> None:
         """Cancels the invocation: its handler may clean up."""
         self._do(self._started.cancel())
+
+    def describe(self) -> "SyncListed":
+        """Returns the invocation's current status, labels, times and error."""
+        return _bind_listed(self._do(self._started.describe()), self.__dict__["runner"])
+
+    def pause(self) -> None:
+        """Pauses the invocation after its current step."""
+        self._do(self._started.pause())
+
+    def resume(self) -> None:
+        """Resumes a paused invocation, or immediately retries one that is backing off."""
+        self._do(self._started.resume())
+
+    def kill(self) -> None:
+        """Ends the invocation and its calls immediately, without cleanup."""
+        self._do(self._started.kill())
+
+    def purge(self) -> None:
+        """Deletes a completed invocation, with its result and journal."""
+        self._do(self._started.purge())
+
+    def restart(self, *, from_step: str | None = None) -> "SyncStarted[R]":
+        """Reruns the invocation, and returns the new run: see ``Started.restart``."""
+        return _bind(self._do(self._started.restart(from_step=from_step)), self.__dict__["runner"])
 
     def resolve(self, name: str, value: Any = None) -> None:
         """Sends a value to ``signal(name, type)`` in the handler."""
@@ -72,12 +96,12 @@ class SyncStarted(msgspec.Struct, Generic[R], frozen=True, dict=True):
         Raises:
             TerminalError: there is no such invocation (``code`` 404).
         """
-        self.status()
+        self._do(self._started._read_status())
         return self._iterate(self._started.events(name, after=after))
 
     @property
-    def _started(self) -> Started[R]:
-        found: Started[R] = self.__dict__["started"]
+    def _started(self) -> Handle[R]:
+        found: Handle[R] = self.__dict__["started"]
         return found
 
     def _do(self, work: Coroutine[Any, Any, T]) -> T:
@@ -87,6 +111,20 @@ class SyncStarted(msgspec.Struct, Generic[R], frozen=True, dict=True):
     def _iterate(self, source: AsyncIterator[T]) -> Iterator[T]:
         while (found := self._do(_next(source))) is not _END:
             yield found
+
+
+class SyncStarted(msgspec.Struct, SyncHandle[R], frozen=True, dict=True):
+    """An invocation that ``SyncClient`` has started, with the methods of ``Started``."""
+
+    id: str
+
+    def status(self) -> Status:
+        """Returns how far the invocation is, without waiting."""
+        return self._do(self._started._read_status())
+
+
+class SyncListed(Details, SyncHandle[Any], frozen=True):
+    """An invocation that ``SyncClient`` has listed: see ``Listed``."""
 
 
 _END: Any = object()
@@ -99,6 +137,13 @@ async def _next(source: AsyncIterator[T]) -> T:
 def _bind(started: Started[R], runner: Runner) -> SyncStarted[R]:
     made: SyncStarted[R] = SyncStarted(started.id)
     made.__dict__.update(started=started, runner=runner)
+    return made
+
+
+def _bind_listed(listed: Listed, runner: Runner) -> SyncListed:
+    """Returns a listed invocation whose methods block."""
+    made = SyncListed(**msgspec.structs.asdict(listed))
+    made.__dict__.update(started=listed, runner=runner)
     return made
 
 
@@ -116,6 +161,7 @@ class SyncClient:
         self,
         url: str = "http://localhost:8080",
         *,
+        admin_url: str | None = None,
         token: str | None = None,
         codec: PayloadCodec | None = None,
         timeout: Duration | None = TIMEOUT_S,
@@ -127,10 +173,12 @@ class SyncClient:
         With ``client`` or ``runner``, requests go through that asynchronous client or that event
         loop instead of blocking sockets.
         """
+        kind: type[Client] = Client
         if client is None and runner is None:
-            client = _BlockingClient(url, token=token, codec=codec, timeout=timeout)
-            runner = _InlineRunner()
-        self._client = client or Client(url, token=token, codec=codec, timeout=timeout)
+            kind, runner = _BlockingClient, InlineRunner()
+        self._client = client or kind(
+            url, admin_url=admin_url, token=token, codec=codec, timeout=timeout
+        )
         self._runner = runner or asyncio.Runner()
 
     def __enter__(self) -> Self:
@@ -189,6 +237,23 @@ class SyncClient:
         """Starts a handler without waiting for it."""
         return self.using().send(handler, *args, **kwargs)
 
+    def lookup(
+        self,
+        handler: Handler[P, R] | BoundHandler[P, R],
+        *,
+        idempotency_key: str | None = None,
+        scope: str | None = None,
+    ) -> SyncStarted[R]:
+        """Returns an invocation by its workflow key or idempotency key: see ``Client.lookup``."""
+        found = self._client.lookup(handler, idempotency_key=idempotency_key, scope=scope)
+        return _bind(self._runner.run(found), self._runner)
+
+    def list(self, **filters: "Unpack[Filters]") -> "SyncSelection":
+        """Selects invocations, to iterate over them or to change them: see ``Client.list``."""
+        from perdure.sdk.client.sync_selection import SyncSelection  # rarely needed
+
+        return SyncSelection(self._client.list(**filters), self._runner, _bind_listed)
+
     def resolve(self, awakeable_id: str, value: Any = None) -> None:
         """Gives a value to a handler that waits for an awakeable."""
         self._runner.run(self._client.resolve(awakeable_id, value))
@@ -234,6 +299,10 @@ class _BlockingClient(Client):
 
     def close(self) -> None:
         self._connections.close()
+        super().close()
+
+    def _connect_admin(self, kind: type[Client] | None = None) -> Client:
+        return super()._connect_admin(_BlockingClient)
 
     async def _exchange(
         self, method: str, target: str, headers: Headers, body: bytes, timeout_s: float | None
@@ -249,8 +318,8 @@ class _BlockingClient(Client):
         sleep(seconds)
 
 
-class _InlineRunner:
-    """Runs the coroutines of a ``_BlockingClient`` as ordinary function calls."""
+class InlineRunner:
+    """Runs the coroutines of a client that blocks as ordinary function calls."""
 
     def run(self, coro: Coroutine[Any, Any, T], /) -> T:
         try:

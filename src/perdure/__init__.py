@@ -59,6 +59,9 @@ if TYPE_CHECKING:
     from perdure.sdk.api.states import state as state
     from perdure.sdk.api.steps import step as step
     from perdure.sdk.client.async_client import Client as Client
+    from perdure.sdk.client.selection import BulkResult as BulkResult
+    from perdure.sdk.client.selection import Selection as Selection
+    from perdure.sdk.client.started import Listed as Listed
     from perdure.sdk.client.started import Rewind as Rewind
     from perdure.sdk.client.started import Started as Started
     from perdure.sdk.client.step_pruning import prune_step_table as prune_step_table
@@ -107,7 +110,8 @@ _MODULES = {
     "sdk.api.states": "State state",
     "sdk.api.steps": "step",
     "sdk.client.async_client": "Client",
-    "sdk.client.started": "Rewind Started",
+    "sdk.client.selection": "BulkResult Selection",
+    "sdk.client.started": "Listed Rewind Started",
     "sdk.client.step_pruning": "prune_step_table",
     "sdk.client.sync_client": "SyncClient",
     "sdk.errors": "AccessRefused InvocationPaused OutsideHandler OutsideStep PauseForPeople "

@@ -192,6 +192,21 @@ def test_empty_option_is_a_filter(
         assert f"{option.removeprefix('--')}=&" in asked
 
 
+def test_label_filter_is_checked_before_a_kill(
+    script: Script, url: str, terminal: Terminal
+) -> None:
+    """An older node ignores the filter, and lists all invocations."""
+    words = ("--label", "show=a,b", "--label", "part=1", "--admin-url", url)
+    script.body = b'{"invocations": [{"id": "inv_1"}]}'
+    done = terminal.type("invocations", "kill", "--yes", *words)
+    assert done.code == 1 and "0.6" in done.err
+    ((asked, _, _),) = script.requests
+    assert "label=show%3Da%252Cb%2Cpart%3D1" in asked
+    script.body = b'{"invocations": [{"id": "inv_1", "labels": {"show": "a,b", "part": "1"}}]}'
+    assert "inv_1" in terminal.type("invocations", "list", *words).out
+    assert terminal.type("invocations", "kill", "--label", "", "--admin-url", url).code == 2
+
+
 def test_slow_reads_have_longer_timeout(
     terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:

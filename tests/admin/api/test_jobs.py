@@ -122,3 +122,18 @@ def test_job_without_leader_fails_with_reason() -> None:
     status = run_job(3, fails_at=1)
     assert (status.state, status.done) == ("failed", 10)
     assert status.error and "no leader" in status.error
+
+
+def test_every_label_parameter_narrows_the_list(server: RunningNode) -> None:
+    first = server.send("/Probe/echo/send", "x", **{"x-perdure-labels": "job=a,part=1"})
+    server.send("/Probe/echo/send", "x", **{"x-perdure-labels": "job=a,part=2"})
+
+    def listed(query: str) -> list[str]:
+        page = server.admin("GET", f"/perdure/invocations?{query}").json()
+        return [each["id"] for each in page["invocations"]]
+
+    assert listed("label=job=a&label=part=1") == listed("label=part=1,job=a") == [first]
+    assert listed("label=part=1&label=part=2") == listed("label=job=") == []
+    for text in ("", "job", "job=a,"):
+        body = {"verb": "kill", "filter": {"label": text}}
+        assert server.admin("POST", "/perdure/jobs", body).status == 400

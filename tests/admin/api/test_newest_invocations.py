@@ -1,6 +1,8 @@
 """The newest invocations of several partitions, in pages."""
 
 import asyncio
+from collections.abc import Iterator
+from functools import partial
 
 import pytest
 from hypothesis import given, settings
@@ -11,6 +13,7 @@ from perdure.admin.api.newest_invocations import (
     Run,
     place_of,
     place_of_time,
+    places_in_all,
     read_newest,
 )
 from perdure.core.ids import format_invocation_id, make_invocation_id
@@ -64,3 +67,16 @@ def test_place_follows_from_fields(time: str) -> None:
     place = place_of(time, format_invocation_id(invocation))
     assert place == (1002).to_bytes(8) + invocation
     assert place_of_time(1002) < place < place_of_time(1003)
+
+
+@pytest.mark.parametrize("steps", [(2, 3), (1, 500), (500, 1), (1, 7, 11), (5,)])
+def test_intersection_reads_no_more_than_the_smallest_index(steps: tuple[int, ...]) -> None:
+    indexes = [[number.to_bytes(2) for number in range(2000, 0, -step)] for step in steps]
+
+    def read(places: list[bytes], before: bytes) -> Iterator[bytes]:
+        return (place for place in places if place < before)
+
+    found = list(places_in_all([partial(read, each) for each in indexes], b"\xff\xff"))
+    assert found == sorted(set(found), reverse=True)
+    assert set(indexes[0]).intersection(*indexes) <= set(found)
+    assert len(found) <= min(map(len, indexes))

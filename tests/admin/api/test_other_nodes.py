@@ -193,3 +193,9 @@ def test_route_that_an_older_release_lacks_is_named(error: str, is_older: bool) 
             asyncio.run(forwarder.forward(asked))
     else:
         assert asyncio.run(forwarder.forward(asked)).status == 404
+
+
+@pytest.mark.parametrize("order", ["none", "newest"])
+def test_label_filter_holds_if_an_older_leader_ignores_it(order: str) -> None:
+    context = node(lambda asked: {"invocations": [row(asked.partition, 1)]})
+    assert page(context, request(label="customer=acme", order=order))["invocations"] == []

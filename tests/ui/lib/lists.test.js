@@ -231,3 +231,10 @@ test("ids, keys and times of a SQL result lead to their pages", () => {
   assert.deepEqual(pageOf(row, "created_at")?.query, { created_after: "2026-01-02T03:03:05.678Z", created_before: "2026-01-02T03:05:05.678Z" });
   for (const name of ["target_service_name", "other_key", "n", "missing_key"]) assert.equal(pageOf(row, name), null);
 });
+
+test("a filter can require several labels, whose values may contain commas", () => {
+  const text = 'label:show=a label:"title=50%, or more"';
+  assert.deepEqual(parseFilter(text), { parameters: { label: "show=a,title=50%25%2C%20or%20more" }, wrong: [] });
+  assert.equal(formatFilter(parseFilter(text).parameters), text);
+  assert.deepEqual(parseFilter("label:show").wrong, ["label:show"]);
+});

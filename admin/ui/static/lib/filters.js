@@ -7,6 +7,7 @@ const WORDS = {
   service: { is: "service", not: "not_service" },
   handler: { is: "handler", not: "not_handler" },
   key: { is: "key" },
+  label: { is: "label" },
   error: { is: "error" },
   deployment: { is: "deployment" },
   caller: { is: "caller" },
@@ -17,12 +18,17 @@ const WORDS = {
 };
 const isTime = (/** @type {string} */ text) => /^\d{4}-\d\d-\d\dT.+(Z|[+-]\d\d:\d\d)$/.test(text) && !Number.isNaN(Date.parse(text));
 /** @type {Record<string, (value: string) => boolean>} */
-const CHECKS = { range: (text) => range(text) !== null, created_after: isTime, created_before: isTime };
+const CHECKS = { range: (text) => range(text) !== null, created_after: isTime, created_before: isTime, label: (text) => text.indexOf("=") > 0 };
 
 /** All parameters that a filter can set. */
 export const PARAMETERS = Object.values(WORDS).flatMap((word) => Object.values(word));
 
 /** @typedef {{ parameters: Record<string, string>, wrong: string[] }} Parsed */
+
+/** Escapes `name=value` for the parameter `label`, in which commas separate labels. @param {string} text */
+export const encodeLabel = (text) => text.replace(/[%,\s]/g, encodeURIComponent);
+/** @param {string} text */
+const decodeLabel = (text) => text.replace(/(%[0-9a-f]{2})+/gi, (run) => new URLSearchParams(`=${run}`).get("") ?? run);
 
 /** Reads a filter; what it can't read is in `wrong`, and the rest applies.
  * @param {string} text
@@ -35,8 +41,9 @@ export function parseFilter(text) {
     const parameter = word && (minus ? /** @type {any} */ (word).not : word.is);
     const value = quoted === undefined ? plain : quoted.replace(/\\(.)/g, "$1");
     const former = found.parameters[parameter];
-    if (!parameter || (!value && quoted === undefined) || (former !== undefined && !minus) || CHECKS[parameter]?.(value) === false) found.wrong.push(whole);
-    else found.parameters[parameter] = former === undefined ? value : `${former},${value}`;
+    const isLabel = parameter === "label";
+    if (!parameter || (!value && quoted === undefined) || (former !== undefined && !minus && !isLabel) || CHECKS[parameter]?.(value) === false) found.wrong.push(whole);
+    else found.parameters[parameter] = [...(former === undefined ? [] : [former]), isLabel ? encodeLabel(value) : value].join(",");
   }
   return found;
 }
@@ -49,6 +56,7 @@ export function formatFilter(parameters) {
       const value = parameters[parameter];
       if (value === undefined) continue;
       if (kind === "not") words.push(...value.split(",").map((each) => `-${name}:${quote(each)}`));
+      else if (name === "label") words.push(...value.split(",").map((each) => `label:${quote(decodeLabel(each))}`));
       else words.push(`${name}:${quote(value)}`);
     }
   }

@@ -11,6 +11,7 @@ import { Ago, At, Heading, Id, Missing, Status } from "../parts/basics.js";
 import { Callers } from "../parts/callers.js";
 import { Chain } from "../parts/chain.js";
 import { html, lazy } from "../parts/html.js";
+import { Labels } from "../parts/invocation-table.js";
 import { address } from "../parts/place.js";
 import { awakeable, promise, Resolve } from "../parts/resolve.js";
 import { linksFor } from "../parts/session.js";
@@ -112,6 +113,8 @@ function Facts({ of, times }) {
     ["Created", html`<${At} at=${of.created_at} /> <span class="muted">(<${Ago} at=${of.created_at} />)</span>`],
     ["Completed", of.completed_at && html`<${At} at=${of.completed_at} />`],
     ["Starts", of.scheduled_at && of.status === "scheduled" && html`<${At} at=${of.scheduled_at} />`],
+    ["Deadline", of.deadline_at && html`<${At} at=${of.deadline_at} />`],
+    ["Labels", of.labels && html`<${Labels} of=${of.labels} />`],
     ["Called by", html`<${Callers} of=${of} />`],
     ["Scope", of.scope && html`<a href="limits">${of.scope}${of.limit_key && `/${of.limit_key}`}</a>`],
     ["Long journal", of.status !== "completed" && of.journal_length >= LONG_JOURNAL_ENTRIES && `Every attempt replays ${of.journal_length.toLocaleString("en")} entries. Let the handler call continue_as_new().`],

@@ -80,7 +80,7 @@ function Filter({ query }) {
     </div>
     <${Created} query=${query} />
     <p id="filter-help" class=${wrong.length ? "filter-help wrong" : "filter-help"} role="status">
-      ${wrong.length ? html`Not understood: <mark>${wrong.join(" ")}</mark>. Words are service:, handler:, key:, error:, deployment:, caller:, result:, range:, after:, before:.` : ""}
+      ${wrong.length ? html`Not understood: <mark>${wrong.join(" ")}</mark>. Words are service:, handler:, key:, label:name=value, error:, deployment:, caller:, result:, range:, after:, before:.` : ""}
     </p>
   </form>`;
 }

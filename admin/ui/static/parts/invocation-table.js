@@ -1,11 +1,17 @@
 // Invocations as rows: status, target, why, age, and columns by choice. The same on every page that lists some.
 
+import { encodeLabel } from "../lib/filters.js";
 import { Ago, Status, Target, Took } from "./basics.js";
 import { WidthHandle } from "./column-width.js";
 import { html } from "./html.js";
 import { address } from "./place.js";
 import { Sentence } from "./sentence.js";
 import { settings } from "./settings.js";
+
+/** The labels of an invocation, each a link to all invocations that have it. @param {{ of: Record<string, string> }} props */
+export function Labels({ of }) {
+  return Object.entries(of).map(([name, value]) => html`<div><a href=${address(["invocations"], { label: encodeLabel(`${name}=${value}`) })}>${name}=${value}</a></div>`);
+}
 
 /** Columns that people can add: a name, a title, and what a row has there. */
 export const COLUMNS = [
@@ -16,6 +22,8 @@ export const COLUMNS = [
   { name: "retries", title: "Retries", isNumber: true, show: (/** @type {any} */ row) => row.retry_count },
   { name: "next", title: "Next attempt", show: (/** @type {any} */ row) => html`<${Ago} at=${row.next_retry_at} />` },
   { name: "idempotency", title: "Idempotency key", show: (/** @type {any} */ row) => row.idempotency_key && html`<code>${row.idempotency_key}</code>` },
+  { name: "labels", title: "Labels", show: (/** @type {any} */ row) => row.labels && html`<${Labels} of=${row.labels} />` },
+  { name: "deadline", title: "Deadline", show: (/** @type {any} */ row) => html`<${Ago} at=${row.deadline_at} />` },
   { name: "steps", title: "Steps", isNumber: true, show: (/** @type {any} */ row) => row.command_count },
   { name: "finished", title: "Finished", show: (/** @type {any} */ row) => html`<${Ago} at=${row.completed_at} />` },
   { name: "expires", title: "Kept until", show: (/** @type {any} */ row) => html`<${Ago} at=${row.expires_at} />` },

@@ -1,0 +1,44 @@
+"""Ranges of the index ``labels``, for conditions such as ``labels->>'customer' = 'acme'``.
+
+An invocation has one value per name, so the ranges of one name never contain it twice.
+"""
+
+from collections.abc import Collection, Sequence
+
+from perdure.admin.sql.key_ranges import LABEL_COLUMN_PREFIX, Range, Restriction, texts_in
+from perdure.admin.sql.read_view import ReadView
+from perdure.admin.sql.status_index import creation_span
+from perdure.admin.sql.target_index import object_range
+from perdure.engine.tables.labels import label_prefix
+from perdure.engine.tables.partition_store import TableId
+
+_TABLE = bytes((TableId.LABELS,))
+
+
+def label_ranges(scan: Restriction, partitions: Collection[int]) -> list[list[Range]]:
+    """Returns ranges for each label that a scan filters by. Each list covers all of its rows."""
+    span = creation_span(scan)
+    return [
+        [
+            object_range(partition, _TABLE + label_prefix(name, value), span)
+            for partition in sorted(partitions)
+            for value in texts_in(values)
+            if span.lower < span.upper
+        ]
+        for column, values in sorted(scan.equal.items())
+        if (name := column.removeprefix(LABEL_COLUMN_PREFIX)) != column
+    ]
+
+
+def narrowest(view: ReadView, choices: Sequence[list[Range]]) -> list[Range]:
+    """Returns the list of ranges with the fewest keys, without reading far into the others."""
+    if len(choices) == 1:
+        return choices[0]
+    scans = [view.scan(ranges) for ranges in choices]
+    counts = [0] * len(choices)
+    while True:
+        behind = counts.index(min(counts))
+        batch = next(scans[behind], None)
+        if batch is None:
+            return choices[behind]
+        counts[behind] += len(batch)

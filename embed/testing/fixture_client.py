@@ -1,0 +1,60 @@
+"""The client of the pytest fixtures. The test's engine runs whenever it makes a request."""
+
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from perdure.embed.embedded_node import URL
+from perdure.sdk.client.async_client import Client
+from perdure.web.whole_response import WholeResponse
+
+if TYPE_CHECKING:
+    from perdure.embed.testing.durable import Durable
+
+RunBlocking = Callable[[Callable[[], Any]], Awaitable[Any]]
+"""Calls a blocking function on the thread of the test's engine."""
+
+
+async def run_here(function: Callable[[], Any]) -> Any:
+    """The ``RunBlocking`` of synchronous tests."""
+    return function()
+
+
+class FixtureClient(Client):
+    """Sends requests to the ingress of the test's current engine, or to its admin API."""
+
+    def __init__(self, durable: "Durable", run: RunBlocking, *, is_admin: bool = False) -> None:
+        super().__init__(URL, codec=durable._services.payloads)
+        self._durable = durable
+        self._run = run
+        self._is_admin = is_admin
+
+    async def fetch(
+        self,
+        method: str,
+        path: str,
+        body: bytes,
+        headers: Mapping[str, str],
+        *,
+        may_repeat: bool = True,
+        wait_s: float | None = 0,
+    ) -> WholeResponse:
+        def send() -> Coroutine[Any, Any, WholeResponse]:
+            engine = self._durable._engine
+            client = engine.admin if self._is_admin else engine.ingress
+            return client.fetch(method, path, body, headers, may_repeat=may_repeat, wait_s=wait_s)
+
+        response: WholeResponse = await self._run(
+            partial(self._durable._request, send, skips_time=wait_s != 0)
+        )
+        return response
+
+    async def _pause(self, seconds: float) -> None:
+        """Doesn't wait, because each request lets the engine finish its jobs."""
+
+    def _connect_admin(self, kind: type[Client] | None = None) -> Client:
+        return FixtureClient(self._durable, self._run, is_admin=True)
+
+    def _now(self) -> datetime:
+        return self._durable.now

@@ -1,0 +1,297 @@
+"""Selections of invocations: lists them and changes them in bulk, through the admin API."""
+
+from collections.abc import AsyncIterator, Generator, Iterable, Mapping
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
+from urllib.parse import urlencode
+
+import msgspec
+
+from perdure.core.labels import check_label, format_labels
+from perdure.sdk.api.calls import handler_of
+from perdure.sdk.client.started import Listed
+from perdure.sdk.errors import TerminalError
+from perdure.sdk.options import Duration, to_seconds
+from perdure.sdk.serialization.codec_interface import Codec
+from perdure.sdk.serialization.codecs import codec_for
+from perdure.sdk.serialization.payloads import decode_text
+from perdure.sdk.serialization.untyped import encode_untyped
+
+if TYPE_CHECKING:
+    from perdure.sdk.client.async_client import Client
+
+T = TypeVar("T")
+PAGE_ROWS = 500
+_ENDINGS = frozenset({"succeeded", "failed", "cancelled", "killed"})
+_JSON = {"content-type": "application/json"}
+_POLL_S_MIN, _POLL_S_MAX = 0.02, 0.5
+
+
+class Filters(TypedDict, total=False):
+    """The filters of ``Client.list``. An invocation must match all that are given."""
+
+    labels: Mapping[str, str] | None
+    service: Any
+    handler: Any
+    key: str | None
+    status: str | Iterable[str] | None
+    since: datetime | Duration | None
+    until: datetime | Duration | None
+
+
+class Page(msgspec.Struct, Generic[T], frozen=True):
+    """A page of a selection. ``cursor`` requests the next page, and is None on the last one."""
+
+    items: list[T]
+    cursor: str | None
+
+
+class Refusal(msgspec.Struct, frozen=True):
+    """Why ``count`` invocations were not changed. ``example`` is the id of one of them."""
+
+    reason: str
+    count: int
+    example: str
+
+
+class BulkResult(msgspec.Struct, frozen=True):
+    """How many invocations a bulk operation changed, and why it couldn't change others.
+
+    ``done`` and ``failed`` are counts, and ``failures`` groups the errors by reason. ``skipped``
+    counts the invocations that ``retry`` left out, for example because they were already retried.
+    """
+
+    done: int
+    skipped: int
+    failed: int
+    failures: list[Refusal]
+
+
+class Selection:
+    """The invocations that match the filters of ``Client.list``, newest first.
+
+        async for run in client.list(labels={"show": "radiolab"}, status="failed"):
+            print(run.id, run.error)
+
+    Awaiting a selection returns a list. Each use queries the server again. Bulk operations run on
+    the server, skip invocations whose status doesn't allow them, and return a ``BulkResult``.
+    """
+
+    def __init__(self, client: "Client", filters: Filters) -> None:
+        if unknown := filters.keys() - Filters.__annotations__.keys():
+            known = ", ".join(Filters.__annotations__)
+            raise TypeError(f"list() has no filter {min(unknown)!r}. Use {known}")
+        self._client = client
+        self._filters = filters
+        self._labels = dict(filters.get("labels") or {})
+        self._query = _to_query(filters, client._now())
+        handler = filters.get("handler")
+        is_named = handler is None or isinstance(handler, str)
+        self._codec = codec_for(Any) if is_named else handler_of(handler).signature.result
+
+    async def __aiter__(self) -> AsyncIterator[Listed]:
+        page = await self.page(PAGE_ROWS)
+        while True:
+            for item in page.items:
+                yield item
+            if page.cursor is None:
+                return
+            page = await self.page(PAGE_ROWS, page.cursor)
+
+    def __await__(self) -> Generator[Any, None, list[Listed]]:
+        async def collect() -> list[Listed]:
+            return [item async for item in self]
+
+        return collect().__await__()
+
+    async def page(self, limit: int = 50, cursor: str | None = None) -> Page[Listed]:
+        """Returns one page, as ``items`` and the ``cursor`` of the next page.
+
+        Args:
+            limit: The number of invocations, up to 1,000. Only the last page has fewer.
+            cursor: The cursor of the previous page.
+        """
+        items: list[Listed] = []
+        while True:  # the server limits how long it searches, so its pages can be short
+            query = {**self._query, "order": "newest", "limit": limit - len(items)}
+            if cursor:
+                query["cursor"] = cursor
+            path = f"/perdure/invocations?{urlencode(query)}"
+            content = await self._client._admin().request("GET", path, b"", {})
+            found = msgspec.json.decode(content, type=_Rows)
+            if any(not self._labels.items() <= row.labels.items() for row in found.invocations):
+                raise TerminalError("label filters require perdure 0.6 or later", code=501)
+            items += (_to_listed(row, self._client, self._codec) for row in found.invocations)
+            cursor = found.cursor
+            if cursor is None or len(items) >= limit:
+                return Page(items, cursor)
+
+    async def pause(self) -> BulkResult:
+        """Pauses the selected invocations after their current step."""
+        return await self._run_job("pause")
+
+    async def resume(self) -> BulkResult:
+        """Resumes paused invocations, and immediately retries those that are backing off."""
+        return await self._run_job("resume")
+
+    async def cancel(self) -> BulkResult:
+        """Cancels the selected invocations. Their handlers can clean up."""
+        return await self._run_job("cancel")
+
+    async def kill(self) -> BulkResult:
+        """Ends the selected invocations and their calls immediately, without cleanup."""
+        return await self._run_job("kill")
+
+    async def purge(self) -> BulkResult:
+        """Deletes the completed invocations, with their results and journals."""
+        return await self._run_job("purge")
+
+    async def retry(self) -> BulkResult:
+        """Reruns the failed invocations, except those that have already been retried."""
+        return await self._run_job("retry")
+
+    async def signal(self, name: str, value: Any = None) -> BulkResult:
+        """Sends a value to ``signal(name, type)`` in each unfinished invocation."""
+        content = self._client.payloads.encode(encode_untyped(value))
+        return await self._run_job("signal", signal={"name": name, "value": content})
+
+    async def _run_job(self, verb: str, **fields: object) -> BulkResult:
+        """Starts a job on the server, and waits until it has ended."""
+        unset = [name for name, value in self._filters.items() if value is None or value == {}]
+        if unset or not self._query:
+            problem = f"the filter {unset[0]!r} is empty" if unset else "there is no filter"
+            raise ValueError(
+                f"{verb}() was refused because {problem}, which could select more invocations "
+                "than you intend. Pass at least one filter to list(), and give each one a value"
+            )
+        admin = self._client._admin()
+        body = msgspec.json.encode({"verb": verb, "filter": self._query, **fields})
+        content = (await admin.fetch("POST", "/perdure/jobs", body, _JSON, may_repeat=False)).body
+        pause_s = _POLL_S_MIN
+        while (job := msgspec.json.decode(content, type=_Job)).state == "running":
+            await admin._pause(pause_s)
+            pause_s = min(2 * pause_s, _POLL_S_MAX)
+            content = await admin.request("GET", f"/perdure/jobs/{job.id}", b"", {})
+        if job.state != "done":
+            raise TerminalError(
+                f"{verb}() ended early, after {job.done} invocations: "
+                f"{job.error or 'an operator stopped the job'}"
+            )
+        return BulkResult(job.done, job.skipped, job.failed, job.failures)
+
+
+def read_listed(content: bytes, client: "Client", codec: Codec) -> Listed:
+    """Returns the invocation in a response of the admin API."""
+    return _to_listed(msgspec.json.decode(content, type=_Row), client, codec)
+
+
+class _Job(msgspec.Struct):
+    id: str
+    state: str
+    done: int
+    failed: int
+    failures: list[Refusal]
+    skipped: int = 0
+    error: str = ""
+
+
+class _Failure(msgspec.Struct):
+    code: int = 500
+    message: str | None = None
+
+
+class _Reason(msgspec.Struct, frozen=True):
+    code: str = ""
+    short: str = ""
+
+
+class _Row(msgspec.Struct):
+    id: str
+    service: str
+    handler: str
+    status: str
+    created_at: datetime
+    key: str | None = None
+    labels: dict[str, str] = {}
+    started_at: datetime | None = None
+    completed_at: datetime | None = None
+    deadline_at: datetime | None = None
+    reason: _Reason = _Reason()
+    result: _Failure | None = None
+    last_failure: _Failure | None = None
+
+
+class _Rows(msgspec.Struct):
+    invocations: list[_Row]
+    cursor: str | None = None
+
+
+def _to_listed(row: _Row, client: "Client", codec: Codec) -> Listed:
+    failure = row.result or row.last_failure
+    error = failure.message if failure else None
+    if error is not None:
+        error = decode_text(error, client.payloads.codec)
+    # The server shortens reasons, so an encoded message in one may be incomplete.
+    reason, encoded, _ = row.reason.short.partition("[encoded ")
+    listed = Listed(
+        id=row.id,
+        service=row.service,
+        handler=row.handler,
+        key=row.key,
+        status=row.reason.code if row.result and row.reason.code in _ENDINGS else row.status,
+        reason=reason + (error or "") if encoded else reason,
+        labels=row.labels,
+        error=error,
+        created_at=row.created_at,
+        started_at=row.started_at,
+        completed_at=row.completed_at,
+        deadline=row.deadline_at,
+    )
+    listed.__dict__["origin"] = client, codec
+    return listed
+
+
+def _to_query(filters: Filters, now: datetime) -> dict[str, str]:
+    """Returns filters as the query parameters of the admin API."""
+    service, handler = filters.get("service"), filters.get("handler")
+    query = {"service": getattr(service, "service_name", service), "key": filters.get("key")}
+    if handler is None or isinstance(handler, str):
+        query["handler"] = handler
+    else:
+        declared = handler_of(handler)
+        key = None if hasattr(handler, "declared") else handler.target[1]
+        for name, implied in (("service", declared.service_name), ("key", key)):
+            if implied is not None and query[name] not in (None, implied):
+                raise ValueError(f"{name}={query[name]!r} contradicts handler={handler!r}")
+            query[name] = query[name] if implied is None else implied
+        query["handler"] = declared.name
+    if labels := filters.get("labels"):
+        for name, value in labels.items():
+            if not isinstance(value, str):
+                raise TypeError(f"the value of label {name!r} must be a string, not {value!r}")
+            check_label(name, value)
+        query["label"] = format_labels(labels.items())
+    if (status := filters.get("status")) is not None:
+        names = {status} if isinstance(status, str) else set(status)
+        if not names or not (names <= _ENDINGS or names.isdisjoint(_ENDINGS)):
+            raise ValueError(
+                "status needs at least one value, and can't combine the outcomes "
+                f"{', '.join(sorted(_ENDINGS))} with other statuses: got {sorted(names)}"
+            )
+        query["result" if names <= _ENDINGS else "status"] = ",".join(sorted(names))
+    query["created_after"] = _to_time("since", filters.get("since"), now)
+    query["created_before"] = _to_time("until", filters.get("until"), now)
+    for name, text in query.items():
+        if not isinstance(text, str | None):
+            raise TypeError(f"{name} must be a string, not {text!r}")
+    return {name: text for name, text in query.items() if text is not None}
+
+
+def _to_time(name: str, moment: datetime | Duration | None, now: datetime) -> str | None:
+    if moment is None:
+        return None
+    if not isinstance(moment, datetime):
+        moment = now - timedelta(seconds=to_seconds(name, moment))
+    elif moment.tzinfo is None:
+        raise ValueError(f"{name} needs a time zone, as in datetime.now(UTC)")
+    return moment.astimezone(UTC).isoformat()

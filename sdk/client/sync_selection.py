@@ -1,0 +1,61 @@
+"""The selections of ``SyncClient``."""
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+from perdure.sdk.client.selection import PAGE_ROWS, BulkResult, Page, Selection
+from perdure.sdk.client.started import Listed
+
+if TYPE_CHECKING:
+    from perdure.sdk.client.sync_client import Runner, SyncListed
+
+
+class SyncSelection:
+    """The invocations that match the filters of ``SyncClient.list``: see ``Selection``."""
+
+    def __init__(
+        self, selection: Selection, runner: "Runner", bind: "Callable[[Listed, Runner], SyncListed]"
+    ) -> None:
+        self._selection = selection
+        self._runner = runner
+        self._bind = bind
+
+    def __iter__(self) -> "Iterator[SyncListed]":
+        page = self.page(PAGE_ROWS)
+        yield from page.items
+        while page.cursor is not None:
+            page = self.page(PAGE_ROWS, page.cursor)
+            yield from page.items
+
+    def page(self, limit: int = 50, cursor: str | None = None) -> "Page[SyncListed]":
+        """Returns one page, as ``items`` and the ``cursor`` of the next page."""
+        page = self._runner.run(self._selection.page(limit, cursor))
+        return Page([self._bind(item, self._runner) for item in page.items], page.cursor)
+
+    def pause(self) -> BulkResult:
+        """Pauses the selected invocations after their current step."""
+        return self._runner.run(self._selection.pause())
+
+    def resume(self) -> BulkResult:
+        """Resumes paused invocations, and immediately retries those that are backing off."""
+        return self._runner.run(self._selection.resume())
+
+    def cancel(self) -> BulkResult:
+        """Cancels the selected invocations. Their handlers can clean up."""
+        return self._runner.run(self._selection.cancel())
+
+    def kill(self) -> BulkResult:
+        """Ends the selected invocations and their calls immediately, without cleanup."""
+        return self._runner.run(self._selection.kill())
+
+    def purge(self) -> BulkResult:
+        """Deletes the completed invocations, with their results and journals."""
+        return self._runner.run(self._selection.purge())
+
+    def retry(self) -> BulkResult:
+        """Reruns the failed invocations, except those that have already been retried."""
+        return self._runner.run(self._selection.retry())
+
+    def signal(self, name: str, value: Any = None) -> BulkResult:
+        """Sends a value to ``signal(name, type)`` in each unfinished invocation."""
+        return self._runner.run(self._selection.signal(name, value))

@@ -1,0 +1,45 @@
+"""What the client can list and change with keys of limited rights."""
+
+from typing import Any
+
+import pytest
+from tests.admin.api.running_node import RunningNode
+from tests.node.access.conftest import KEYS, bearer
+
+from perdure import AccessRefused, SyncClient, TerminalError
+from perdure.admin.api.invocation_batches import acting_viewer
+from perdure.node.access.caller import Caller
+from perdure.node.access.rights import Grant, Right, Role
+
+
+def connect(node: RunningNode, key: str) -> SyncClient:
+    return SyncClient(node.ingress_url, admin_url=node.admin_url, token=KEYS[key])
+
+
+@pytest.mark.slow
+def test_keys_see_and_change_only_their_own(closed_node: RunningNode) -> None:
+    headers = {**bearer("admin"), "x-perdure-labels": "suite=tenants"}
+    for key in ("eu-tenant", "us-tenant"):
+        closed_node.send(f"/Keyed/{key}/hold/send", **headers)
+    wanted: dict[str, Any] = {"labels": {"suite": "tenants"}}
+    with connect(closed_node, "caller") as caller, pytest.raises(AccessRefused):
+        caller.list(**wanted).page()
+    with connect(closed_node, "viewer") as viewer:
+        other, _ = sorted(viewer.list(**wanted), key=lambda run: run.key != "us-tenant")
+        with pytest.raises(AccessRefused):
+            viewer.list(**wanted).kill()
+    with connect(closed_node, "limited") as limited:
+        assert [run.key for run in limited.list(**wanted)] == ["eu-tenant"]
+        with pytest.raises(TerminalError, match="no invocation"):
+            limited.request("GET", f"/restate/invocation/{other.id}/status", b"", {})
+        assert limited.list(**wanted).signal("unused").done == 1
+        assert limited.list(**wanted).kill().done == 1
+    with connect(closed_node, "operator") as operator:
+        assert operator.list(**wanted).kill().done == 1
+
+
+def test_bulk_signal_needs_both_rights_for_an_invocation() -> None:
+    grants = [Grant(role=Role.CALLER), Grant(rights=(Right.ACT,), services=("Own",))]
+    viewer = acting_viewer(Caller("key/mixed", grants), Right.COMPLETE)
+    assert viewer is not None
+    assert viewer.may(Right.LOOK, "Own") and not viewer.may(Right.LOOK, "Other")
