@@ -5,7 +5,18 @@ from contextvars import ContextVar
 
 import pytest
 
-from perdure import Client, Embedded, Service, SyncClient, invocation, propagate, signal, step, sync
+from perdure import (
+    Client,
+    Embedded,
+    Gather,
+    Service,
+    SyncClient,
+    invocation,
+    propagate,
+    signal,
+    step,
+    sync,
+)
 from perdure.sdk.api.propagation import propagated
 
 HEADER = "x-perdure-context-tenant-id"
@@ -131,3 +142,19 @@ def test_names_must_be_valid_and_unique():
             propagate(ContextVar(name))
     with pytest.raises(TypeError, match="ContextVar"):
         propagate("tenant")
+
+
+def test_batches_can_be_grouped_by_a_variable(durable):
+    batches = []
+
+    @Service("ContextBatches", elsewhere=True).handler(
+        gather=Gather(within=1, by=f"{{header:{HEADER}}}")
+    )
+    async def index(numbers: list[int]) -> None:
+        await step(lambda: batches.append((tenant.get(), numbers)))()
+
+    for number, value in enumerate("aba"):
+        tenant.set(value)
+        durable.start(index, [number])
+    durable.advance(seconds=2)
+    assert sorted(batches) == [("a", [0, 2]), ("b", [1])]
