@@ -19,6 +19,7 @@ from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.source_location import describe_function
 
 Middleware = Callable[["Attempt"], Iterator[None]]
+Outcome = Literal["succeeded", "failed", "cancelled", "suspended", "continued", "checked"]
 M = TypeVar("M", bound=Middleware)
 
 around_handlers: list[Middleware] = []
@@ -37,11 +38,12 @@ class Attempt:
         headers: The headers of the call that started the invocation.
         is_replay: Whether the handler starts by replaying what earlier attempts have recorded.
         outcome: None before the ``yield``. After it, ``"succeeded"``, ``"failed"``,
-            ``"cancelled"``, ``"suspended"``, or ``"checked"`` if the journal was only checked.
+            ``"cancelled"``, ``"suspended"``, ``"continued"`` after ``continue_as_new``, or
+            ``"checked"`` if the journal was only checked.
         is_final: Whether this attempt of the handler has completed the invocation.
     """
 
-    outcome: Literal["succeeded", "failed", "cancelled", "suspended", "checked"] | None = None
+    outcome: Outcome | None = None
     is_final = False
 
     def __init__(self, invocation: Invocation, step: str = "") -> None:
@@ -138,14 +140,17 @@ class _Stack:
             function, generator = self._open.pop()
             if self.attempt.step:
                 self.attempt.outcome = _outcome_of(error)
+            trace = None if error is None else error.__traceback__
             try:
                 _resume(function, generator, error)
             except BaseException as raised:  # bulkhead: the remaining middleware must finish too
-                if not is_settled:
-                    error = raised
+                if raised is not error and not is_settled:
+                    error, trace = raised, raised.__traceback__
                 elif raised is not error:
                     text = "middleware at %s failed, which doesn't change the outcome in %s"
                     _log.exception(text, describe_function(function), self.attempt.invocation_id)
+            if error is not None:  # or the `yield` would be blamed, and this frame be in a cycle
+                BaseException.with_traceback(error, trace)
         return error
 
 
@@ -168,19 +173,15 @@ def _resume(
     function: Middleware, generator: Generator[None, None, None], error: BaseException | None
 ) -> None:
     """Runs a generator to its end. ``contextmanager`` would fail on frozen exceptions."""
-    trace = None if error is None else error.__traceback__
     try:
         next(generator) if error is None else generator.throw(error)
     except StopIteration:
         return
-    finally:
-        if error is not None:  # or the `yield` would be reported as the line that raised it
-            BaseException.with_traceback(error, trace)
     generator.close()
     raise RuntimeError(f"middleware at {describe_function(function)} yields more than once")
 
 
-def _outcome_of(error: BaseException | None) -> Literal["succeeded", "failed", "cancelled"]:
+def _outcome_of(error: BaseException | None) -> Outcome:
     if isinstance(error, asyncio.CancelledError):
         return "cancelled"
     return "succeeded" if error is None else "failed"
@@ -190,6 +191,8 @@ def _exit_handler(stack: _Stack, invocation: Invocation, task: "asyncio.Task[byt
     attempt, error = stack.attempt, invocation.journal.mismatch or invocation.fault
     if not invocation.runs_steps:
         attempt.outcome, error = "checked", None
+    elif invocation.has_ended and invocation.next_declaration is not None:
+        attempt.outcome = "continued"
     elif invocation.has_ended:
         error = asyncio.CancelledError() if task.cancelled() else task.exception()
         attempt.outcome, attempt.is_final = _outcome_of(error), True

@@ -17,6 +17,7 @@ from perdure import App, Object, Retry, StepFailed, TerminalError, handler, stat
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.proto.frames import MessageType, encode_frame
+from perdure.sdk.api.middleware import around_handlers, around_steps
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.runtime.invocation import Invocation, current
 from perdure.sdk.runtime.threads import wait
@@ -205,4 +206,18 @@ _ENDING = ["returns", "raises", "refuses", "raises_in_thread", "retries_step"]
     ],
 )
 def test_nothing_retains_an_attempt_after_its_end(name: str, ending: str) -> None:
+    asyncio.run(_run_attempt(name, ending))
+
+
+@pytest.mark.usefixtures("no_collector")
+@pytest.mark.parametrize(
+    ("name", "ending"), [("sleeps", "cancelled"), ("raises", "closed"), ("survives_step", "closed")]
+)
+def test_middleware_retains_nothing(name: str, ending: str, request) -> None:
+    def around(attempt):
+        yield
+
+    for declared in (around_handlers, around_steps):
+        declared.append(around)
+        request.addfinalizer(declared.clear)
     asyncio.run(_run_attempt(name, ending))

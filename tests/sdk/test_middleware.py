@@ -24,6 +24,7 @@ from perdure import (
     Service,
     StepFailed,
     TerminalError,
+    continue_as_new,
     create_step_table,
     current_step,
     handler_middleware,
@@ -131,6 +132,16 @@ def test_cancellation(durable, seen):
 
     durable.start(buy).cancel()
     assert seen[-1] == ("", "cancelled", asyncio.CancelledError, True)
+
+
+def test_only_the_last_run_is_final(durable, seen):
+    @make
+    async def count(left: int) -> None:
+        if left:
+            continue_as_new(left - 1)
+
+    durable.run(count, 2)
+    assert seen == [*[("", "continued", None, False)] * 2, ("", "succeeded", None, True)]
 
 
 def test_lost_connections_are_not_errors(seen):

@@ -81,6 +81,17 @@ def test_value_travels_through_calls_sends_and_replays(durable, value):
     assert durable.run(parent).result == [value, value, value, "changed", "explicit"]
 
 
+def test_value_survives_continue_as_new(durable):
+    @Service("ContextLoop", elsewhere=True).handler
+    async def count(left: int) -> str:
+        if left:
+            count.continue_as_new(left - 1)
+        return tenant.get()
+
+    tenant.set("acme")
+    assert durable.run(count, 2).result == "acme"
+
+
 def test_synchronous_handlers(durable):
     durable.serve(blocking)
     tenant.set("acme")
