@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 METADATA = "perdure.input"
 """The server keeps this field of a handler's metadata with the time in which it was declared."""
 _PAUSE_S_MAX = 60
+_ENCODED = ENCRYPTED, b'["[encoded item: ', b'"[encoded task: '
 _NO_CODEC = "the input is encrypted, and this worker has no key: pass an AesGcmCodec to its App"
 _PLAIN = f":{crc32(msgspec.json.encode(PLAIN_RULES)):08x}"
 """Ends the declaration of a single argument of type ``bytes``, whose payload is no JSON."""
@@ -74,7 +75,7 @@ def read_input(handler: "Handler[..., Any]", invocation: "Invocation") -> dict[s
             return signature.complete(signature.decode(payload))
         return signature.complete(_read_former(signature, declared, payload))
     except TerminalError as failure:
-        if payload.startswith(ENCRYPTED):
+        if payload.startswith(_ENCODED):
             refuse(UndecodablePayload(_NO_CODEC))
         is_present = declared is None or _is_same(declared, declared_by(handler))
         if _has_begun(invocation) or not is_present:

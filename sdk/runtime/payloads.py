@@ -17,6 +17,7 @@ from perdure.sdk.serialization.json_text import join_items, split_items
 from perdure.sdk.serialization.payloads import TOKEN, PayloadCodec, make_token
 
 _METADATA = "perdure-encoded"  # holds all the metadata of a failure
+_HEAD_CHARACTERS = ENCODED_EVENT_TEXT_BYTES_MAX // 4
 _ENDINGS = [Failure(409, message, {}) for message in ("canceled", "cancelled", "killed")]
 """The server recognizes these by their text, even when a caller passes them on."""
 
@@ -43,7 +44,11 @@ class Payloads:
         if not self.covers_text or failure in _ENDINGS:
             return failure
         label = type(error).__name__
-        message = self.encode_text(failure.message, label, ENCODED_ERROR_TEXT_BYTES_MAX)
+        # Hook events truncate a long message. Its beginning is a separate token, which survives.
+        parts = failure.message[:_HEAD_CHARACTERS], failure.message[_HEAD_CHARACTERS:]
+        message = "".join(
+            self.encode_text(part, label, ENCODED_ERROR_TEXT_BYTES_MAX) for part in parts if part
+        )
         fields = make_token("fields", self.encode(json.dumps(failure.metadata).encode()))
         return Failure(failure.code, message, {_METADATA: fields} if failure.metadata else {})
 

@@ -42,12 +42,7 @@ class App:
         self.project = ""  # tells apart programs with the same name: the Django project
         self.has_blocking_requests = False  # its async steps may block until the server responds
         self.payloads = payloads_for(codec)
-        if codec not in (None, self.payloads) and not hasattr(codec, "full_coverage"):
-            log.warning(
-                "the codec %s leaves errors and streams in plain text. Set its attribute "
-                "full_coverage to True to encode them, or to False to silence this warning",
-                type(codec).__name__,
-            )
+        self._has_warned_of_codec = False
         self.live_steps: Registry = {}
         found: list[ServiceLike] = list(services) or list(declared)
         for each in found:
@@ -98,6 +93,14 @@ class App:
 
     def discover(self, accept: str, *, is_streaming: bool) -> tuple[str, bytes]:
         """Returns the discovery document with its content type."""
+        codec = self.payloads.codec
+        if not (codec is None or hasattr(codec, "full_coverage") or self._has_warned_of_codec):
+            self._has_warned_of_codec = True
+            log.warning(
+                "the codec %s leaves errors and streams in plain text. Set its attribute "
+                "full_coverage to True to encode them, or to False to silence this warning",
+                type(codec).__name__,
+            )
         version = choose_version(accept)
         document = make_manifest(self.services.values(), version, is_streaming=is_streaming)
         return CONTENT_TYPE.format(version), document

@@ -163,6 +163,14 @@ async def repeat(text: str, times: int) -> str:
     return text
 
 
+events = list[dict[str, Any]]()
+
+
+@talks.handler
+async def on_failure(event: dict[str, Any]) -> None:
+    events.append(event)
+
+
 class Review(Workflow, elsewhere=True):
     verdict = promise(bool)
 
@@ -281,7 +289,9 @@ def test_search_finds_the_secrets_without_a_codec(tmp_path: Path) -> None:
     assert [each for each in PLACES if secret(each).encode() not in stored] == ["item"]  # base64
 
 
-def test_earlier_codec_covers_errors_and_streams_only_if_it_opts_in(tmp_path: Path) -> None:
+def test_earlier_codec_covers_errors_only_if_it_opts_in(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def work(engine: Embedded) -> None:
         with pytest.raises(TerminalError, match=secret("promise")):
             await engine.call(Review("a").run)
@@ -292,6 +302,7 @@ def test_earlier_codec_covers_errors_and_streams_only_if_it_opts_in(tmp_path: Pa
     codec.full_coverage = True
     run(tmp_path / "after", codec, work)
     assert secret("promise").encode() not in read_all(tmp_path / "after")
+    assert caplog.text.count("Scrambling leaves errors and streams in plain text") == 1
 
 
 @pytest.mark.parametrize("codec", [CODEC, Scrambling()])
@@ -428,4 +439,19 @@ def test_fixture_accepts_a_nonce_and_decodes_everything(durable: Durable, codec:
 
 def test_arguments_of_continue_as_new_are_encrypted(tmp_path: Path) -> None:
     assert run(tmp_path, CODEC, lambda engine: engine.call(repeat, "", 2)) == secret("run-1")
+    assert secret("").encode() not in read_all(tmp_path)
+
+
+def test_hook_event_can_be_decoded_by_its_handler(tmp_path: Path) -> None:
+    async def work(engine: Embedded) -> None:
+        hook = {"events": ["failed"], "to": "service://Talks/on_failure"}
+        await ask(engine, "PUT", "/perdure/hooks/failures", json.dumps(hook).encode())
+        with pytest.raises(TerminalError):
+            await engine.call(Review("a").run)
+        while not events:  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+    events.clear()
+    run(tmp_path, CODEC, work)
+    assert decode_text(events[0]["data"]["failure"]["message"], CODEC) == secret("promise")
     assert secret("").encode() not in read_all(tmp_path)

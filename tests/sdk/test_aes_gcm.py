@@ -61,6 +61,11 @@ def test_long_texts_are_shortened_before_they_are_encrypted() -> None:
     assert payloads.decode_text(token).endswith("€€")
     failure = payloads.encode_error(TerminalError(text))
     assert len(failure.message) <= ERROR_TEXT_CHARACTERS_MAX
+    assert "€" * 1000 in payloads.decode_text(failure.message[:EVENT_TEXT_CHARACTERS_MAX])
+    assert (
+        payloads.decode_error(payloads.encode_error(TerminalError("€" * 9000))).message
+        == "€" * 9000
+    )
 
 
 def test_undecodable_text_is_returned_unchanged() -> None:
