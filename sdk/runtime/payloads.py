@@ -18,7 +18,8 @@ from perdure.sdk.serialization.payloads import TOKEN, PayloadCodec, make_token
 
 _METADATA = "perdure-encoded"  # holds all the metadata of a failure
 _HEAD_CHARACTERS = ENCODED_EVENT_TEXT_BYTES_MAX // 4
-_ENDINGS = [Failure(409, message, {}) for message in ("canceled", "cancelled", "killed")]
+_CONFLICT = 409
+_ENDINGS = ("canceled", "cancelled", "killed")
 """The server recognizes these by their text, even when a caller passes them on."""
 
 
@@ -41,7 +42,7 @@ class Payloads:
     def encode_error(self, error: TerminalError) -> Failure:
         """Returns the failure to store. Only its code and the name of its class are readable."""
         failure = to_failure(error)
-        if not self.covers_text or failure in _ENDINGS:
+        if not self.covers_text:
             return failure
         label = type(error).__name__
         # Hook events truncate a long message. Its beginning is a separate token, which survives.
@@ -49,6 +50,8 @@ class Payloads:
         message = "".join(
             self.encode_text(part, label, ENCODED_ERROR_TEXT_BYTES_MAX) for part in parts if part
         )
+        if failure.code == _CONFLICT and failure.message.lower() in _ENDINGS:
+            message = failure.message
         fields = make_token("fields", self.encode(json.dumps(failure.metadata).encode()))
         return Failure(failure.code, message, {_METADATA: fields} if failure.metadata else {})
 

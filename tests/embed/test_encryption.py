@@ -455,3 +455,16 @@ def test_hook_event_can_be_decoded_by_its_handler(tmp_path: Path) -> None:
     run(tmp_path, CODEC, work)
     assert decode_text(events[0]["data"]["failure"]["message"], CODEC) == secret("promise")
     assert secret("").encode() not in read_all(tmp_path)
+
+
+def test_selections_encrypt_signals_and_decrypt_errors(tmp_path: Path) -> None:
+    async def work(engine: Embedded) -> None:
+        waiting = await engine.send(listen)
+        assert (await engine.list(handler=listen).signal("go", secret("bulk"))).done == 1
+        assert await waiting.result() == secret("bulk")
+        with pytest.raises(TerminalError):
+            await engine.call(Review("a").run)
+        assert [each.error for each in await engine.list(status="failed")] == [secret("promise")]
+
+    run(tmp_path, CODEC, work)
+    assert secret("").encode() not in read_all(tmp_path)
