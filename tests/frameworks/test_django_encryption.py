@@ -5,13 +5,16 @@ import time
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from django.conf import settings
 from django.test import override_settings
 from tests.frameworks import django_app as tasks
 
 from perdure import AesGcmCodec, App, Embedded
+from perdure.django.backend import _make_entry
 from perdure.django.execution import DjangoTask
+from perdure.django.outbox import DjangoOutbox
 from perdure.django.payloads import find_payloads
 
 CODEC = AesGcmCodec({"key": os.urandom(32)})
@@ -34,12 +37,18 @@ def test_arguments_results_and_errors_are_encrypted(
     options = {"codec": f"{tasks.__name__}.codec", "tries": 2}
     backend, secret = {**settings.TASKS["default"], "OPTIONS": options}, os.urandom(8).hex()
     with override_settings(TASKS={"default": backend}):
-        app = App(DjangoTask, codec=find_payloads())
+        app = App(DjangoTask, DjangoOutbox, codec=find_payloads())
     engine = Embedded(tmp_path, app, ingress="127.0.0.1:0", admin="127.0.0.1:0")
-    with engine:
+    with engine as client:
         options |= {"url": engine.ingress_url, "admin_url": engine.admin_url}
         with override_settings(TASKS={"default": backend}):
             echoed, failed = finish(tasks.echo.enqueue(secret)), finish(tasks.fail.enqueue(secret))
+            # The server passes on an outbox row's JSON as it is.
+            entry = msgspec.json.encode(_make_entry(tasks.echo, [secret], {}))
+            row = find_payloads().encode_json(entry, "task")
+            client.request(
+                "POST", "/DjangoOutbox/row/run", row, {"content-type": "application/json"}
+            )
     assert echoed.args == [secret] and secret in str(echoed.return_value)
     assert [secret in each.traceback for each in failed.errors] == [True, True]
     stored = b"".join(each.read_bytes() for each in tmp_path.rglob("*") if each.is_file())

@@ -10,12 +10,22 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from django.conf import settings
 from django.db import connection, transaction
 from sqlalchemy import NullPool, create_engine, text
 from sqlalchemy.ext.asyncio import create_async_engine
 from tests.frameworks import django_app as tasks
 
-from perdure import Retry, RetryLater, Service, Unreachable, create_step_table, step
+from perdure import (
+    AesGcmCodec,
+    App,
+    Retry,
+    RetryLater,
+    Service,
+    Unreachable,
+    create_step_table,
+    step,
+)
 from perdure.django.backend import Backend
 from perdure.django.tasks_api import task_backends
 from perdure.sdk.api.once.database import Refused
@@ -175,3 +185,29 @@ def test_log_handler_may_enqueue_in_a_step_of_another_library(other_database: Pa
 
     assert attempt(work, partial(sqlite3.connect, other_database)).content == b"booked"
     assert [args for _, args in sent()] == [[1]]
+
+
+def test_codec_encrypts_a_task_that_waits_in_the_table(
+    durable: Durable, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    codec, rows = AesGcmCodec({"key": bytes(32)}), list[bytes]()
+    monkeypatch.setattr(tasks, "step_codec", codec, raising=False)
+    monkeypatch.setitem(
+        settings.TASKS["default"], "OPTIONS", {"codec": f"{tasks.__name__}.step_codec"}
+    )
+    deliver = Backend._deliver
+
+    def fail_once(*args: Any, **kwargs: Any) -> None:
+        if not rows:
+            with connection.cursor() as cursor:
+                rows.extend(
+                    bytes(row[0]) for row in cursor.execute("select result from perdure_steps")
+                )
+            raise Unreachable("no server")
+        deliver(*args, **kwargs)
+
+    monkeypatch.setattr(Backend, "_deliver", fail_once)
+    durable.serve(App(shop, codec=codec))
+    id = durable.run(buy).result
+    assert sent() == [(id, [1])]
+    assert b"[encoded task: " in b"".join(rows) and b"args" not in b"".join(rows)
