@@ -1,4 +1,4 @@
-"""Labels of invocations: their rules, and their form in headers and metadata. Pure.
+"""Labels and deadlines of invocations: their rules, and their form in headers and metadata. Pure.
 
 As text, labels are ``name=value`` pairs separated by commas, with percent-encoded values. In a
 change of labels, an empty value removes the label.
@@ -18,6 +18,10 @@ DEADLINE_HEADER = "x-perdure-deadline"
 LABEL_METADATA = "perdure.label."
 """Followed by a label's name, the key of its template in the metadata of a handler."""
 DEADLINE_METADATA = "perdure.deadline"
+DEADLINE_MESSAGE = "canceled: deadline exceeded"
+"""The message of the failure that an expired invocation ends with."""
+APPLIED_HEADER = b"x-perdure-applied"
+"""In a response of the ingress: the server supports the call's labels and its deadline."""
 
 _NAME = re.compile(rf"[A-Za-z0-9_.-]{{1,{LABEL_NAME_CHARACTERS_MAX}}}")
 

@@ -1,4 +1,4 @@
-"""Formats times for people and for other programs. Pure: it reads no clock."""
+"""Formats and parses times. Pure: it reads no clock."""
 
 from datetime import UTC, datetime
 
@@ -11,3 +11,15 @@ def format_time(time_ms: int) -> str:
     seconds, rest_ms = divmod(min(time_ms, _TIME_MS_MAX), 1000)
     stamp = datetime.fromtimestamp(seconds, UTC).replace(microsecond=rest_ms * 1000)
     return stamp.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def parse_time(text: str) -> int:
+    """Returns the milliseconds since the epoch of a time in RFC 3339.
+
+    Raises:
+        ValueError: The text isn't a time, or has no time zone.
+    """
+    moment = datetime.fromisoformat(text)
+    if moment.tzinfo is None:
+        raise ValueError("the time has no time zone")
+    return round(moment.timestamp() * 1000)

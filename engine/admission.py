@@ -66,6 +66,8 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refu
     )
     if (command.labels or command.deadline_ms) and context.store.apply_version >= LABELS:
         spec = msgspec.structs.replace(spec, labels=command.labels, deadline_ms=command.deadline_ms)
+        if spec.deadline_ms:
+            context.set_timer(spec.deadline_ms, TimerKind.DEADLINE, command.id, context.lsn)
     entry = Entry(MessageType.INPUT_COMMAND, command.input, context.now_ms)
     context.store.journal.put(command.id, index_suffix(0), entry)
     if command.execute_at_ms:

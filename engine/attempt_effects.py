@@ -2,6 +2,7 @@
 
 import msgspec
 
+from perdure.core.labels import Labels
 from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import Failure, RunningSteps
 from perdure.engine.tables.journal import AttemptFailure, CallInfo
@@ -103,6 +104,12 @@ class BindHost(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
     host: str
 
 
+class SetLabels(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
+    """The handler has changed its labels. An empty value removes one."""
+
+    changes: Labels
+
+
 Effect = (
     Append
     | CompleteRun
@@ -116,4 +123,5 @@ Effect = (
     | BackOff
     | ReportSteps
     | BindHost
+    | SetLabels
 )

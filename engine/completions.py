@@ -6,6 +6,7 @@ from perdure.engine.admission import add_attacher, add_early_signal
 from perdure.engine.apply_context import ApplyContext, timers_of
 from perdure.engine.apply_version import EARLY_SIGNALS
 from perdure.engine.commands import Attach, Complete, Signal
+from perdure.engine.deadlines import on_deadline
 from perdure.engine.gathered_callers import note_run
 from perdure.engine.gathering import start_scheduled
 from perdure.engine.journal_writer import deliver_notification
@@ -116,6 +117,8 @@ def fire_timers(context: ApplyContext, keys: list[bytes]) -> None:
                 _wake(context, target, number, accepted_lsn)
             case TimerKind.START:
                 start_scheduled(context, target, accepted_lsn)
+            case TimerKind.DEADLINE:
+                on_deadline(context, target)
             case TimerKind.FORGET_CALL:
                 context.store.joined.delete(target)
             case TimerKind.POOLS_DUE:

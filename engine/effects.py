@@ -1,5 +1,6 @@
 """Applies the effects of an attempt in order, within one record."""
 
+from perdure.core.labels import merge_labels
 from perdure.core.limits import WATCHED_RESULTS_MAX
 from perdure.engine import hooks
 from perdure.engine.actions import NoOutput, Recorded, Stale
@@ -16,6 +17,7 @@ from perdure.engine.attempt_effects import (
     Fail,
     PauseAttempt,
     ReportSteps,
+    SetLabels,
     Suspend,
     Yield,
 )
@@ -26,6 +28,7 @@ from perdure.engine.continuation import continue_as_new
 from perdure.engine.journal_writer import (
     JournalWriter,
     notification_lookup,
+    relabel,
     start_session,
     update_indexes,
 )
@@ -73,6 +76,10 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 journal.steps = effect.steps
             case BindHost():
                 journal.host = journal.host or effect.host
+            case SetLabels():
+                labels = merge_labels(row.spec.labels, effect.changes)
+                spec = relabel(context.store, command.id, row.spec, labels)
+                row = Invoked(spec, row.progress, row.session, row.is_pausing)
             case Attempted():
                 if effect.failure is not None:
                     hooks.on_retrying(context, command.id, row.spec, effect.failure)

@@ -2,15 +2,17 @@
 
 from typing import Literal
 
+from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.engine.tables.invocations import Failure
 
 CANCELED = Failure(409, "canceled")
+DEADLINE_EXCEEDED = Failure(409, DEADLINE_MESSAGE)
 KILLED = Failure(409, "killed")
 QUEUE_FULL = Failure(429, "too many calls wait for a limit")
 """The call never ran, and counts as one that never existed."""
 
 # Handlers and SDKs spell the failure of a cancelled invocation in both ways.
-_CANCELLED = ("canceled", "cancelled")
+_CANCELLED = ("canceled", "cancelled", DEADLINE_MESSAGE)
 
 
 def ending_of(code: int, message: str) -> Literal["failed", "cancelled", "killed"]:

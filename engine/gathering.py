@@ -14,18 +14,21 @@ from perdure.engine import notifications
 from perdure.engine.actions import Accepted, Existing, Refused, RunGathered
 from perdure.engine.admission import accept, add_attacher, describe_existing, start_or_queue
 from perdure.engine.apply_context import ApplyContext
+from perdure.engine.apply_version import LABELS
 from perdure.engine.commands import Complete, Invoke
+from perdure.engine.journal_writer import relabel
 from perdure.engine.tables.gathering import Gather, GatheredInput, OpenGroup
 from perdure.engine.tables.invocations import (
     CallerSink,
     Scheduled,
     SinkType,
+    Spec,
     Status,
     attacher_suffix,
 )
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.keys import index_suffix, timer_key
-from perdure.engine.tables.timers import TimerKind
+from perdure.engine.tables.timers import TimerKind, deadline_key
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 
@@ -140,12 +143,36 @@ def _join(context: ApplyContext, command: Invoke, wanted: Gather, group: OpenGro
         completion_retention_ms=max(spec.completion_retention_ms, command.completion_retention_ms),
         journal_retention_ms=max(spec.journal_retention_ms, command.journal_retention_ms),
     )
+    if store.apply_version >= LABELS:
+        spec = _merge_options(context, run, spec, command, is_batch=wanted.count > 0)
     store.invocations.put(run, Scheduled(spec, row.has_attachers, row.group))
     if wanted.repeatable_ms:
         store.joined.put(command.id, run)
         until_ms = context.now_ms + wanted.repeatable_ms
         context.set_timer(until_ms, TimerKind.FORGET_CALL, command.id, context.lsn)
     return due_ms
+
+
+def _merge_options(
+    context: ApplyContext, run: InvocationId, spec: Spec, command: Invoke, *, is_batch: bool
+) -> Spec:
+    """Gives a run the labels and the deadline of the call whose input it takes.
+
+    A batch has the labels that all its calls share, and expires only when all of them have.
+    """
+    labels, deadline_ms = command.labels, command.deadline_ms
+    if is_batch:
+        labels = tuple(each for each in spec.labels if each in labels)
+        deadline_ms = max(deadline_ms, spec.deadline_ms) if deadline_ms and spec.deadline_ms else 0
+    if labels != spec.labels:
+        spec = relabel(context.store, run, spec, labels)
+    if deadline_ms == spec.deadline_ms:
+        return spec
+    if spec.deadline_ms:
+        context.store.timers.delete(deadline_key(spec.deadline_ms, run))
+    if deadline_ms:
+        context.set_timer(deadline_ms, TimerKind.DEADLINE, run, spec.accepted_lsn)
+    return msgspec.structs.replace(spec, deadline_ms=deadline_ms)
 
 
 def _add_caller(context: ApplyContext, run: InvocationId, sink: CallerSink | None) -> bytes:

@@ -156,7 +156,7 @@ def _call_hooks(
             included = with_payload(included, RESULT, result)
         document = make_event(event_id, hook.source, event, context.now_ms, included)
         call = make_call(name, hook, document, partition_key_of(invocation), source)
-        context.send(call.id, call)
+        context.send(call.id, msgspec.structs.replace(call, labels=spec.labels))
         context.actions.append(HookCalled(name, event))
 
 

@@ -8,6 +8,7 @@ looks for streams.
 import msgspec
 
 from perdure.core.ids import InvocationId
+from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.core.limits import STREAM_AFTER_END_MS
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.stream_commands import CreateStream, StreamAppend, StreamChanged, StreamResult
@@ -107,6 +108,7 @@ def outcome_of(result: Result) -> str:
 _WORDS = {
     (_CONFLICT, "canceled"): "canceled",
     (_CONFLICT, "cancelled"): "canceled",
+    (_CONFLICT, DEADLINE_MESSAGE): "canceled",
     (_CONFLICT, "killed"): "killed",
 }
 

@@ -26,7 +26,7 @@ from perdure.engine.apply_context import ApplyContext
 from perdure.engine.apply_version import ALL_DROP_WORKFLOWS, RESULTS_HAVE_TYPES, RUNS
 from perdure.engine.attempt_effects import End
 from perdure.engine.commands import Complete, Kill, LeaveRun
-from perdure.engine.endings import CANCELED, KILLED, QUEUE_FULL
+from perdure.engine.endings import CANCELED, DEADLINE_EXCEEDED, KILLED, QUEUE_FULL, ending_of
 from perdure.engine.gathering import forget_group
 from perdure.engine.invocation_streams import close_streams, drop_streams
 from perdure.engine.journal_writer import (
@@ -64,9 +64,11 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.journal import AttemptFailure, EventKind, run_of_suffix, signal_suffix
 from perdure.engine.tables.keys import index_suffix, sequence_suffix, timer_key
 from perdure.engine.tables.objects import Lock, WaitingInvocation, WaitingMutation
-from perdure.engine.tables.timers import TimerKind
+from perdure.engine.tables.timers import TimerKind, deadline_key
 from perdure.proto.frames import MessageType
 from perdure.proto.runs import ENDING_TAG, Continuation
+
+_UNSTARTED = (Status.SCHEDULED, Status.INBOXED)
 
 
 def finish(
@@ -77,8 +79,10 @@ def finish(
     result: Result,
     before: Status = Status.INVOKED,
 ) -> None:
-    """Ends an invocation that has started: sends its result, and applies its retention."""
+    """Ends an invocation that is in no queue: sends its result, and applies its retention."""
     store = context.store
+    if spec.deadline_ms and _is_cancelled_by_deadline(context, target, spec, result):
+        result = DEADLINE_EXCEEDED
     _send_result(context, target, spec, progress.has_attachers, result)
     if progress.journal_length != progress.command_count:  # each notification is an entry, too
         store.notifications.clear(target)
@@ -108,7 +112,7 @@ def finish(
             and store.apply_version < ALL_DROP_WORKFLOWS
         ):
             context.actions.append(WorkflowDropped(spec.target.service, spec.target.key or ""))
-    if spec.target.kind == HandlerKind.EXCLUSIVE:
+    if spec.target.kind == HandlerKind.EXCLUSIVE and before not in _UNSTARTED:
         release_lock(context, spec, target)
     if spec.flow is not None and before is Status.INVOKED:
         context.leave_pools(target, spec.flow)
@@ -396,6 +400,25 @@ def children(
             yield child
 
 
+def withdraw(context: ApplyContext, target: InvocationId, row: Scheduled | Inboxed) -> None:
+    """Keeps an invocation from starting: deletes its timer, or takes it out of its queue."""
+    if isinstance(row, Scheduled):
+        context.store.timers.delete(timer_key(row.spec.execute_at_ms, TimerKind.START, target, 0))
+        if row.group:
+            forget_group(context, target, row)
+    else:
+        _leave_inbox(context, target, row)
+
+
+def _is_cancelled_by_deadline(
+    context: ApplyContext, target: InvocationId, spec: Spec, result: Result
+) -> bool:
+    is_cancelled = (
+        isinstance(result, Failure) and ending_of(result.code, result.message) == "cancelled"
+    )
+    return is_cancelled and context.store.timers.get(deadline_key(spec.deadline_ms, target)) is None
+
+
 def _find_started(context: ApplyContext, target: InvocationId) -> Started | OperatorResult:
     """Returns an invocation that has started but not completed, or the reason there is none."""
     row = context.store.invocations.get(target)
@@ -428,6 +451,8 @@ def encode_completion(sink: CallerSink, result: Result) -> Complete:
 def _send_result(
     context: ApplyContext, target: InvocationId, spec: Spec, has_attachers: bool, result: Result
 ) -> None:
+    if spec.deadline_ms:
+        context.store.timers.delete(deadline_key(spec.deadline_ms, target))
     existed = result is not QUEUE_FULL
     if existed and context.store.ruleset.hooks:
         hooks.on_ended(context, target, spec, result)
@@ -446,12 +471,7 @@ def _remove_unstarted(
     context: ApplyContext, target: InvocationId, row: Scheduled | Inboxed, result: Failure
 ) -> None:
     _send_result(context, target, row.spec, row.has_attachers, result)
-    if isinstance(row, Scheduled):
-        context.store.timers.delete(timer_key(row.spec.execute_at_ms, TimerKind.START, target, 0))
-        if row.group:
-            forget_group(context, target, row)
-    else:
-        _leave_inbox(context, target, row)
+    withdraw(context, target, row)
     context.store.journal.clear(target)
     if row.spec.prefix is not None:
         context.store.notifications.clear(target)  # a restart copies them with the journal

@@ -11,6 +11,9 @@ from enum import IntEnum
 import msgspec
 
 HEADER_BYTES = 8
+SET_LABELS = 0x03F3
+"""Extends the protocol: changes to labels as text, if the Start message has ``labels``."""
+
 REQUESTED_ACK = 0x8000
 _HEADER = struct.Struct(">HHI")
 

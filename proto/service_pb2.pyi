@@ -110,7 +110,7 @@ class Future(_message.Message):
     def __init__(self, waiting_completions: _Optional[_Iterable[int]] = ..., waiting_signals: _Optional[_Iterable[int]] = ..., waiting_named_signals: _Optional[_Iterable[str]] = ..., nested_futures: _Optional[_Iterable[_Union[Future, _Mapping]]] = ..., combinator_type: _Optional[_Union[CombinatorType, str]] = ...) -> None: ...
 
 class StartMessage(_message.Message):
-    __slots__ = ("id", "debug_id", "known_entries", "state_map", "partial_state", "key", "retry_count_since_last_stored_entry", "duration_since_last_stored_entry", "random_seed", "scope", "limit_key", "idempotency_key", "declared_input", "step_report", "absent_state_keys", "run")
+    __slots__ = ("id", "debug_id", "known_entries", "state_map", "partial_state", "key", "retry_count_since_last_stored_entry", "duration_since_last_stored_entry", "random_seed", "scope", "limit_key", "idempotency_key", "declared_input", "step_report", "absent_state_keys", "run", "labels", "deadline_ms")
     class StateEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -134,6 +134,8 @@ class StartMessage(_message.Message):
     STEP_REPORT_FIELD_NUMBER: _ClassVar[int]
     ABSENT_STATE_KEYS_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
+    LABELS_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     id: bytes
     debug_id: str
     known_entries: int
@@ -150,7 +152,9 @@ class StartMessage(_message.Message):
     step_report: bytes
     absent_state_keys: _containers.RepeatedScalarFieldContainer[bytes]
     run: bytes
-    def __init__(self, id: _Optional[bytes] = ..., debug_id: _Optional[str] = ..., known_entries: _Optional[int] = ..., state_map: _Optional[_Iterable[_Union[StartMessage.StateEntry, _Mapping]]] = ..., partial_state: _Optional[bool] = ..., key: _Optional[str] = ..., retry_count_since_last_stored_entry: _Optional[int] = ..., duration_since_last_stored_entry: _Optional[int] = ..., random_seed: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., declared_input: _Optional[str] = ..., step_report: _Optional[bytes] = ..., absent_state_keys: _Optional[_Iterable[bytes]] = ..., run: _Optional[bytes] = ...) -> None: ...
+    labels: str
+    deadline_ms: int
+    def __init__(self, id: _Optional[bytes] = ..., debug_id: _Optional[str] = ..., known_entries: _Optional[int] = ..., state_map: _Optional[_Iterable[_Union[StartMessage.StateEntry, _Mapping]]] = ..., partial_state: _Optional[bool] = ..., key: _Optional[str] = ..., retry_count_since_last_stored_entry: _Optional[int] = ..., duration_since_last_stored_entry: _Optional[int] = ..., random_seed: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., declared_input: _Optional[str] = ..., step_report: _Optional[bytes] = ..., absent_state_keys: _Optional[_Iterable[bytes]] = ..., run: _Optional[bytes] = ..., labels: _Optional[str] = ..., deadline_ms: _Optional[int] = ...) -> None: ...
 
 class SuspensionMessage(_message.Message):
     __slots__ = ("waiting_completions", "waiting_signals", "waiting_named_signals", "awaiting_on")

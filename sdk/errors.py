@@ -101,6 +101,10 @@ class StepFailed(TerminalError):
     """A step failed, and is not tried again. Ends the invocation unless the handler catches it."""
 
 
+class DeadlineExceeded(TerminalError, code=409):
+    """The invocation that you called was cancelled, because its deadline passed."""
+
+
 results: tuple[type[Exception], ...] = ()
 """Exceptions of libraries that end an invocation as a ``TerminalError`` does.
 

@@ -15,6 +15,7 @@ FUNCTION_LINES_MAX = 60
 
 # Modules that decide. They have no effects.
 PURE = (
+    "core/durations.py",
     "core/errors.py",
     "core/hashing.py",
     "core/ids.py",

@@ -14,6 +14,9 @@ from enum import IntEnum
 
 import msgspec
 
+from perdure.core.ids import InvocationId
+from perdure.engine.tables.keys import timer_key
+
 
 class TimerKind(IntEnum):
     """Action of a timer. ``number`` is the completion id of a sleep, else 0.
@@ -30,6 +33,7 @@ class TimerKind(IntEnum):
     POOLS_DUE = 5
     RENEW_TICKETS = 6
     FORGET_CALL = 8
+    DEADLINE = 9
 
     @property
     def is_expiry(self) -> bool:
@@ -47,6 +51,11 @@ _EXPIRIES = frozenset(int(kind) for kind in TimerKind if kind.is_expiry)
 def is_expiry(key: bytes) -> bool:
     """Returns whether a timer ends a retention, by its key (``timer_key``)."""
     return key[8] in _EXPIRIES
+
+
+def deadline_key(deadline_ms: int, invocation: InvocationId) -> bytes:
+    """Returns the key of the timer for an invocation's deadline."""
+    return timer_key(deadline_ms, TimerKind.DEADLINE, invocation, 0)
 
 
 class Outgoing(msgspec.Struct, frozen=True, array_like=True, gc=False):

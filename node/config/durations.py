@@ -3,35 +3,12 @@
 Configuration, admin API and command line use it. Values are whole milliseconds. Pure.
 """
 
-import re
-from decimal import Decimal
+from perdure.core.durations import SYNTAX as SYNTAX
+from perdure.core.durations import exact_milliseconds
 
-_UNITS_MS: dict[str, Decimal] = {
-    name: Decimal(size)
-    for names, size in (
-        (("ns", "nsec", "nanos"), "0.000001"),
-        (("us", "usec", "µs", "micros"), "0.001"),
-        (("ms", "msec", "millis", "millisecond", "milliseconds"), "1"),
-        (("s", "sec", "secs", "second", "seconds"), "1000"),
-        (("m", "min", "mins", "minute", "minutes"), "60000"),
-        (("h", "hr", "hrs", "hour", "hours"), "3600000"),
-        (("d", "day", "days"), "86400000"),
-        (("w", "wk", "wks", "week", "weeks"), "604800000"),
-    )
-    for name in names
-}
 # The units that ``format_duration`` writes, the largest first.
 _FORMAT_UNITS = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
-_PART = re.compile(r"\s*([0-9]+(?:\.[0-9]+)?)\s*([a-zµ]+)\s*", re.ASCII)
-_ISO = re.compile(
-    r"P(?:(?P<w>[0-9]+)W)?(?:(?P<d>[0-9]+)D)?"
-    r"(?:T(?:(?P<h>[0-9]+)H)?(?:(?P<m>[0-9]+)M)?(?:(?P<s>[0-9]+(?:[.,][0-9]+)?)S)?)?",
-    re.ASCII,
-)
-# Arithmetic on thousands of digits is slow, so longer texts are rejected.
-_TEXT_LENGTH_MAX = 128
 DURATION_MS_MAX = 1_000 * 365 * 86_400_000
-SYNTAX = "a number with a unit (ms, s, m, h, d, w) such as '500ms' or '1h 30m', or ISO 8601 'PT90S'"
 
 
 def parse_duration(text: str) -> int:
@@ -49,20 +26,6 @@ def parse_duration(text: str) -> int:
     return int(total)
 
 
-def exact_milliseconds(text: str) -> Decimal:
-    """Like ``parse_duration``, but keeps fractions of a millisecond and has no upper limit.
-
-    Raises:
-        ValueError: the text is no duration.
-    """
-    stripped = text.strip()
-    if len(stripped) > _TEXT_LENGTH_MAX:
-        raise ValueError(f"expected {SYNTAX}")
-    if stripped == "0":
-        return Decimal(0)
-    return _parse_iso(stripped) if stripped[:1] in ("P", "p") else _parse_units(stripped)
-
-
 def format_duration(milliseconds: int) -> str:
     """Returns the compact form, such as ``1d 2h`` or ``0s``, which ``parse_duration`` accepts."""
     if milliseconds == 0:
@@ -74,32 +37,3 @@ def format_duration(milliseconds: int) -> str:
         if count:
             parts.append(f"{count}{unit}")
     return " ".join(parts)
-
-
-def _parse_units(text: str) -> Decimal:
-    total = Decimal(0)
-    position = 0
-    while position < len(text) or position == 0:
-        part = _PART.match(text, position)
-        if part is None:
-            raise ValueError(f"expected {SYNTAX}")
-        unit = _UNITS_MS.get(part[2])
-        if unit is None:
-            raise ValueError(f"unknown unit {part[2]!r}: expected {SYNTAX}")
-        total += Decimal(part[1]) * unit
-        position = part.end()
-    return total
-
-
-def _parse_iso(text: str) -> Decimal:
-    found = _ISO.fullmatch(text.upper())
-    if found is None or text.upper().endswith("T") or not any(found.groups()):
-        raise ValueError(f"expected {SYNTAX}; ISO years and months have no fixed length")
-    return sum(
-        (
-            Decimal(value.replace(",", ".")) * _UNITS_MS[unit]
-            for unit, value in found.groupdict().items()
-            if value
-        ),
-        Decimal(0),
-    )

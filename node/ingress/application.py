@@ -26,6 +26,7 @@ from perdure.core.errors import (
     TooManyRequests,
 )
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
+from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import MESSAGE_BYTES_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import Outcome
@@ -282,6 +283,9 @@ class IngressApplication:
         if pending.advice:
             headers = [*response.headers, (BUCKETS_HEADER, pending.advice)]
             response = Response(response.status, headers, response.body)
+        if pending.has_options:
+            headers = [*response.headers, (APPLIED_HEADER, b"labels, deadline")]
+            response = Response(response.status, headers, response.body)
         self._respond(pending.exchange, response)
 
     # --- One method per kind of request ---------------------------------------------------------
@@ -393,7 +397,7 @@ class IngressApplication:
         pools = catalogue.pools_of(call.service, call.handler)
         if pools is not None:
             command = enter_pools(command, pools, combine(exchange.headers), exchange.body)
-        if command.labels or command.deadline_ms:
+        if has_options := bool(command.labels or command.deadline_ms):
             self._gateway.check_version(LABELS, "labels and deadlines")
         if command.gather is not None or command.flow is not None:
             self._gateway.check_version(needed_version(command), "limits and gathered calls")
@@ -405,6 +409,7 @@ class IngressApplication:
         else:
             pending = self._track(PendingCall, exchange, call.service, "call")
             pending.expect(command.id, command.target.kind, route.handler.output)
+        pending.has_options = has_options
         advise = self._gateway.advise
         if advise is not None and (key := command.idempotency_key) is not None:
             is_placed_by_key = call.key is None and call.scope is None and rule is None

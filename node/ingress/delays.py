@@ -8,9 +8,9 @@ are refused. So are negative delays.
 
 import re
 
+from perdure.core.durations import exact_milliseconds
 from perdure.core.errors import BadRequest
 from perdure.core.limits import DELAY_MS_MAX
-from perdure.node.config.durations import exact_milliseconds
 
 _SHOWN_LENGTH_MAX = 40
 _BARE = re.compile(r"[0-9]{1,20}", re.ASCII)

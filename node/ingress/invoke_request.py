@@ -45,6 +45,7 @@ _NOT_FORWARDED = frozenset(
 )
 _RESERVED_PREFIXES = ("x-restate-", "x-perdure-schedule", "x-perdure-planned-at")
 """Handlers trust these headers, so only the server may set them."""
+_ONLY_SENDS_DELAY = "delay is for sends only: a call waits for its result, so it starts at once"
 _REQUEST_BITS = 48
 _SOURCE = Source(SourceKind.INGRESS)
 _NO_QUERY: dict[str, str] = {}
@@ -101,9 +102,7 @@ def make_invoke(
     has_flow = call.scope is not None or limit_key or URGENCY_HEADER in fields
     flow = _flow(call.scope, limit_key, fields.get(URGENCY_HEADER)) if has_flow else None
     if delay_ms is not None and not call.is_send:
-        raise BadRequest(
-            "delay is for sends only: a call waits for its result, so it starts at once"
-        )
+        raise BadRequest(_ONLY_SENDS_DELAY)
     if (problem := find_long_key(call.key, idempotency_key)) is not None:
         raise BadRequest(problem)
     if rule is not None:

@@ -45,6 +45,7 @@ class Pending:
         "_stop_waiting",
         "advice",
         "exchange",
+        "has_options",
         "id",
         "is_closed",
         "is_new",
@@ -65,6 +66,7 @@ class Pending:
         self.id: InvocationId | None = None
         self.is_closed = False
         self.is_new = False  # whether it started the invocation
+        self.has_options = False  # labels or a deadline, which the response confirms
         self.advice = b""  # the buckets for the client's next idempotency keys
         exchange.on_disconnect = self.on_disconnect
 

@@ -20,6 +20,7 @@ from google.protobuf.message import DecodeError
 
 from perdure.core.errors import (
     AttemptError,
+    CommandPrecondition,
     FutureTooDeep,
     HandlerFailed,
     JournalMismatch,
@@ -29,13 +30,14 @@ from perdure.core.errors import (
     ServiceUnreachable,
     VersionRefused,
 )
+from perdure.core.labels import Labels, check_label_count, merge_labels, parse_labels
 from perdure.core.limits import (
     EVENT_TEXT_CHARACTERS_MAX,
     FRAME_BYTES_MAX,
     FUTURE_DEPTH_MAX,
 )
 from perdure.engine.actions import Recorded
-from perdure.engine.attempt_effects import Append, CompleteRun, Effect
+from perdure.engine.attempt_effects import Append, CompleteRun, Effect, SetLabels
 from perdure.engine.await_tree import depth, is_empty
 from perdure.engine.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.futures import Combinator, Future
@@ -43,6 +45,7 @@ from perdure.engine.tables.journal import AttemptFailure, Entry
 from perdure.node.invoker.command_validation import check_command
 from perdure.node.invoker.effect_batches import count_commands
 from perdure.node.invoker.publications import ReceivedPublication, parse_publication
+from perdure.node.registry.call_options import LABELS_NEED_UPGRADE
 from perdure.node.registry.callee import Resolver
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import (
@@ -50,6 +53,7 @@ from perdure.proto.frames import (
     CUSTOM_FIRST,
     NOTIFICATION_FIRST,
     REQUESTED_ACK,
+    SET_LABELS,
     Frame,
     FrameReader,
     MessageType,
@@ -135,6 +139,7 @@ class Attempt:
 
     takes_reports = False  # the service is a worker
     report: StepReport | None = None  # the latest one, until it is taken
+    labels: Labels | None = ()  # after the effects so far; None until all nodes are upgraded
     _timers: dict[int, int] | None = None  # wake-up times by completion id
     has_reported_wait = False  # without a running step, and nothing has happened since
 
@@ -287,8 +292,11 @@ class Attempt:
         if True not in flags:
             self._commands_recorded += count_commands(effects)[0]
             return
-        entries = zip(effects, flags, outcome.indices, outcome.completions, strict=True)
-        for effect, wants_ack, index, completions in entries:
+        stored = (
+            each for each in zip(effects, flags, strict=True) if type(each[0]) is not SetLabels
+        )
+        entries = zip(stored, outcome.indices, outcome.completions, strict=True)
+        for (effect, wants_ack), index, completions in entries:
             if isinstance(effect, Append):
                 if wants_ack:
                     self._command_acks[index + completions] = self._commands_recorded
@@ -379,6 +387,8 @@ class Attempt:
             self._checked_type = type_code
             try:
                 call = check_command(type_code, payload, self._kind, resolver)
+                if call is not None and call.labels:
+                    self._merge_labels(call.labels)
             except AttemptError as error:
                 where = f"{type_name(type_code)} (command index {self._commands_received})"
                 raise type(error)(f"{where}: {error.message}") from error
@@ -412,6 +422,9 @@ class Attempt:
             if type_code == REPORT and self.takes_reports:
                 self.report = decode_report(payload)
                 return None
+            if type_code == SET_LABELS:
+                self._on_labels(payload, effects, flags)
+                return None
             match type_code:
                 case MessageType.END:
                     return Ended()
@@ -425,6 +438,26 @@ class Attempt:
             raise AttemptError(f"{type_name(type_code)} can't be decoded") from error
         what = "custom entry" if type_code >= CUSTOM_FIRST else type_name(type_code)
         raise AttemptError(f"unexpected message from the service: {what}")
+
+    def _on_labels(self, payload: bytes, effects: list[Effect], flags: list[bool]) -> None:
+        try:
+            changes = parse_labels(payload.decode())
+        except ValueError as error:
+            raise CommandPrecondition(str(error)) from error
+        self.labels = self._merge_labels(changes)
+        effects.append(SetLabels(changes))
+        flags.append(False)
+
+    def _merge_labels(self, changes: Labels) -> Labels:
+        """Returns the invocation's labels with these changes, if they are within the limit."""
+        if self.labels is None:
+            raise CommandPrecondition(LABELS_NEED_UPGRADE)
+        labels = merge_labels(self.labels, changes)
+        try:
+            check_label_count(labels)
+        except ValueError as error:
+            raise CommandPrecondition(str(error)) from error
+        return labels
 
     def _on_awaiting(self, payload: bytes) -> None:
         parse = _parse_short_awaiting_on if len(payload) <= _SHORT_BYTES else _parse_awaiting_on

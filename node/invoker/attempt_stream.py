@@ -27,7 +27,7 @@ from perdure.core.limits import (
     RUN_HOLD_MS,
 )
 from perdure.engine.actions import Outcome, Recorded, Stale
-from perdure.engine.apply_version import STREAM_WRITERS
+from perdure.engine.apply_version import LABELS, STREAM_WRITERS
 from perdure.engine.attempt_effects import Append, AttemptFailed, Effect
 from perdure.engine.pool_rules import rule_of
 from perdure.engine.tables.invocations import Flow, HandlerKind, Invoked, Target
@@ -120,6 +120,10 @@ class AttemptStream:
             kind=row.spec.target.kind,
             frame_bytes_max=session.ports.frame_bytes_max,
         )
+        if row.spec.labels:
+            self.protocol.labels = row.spec.labels
+        elif session.ports.store.apply_version < LABELS:
+            self.protocol.labels = None
         self.is_closed = False  # the stream is gone in both directions
         self.is_busy = False  # counted by the service's concurrency limiter
         self._is_half_closed = False  # the request has ended, but the response may continue

@@ -34,10 +34,13 @@ from perdure.engine.attempt_effects import (
     Yield,
 )
 from perdure.engine.commands import Effects
+from perdure.engine.deadlines import has_begun
+from perdure.engine.endings import DEADLINE_EXCEEDED
 from perdure.engine.hook_events import RETRYING
 from perdure.engine.tables.invocations import Invocation, Invoked, Pin, Worker
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.timers import deadline_key
 from perdure.node.invoker.attempt_protocol import Behavior, Ended, Failed, Suspended, Terminal, fail
 from perdure.node.invoker.attempt_stats import FAILURES, AttemptEnd
 from perdure.node.invoker.attempt_stream import AttemptStream
@@ -52,7 +55,7 @@ from perdure.node.invoker.interfaces import SessionPorts
 from perdure.node.invoker.placement import Placement
 from perdure.node.invoker.retries import GiveUp, Retry, RetryState, back_off
 from perdure.node.invoker.route_choice import choose_former, choose_route
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session_statistics import SessionStatistics, label_text
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.waiting_order import rank_of
 from perdure.node.invoker.worker_slots import DeploymentSlots
@@ -243,7 +246,7 @@ class InvocationSession:
             self._end()
             return
         self._is_winding_down = False
-        if self._pause_if_due(row):
+        if (row.spec.deadline_ms and self._stop_if_expired(row)) or self._pause_if_due(row):
             return
         if self._needs_memory:
             if not self.ports.receive_budget.has_room:
@@ -277,6 +280,19 @@ class InvocationSession:
         if self._placement is None:
             self._placement = Placement(self, owners)
         return self._placement
+
+    def _stop_if_expired(self, row: Invoked) -> bool:
+        """After the deadline, lets an attempt start only to deliver the cancellation."""
+        store, deadline_ms = self.ports.store, row.spec.deadline_ms
+        has_fired = store.timers.get(deadline_key(deadline_ms, self.id)) is None
+        if not has_fired and self.ports.clock.now_ms() < deadline_ms:
+            return False
+        if not has_begun(store, self.id, row):
+            self._record_end(AttemptEnd.FAILED, [Fail(DEADLINE_EXCEEDED)], None)
+            return True
+        if not has_fired:
+            self._retry_in(_REFUSED_RETRY_MS)  # the cancel signal ends this wait
+        return not has_fired
 
     def _pause_if_due(self, row: Invoked) -> bool:
         """Pauses at an operator's request, or at the journal's limit unless a step is running."""
@@ -603,7 +619,7 @@ class InvocationSession:
             self.retry_state.on_progress(has_commands=True)
         decision = self.retry_state.on_failed(failed, settings.retry, self.ports.entropy)
         is_new = isinstance(decision, Retry) and bool(decision.effects)
-        _log_failure(self.id, failed, is_new=is_new)
+        _log_failure(self.ports.store, self.id, failed, is_new=is_new)
         if self._is_pausing() and failed.behavior is not Behavior.FAIL:
             delay_ms = decision.delay_ms if isinstance(decision, Retry) else 0.0
             recorded = [*effects, Yield(failed.failure)]
@@ -788,7 +804,7 @@ def hook_effects_at_retry(
     return [Attempted(max(attempts, failures), failure)]
 
 
-def _log_failure(id: InvocationId, failed: Failed, *, is_new: bool) -> None:
+def _log_failure(store: PartitionStore, id: InvocationId, failed: Failed, *, is_new: bool) -> None:
     """Logs why an attempt has failed.
 
     A command that the node rejected is logged as a warning the first time, because it appears in
@@ -797,11 +813,17 @@ def _log_failure(id: InvocationId, failed: Failed, *, is_new: bool) -> None:
     failure = failed.failure
     is_refused = failure.command_type is not None and failure.error_code != HandlerFailed.code
     if is_refused and is_new:
-        log.warning("invoker.command.refused", id=format_invocation_id(id), reason=failure.message)
+        log.warning(
+            "invoker.command.refused",
+            id=format_invocation_id(id),
+            reason=failure.message,
+            labels=label_text(store, id),
+        )
     elif not failed.is_connection_loss and log.is_debug():
         log.debug(
             "invoker.attempt.failed",
             id=format_invocation_id(id),
             code=failure.error_code,
             message=failure.message,
+            labels=label_text(store, id),
         )

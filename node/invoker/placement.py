@@ -24,6 +24,7 @@ from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.invoker.interfaces import Session
 from perdure.node.invoker.route_choice import route_to_worker, routes_among
+from perdure.node.invoker.session_statistics import label_text
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.suspects import Deaths, IsolatedWorker, Turn
 from perdure.node.registry.catalogue import Route
@@ -223,7 +224,10 @@ class Placement:
         handler = session.handler
         culprit = f"step {step.name!r} of {handler}" if step is not None else handler
         id = format_invocation_id(session.id)
-        log.error("invoker.crash.isolated", id=id, culprit=culprit, reason=exit.cause)
+        labels = label_text(session.ports.store, session.id)
+        log.error(
+            "invoker.crash.isolated", id=id, culprit=culprit, reason=exit.cause, labels=labels
+        )
         deaths.add_crash(exit.cause, step)
         self._owners.workers.suspects.on_culprit(deaths)
         reason = f"the process that ran {culprit} in isolation {exit.cause}"
@@ -237,7 +241,8 @@ class Placement:
 
     def _pause_culprit(self, deaths: Deaths, culprit: str, reason: str) -> None:
         session = self._session
-        log.error("invoker.crash.paused", id=format_invocation_id(session.id), culprit=culprit)
+        id, labels = format_invocation_id(session.id), label_text(session.ports.store, session.id)
+        log.error("invoker.crash.paused", id=id, culprit=culprit, labels=labels)
         deaths.count_as_suspect = 0
         error = ServiceUnreachable(f"{reason}. Fix the cause, then resume the invocation")
         session.finish_attempt(fail(error, behavior=Behavior.PAUSE, is_reached=False), [])

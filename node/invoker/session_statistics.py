@@ -2,9 +2,12 @@
 
 import msgspec
 
+from perdure.core.ids import InvocationId
+from perdure.core.labels import format_labels
 from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import RunningSteps
 from perdure.engine.tables.journal import AttemptFailure
+from perdure.engine.tables.partition_store import PartitionStore
 
 
 class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,3 +45,9 @@ class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
     is_worker_unresponsive: bool = False
     is_suspect: bool = False
     missing_host: str = ""
+
+
+def label_text(store: PartitionStore, id: InvocationId) -> str:
+    """Returns an invocation's labels for a log event."""
+    row = store.invocations.get(id)
+    return format_labels(row.spec.labels) if row is not None else ""

@@ -2,6 +2,7 @@
 
 from perdure.core.hashing import random_seed
 from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.core.labels import format_labels
 from perdure.engine.apply_version import RUNS
 from perdure.engine.objects import first_state_entries, get_state
 from perdure.engine.tables.invocations import Completed, Spec, Started, object_of
@@ -53,6 +54,10 @@ def start_frame(
         start.declared_input = declared
     if step_report is not None:
         start.step_report = step_report
+    if route.takes_stream_frames:
+        start.labels = format_labels(row.spec.labels) if row.spec.labels else ""
+        if row.spec.deadline_ms:
+            start.deadline_ms = row.spec.deadline_ms
     if version >= _FIRST_VERSION_WITH_SCOPES:
         if row.spec.idempotency_key is not None:
             start.idempotency_key = row.spec.idempotency_key

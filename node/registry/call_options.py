@@ -5,10 +5,10 @@ A header takes precedence over the declaration. The engine adds the labels of th
 
 import re
 from collections.abc import Iterable, Mapping
-from datetime import datetime
 
 import msgspec
 
+from perdure.core.durations import exact_milliseconds
 from perdure.core.errors import BadRequest
 from perdure.core.labels import (
     DEADLINE_HEADER,
@@ -21,7 +21,7 @@ from perdure.core.labels import (
     parse_labels,
 )
 from perdure.core.limits import DELAY_MS_MAX
-from perdure.node.config.durations import exact_milliseconds
+from perdure.core.timestamps import parse_time
 from perdure.node.registry.model import Service
 from perdure.node.registry.templates import Template, TemplateValues
 
@@ -111,12 +111,9 @@ def _duration_ms(text: str) -> int:
 
 def _time_ms(text: str) -> int:
     try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        moment = None
-    if moment is None or moment.tzinfo is None:
+        return max(1, parse_time(text))  # 0 would mean no deadline
+    except ValueError as error:
         raise ValueError(
             f"{text[:40]!r} is not a valid deadline: use a duration, or a time with a time zone "
             "such as 2030-01-31T12:00:00Z"
-        )
-    return max(1, round(moment.timestamp() * 1000))  # 0 would mean no deadline
+        ) from error

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.core.labels import LABEL_METADATA
 from perdure.core.limits import TRACE_CONTEXTS_MAX
 from perdure.engine.tables.invocations import Failure, Result, SourceKind, Spec
 from perdure.engine.tables.keys import index_suffix
@@ -208,6 +209,7 @@ def _names(invocation: InvocationId, spec: Spec) -> dict[str, Value]:
         INVOCATION_ID: format_invocation_id(invocation),
         TARGET: spec.target.text(),
         "rpc.method": f"{spec.target.service}/{spec.target.handler}",
+        **{LABEL_METADATA + name: value for name, value in spec.labels},
     }
 
 

@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import Coroutine, Generator, Mapping
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 
 from perdure.sdk import strict_mode
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
+from perdure.sdk.api.labels import LabelValues, add_option_headers
 from perdure.sdk.api.propagation import add_context, propagated
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.options import Duration, to_seconds
@@ -14,6 +16,7 @@ from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.awaited import watch_future
 from perdure.sdk.runtime.invocation import Invocation, current, is_in_handler
+from perdure.sdk.runtime.labels import warn_unsupported
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.results import read_declared, read_result
@@ -145,10 +148,15 @@ class CallOptions(Generic[P, R]):
         idempotency_key: str | None = None,
         scope: str | None = None,
         limit_key: str | None = None,
+        labels: LabelValues | None = None,
+        deadline: Duration | datetime | None = None,
     ) -> None:
         self._handler = handler
         self._key = key
         self._delay = to_seconds("delay", delay) if delay else 0
+        self._has_options = bool(labels) or deadline is not None
+        if self._has_options:
+            headers = add_option_headers(headers, labels, deadline)
         self._headers = headers or {}
         self._idempotency_key = idempotency_key
         self._limits = scope, limit_key
@@ -197,6 +205,8 @@ class CallOptions(Generic[P, R]):
                 f"`{handler.name}.function`"
             )
         invocation = current()
+        if self._has_options and invocation.start.labels is None:
+            warn_unsupported(f"a call of {handler!r}")
         argument, headers = handler.signature.encode(args, kwargs), self._headers
         if invocation.payloads.codec is not None:
             argument, headers = encode_input(handler, invocation.payloads, argument, headers)

@@ -4,9 +4,10 @@ from collections.abc import Sequence
 
 import msgspec
 
+from perdure.core.labels import check_label
 from perdure.sdk.api.gathering import Gather
 from perdure.sdk.api.schedules import Schedule
-from perdure.sdk.options import Duration, check_duration
+from perdure.sdk.options import Duration, check_duration, to_seconds
 from perdure.sdk.retries import Retry
 
 
@@ -59,10 +60,23 @@ class HandlerOptions(Options, frozen=True, kw_only=True):
 
     ``gather``: when one run takes several calls. ``pools``: the shared pools that its calls count
     in, such as ``@model/{input:/tenant}``. ``sticky``: all attempts of an invocation run on the
-    same host, so that its steps can share files on a local disk.
+    same host, so that its steps can share files on a local disk. ``labels``: templates by name,
+    such as ``{"customer": "{input:/customer}"}``. ``deadline``: how long an invocation may take,
+    including all waits and retries, before it is cancelled.
     """
 
     schedule: Schedule | Duration | str | None = None
     gather: Gather | None = None
     pools: str | Sequence[str] = ()
     sticky: bool = False
+    labels: dict[str, str] | None = None
+    deadline: Duration | None = None
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if self.deadline is not None and not to_seconds("deadline", self.deadline) > 0:
+            raise ValueError(f"deadline must be positive, not {self.deadline!r}")
+        for name, template in self.labels.items() if isinstance(self.labels, dict) else ():
+            check_label(name)
+            if not isinstance(template, str):
+                raise TypeError(f"label {name!r} must be a string or a template, not {template!r}")

@@ -4,6 +4,7 @@ import inspect
 import sys
 import warnings
 from collections.abc import Callable, Coroutine, Mapping
+from datetime import datetime
 from functools import partial, update_wrapper
 from typing import (
     TYPE_CHECKING,
@@ -24,6 +25,7 @@ from perdure.sdk.api.calls import Call, CallOptions, Sent
 from perdure.sdk.api.continuation import check_is_running, continue_as_new
 from perdure.sdk.api.handler_options import HandlerOptions, ServiceOptions
 from perdure.sdk.api.inputs import declared_by, read_input
+from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.members import check_members, check_settable
 from perdure.sdk.api.middleware import around_handlers, enter_handler
 from perdure.sdk.api.promises import check_completed
@@ -34,6 +36,7 @@ from perdure.sdk.options import Duration, make_options, to_exceptions
 from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.causes import find_result, without_results
 from perdure.sdk.runtime.invocation import Invocation, current
+from perdure.sdk.runtime.labels import LabelState, current_labels, warn_unsupported
 from perdure.sdk.runtime.logs import invocation_id
 from perdure.sdk.runtime.runs import find_continuation
 from perdure.sdk.runtime.threads import HandlerThread
@@ -105,10 +108,14 @@ class Handler(Generic[P, R]):
         idempotency_key: str | None = None,
         scope: str | None = None,
         limit_key: str | None = None,
+        labels: LabelValues | None = None,
+        deadline: Duration | datetime | None = None,
     ) -> CallOptions[P, R]:
         """Returns the handler with options for one call.
 
         ``scope`` and ``limit_key``: what the call counts for, if rules limit how many run.
+        ``labels``: added to those that the call inherits. ``deadline``: when the call is cancelled,
+        as a time or as a duration that begins after ``delay``.
         """
         return CallOptions(
             self,
@@ -118,6 +125,8 @@ class Handler(Generic[P, R]):
             idempotency_key=idempotency_key,
             scope=scope,
             limit_key=limit_key,
+            labels=labels,
+            deadline=deadline,
         )
 
     def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
@@ -137,7 +146,13 @@ class Handler(Generic[P, R]):
 
     async def _run(self, invocation: Invocation) -> bytes:
         invocation.handler = self
-        invocation_id.set(invocation.start.name)
+        start = invocation.start
+        invocation_id.set(start.name)
+        if start.labels:
+            invocation.labels = LabelState(start.labels)
+            current_labels.set(invocation.labels)
+        elif start.labels is None and (self.options.labels or self.options.deadline is not None):
+            warn_unsupported(repr(self))
         if around_handlers and self.has_middleware:
             enter_handler(invocation)
         arguments = read_input(self, invocation)
@@ -309,6 +324,8 @@ class BoundHandler(Generic[P, R]):
         idempotency_key: str | None = None,
         scope: str | None = None,
         limit_key: str | None = None,
+        labels: LabelValues | None = None,
+        deadline: Duration | datetime | None = None,
     ) -> CallOptions[P, R]:
         """Returns the handler with options for one call: see ``Handler.using``."""
         return CallOptions(
@@ -319,6 +336,8 @@ class BoundHandler(Generic[P, R]):
             idempotency_key=idempotency_key,
             scope=scope,
             limit_key=limit_key,
+            labels=labels,
+            deadline=deadline,
         )
 
 

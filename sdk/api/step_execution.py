@@ -20,6 +20,7 @@ from perdure.core.limits import (
     PERSISTENT_FAILURES,
     STEP_FAILURE_CHARACTERS_MAX,
     STEP_FAILURE_REPORT_MS,
+    STEP_PROGRESS_MS,
     STEP_THREADS_MAX,
     STEP_WAIT_MS,
 )
@@ -405,7 +406,7 @@ class StepExecution:
                 if retry.is_mistake(fault) and (is_last or tries >= TRIES_OF_MISTAKES):
                     error = fault = self._ask_for_correction(error, tries)
                 is_last = is_last and not isinstance(fault, PauseForPeople | TasksUnsent)
-                subject = f"step {self.name} of {self._start.name}"
+                subject = f"step {self.name} of {self._invocation.description}"
                 log_fault(subject, error, is_passing=tries == 1 and not is_last, is_last=is_last)
                 if is_last:
                     text = f"step {self.name} failed {tries} times: {name_error(fault)}"
@@ -418,6 +419,7 @@ class StepExecution:
                 if not self._invocation.is_over:
                     self._report_failure(error, tries)
                     await pause(delay_s, self._step, tries, error)
+                    await self._wait_if_expired(error)
                     self._copy_arguments()
             else:
                 return None if self._is_cancelled else self._encode(value)
@@ -426,6 +428,13 @@ class StepExecution:
                     drop_tracebacks(raised)
             if self._invocation.is_over:
                 return None
+
+    async def _wait_if_expired(self, error: BaseException) -> None:
+        """Holds back a retry after the deadline, even if the server is slow to cancel the step."""
+        while self._invocation.expects_cancel:
+            if self._invocation.journal.is_input_closed:  # only the next attempt can receive it
+                self._fail_attempt(error, 0)
+            await asyncio.sleep(STEP_PROGRESS_MS / 1000)
 
     def _pause_if_in_doubt(self, error: BaseException, is_last: bool) -> BaseException:
         """Replaces an error that would fail a ``once`` step, if the step may have committed."""

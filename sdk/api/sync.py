@@ -35,6 +35,7 @@ from perdure.sdk.api.calls import CallOptions, Sent
 from perdure.sdk.api.handler_options import HandlerOptions
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method, Object
 from perdure.sdk.api.handlers import Service as AsyncService
+from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.steps import StepOptions
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.options import Duration, make_options, to_seconds
@@ -141,6 +142,8 @@ class SyncHandler(Handler[P, R]):
         idempotency_key: str | None = None,
         scope: str | None = None,
         limit_key: str | None = None,
+        labels: LabelValues | None = None,
+        deadline: Duration | datetime | None = None,
     ) -> SyncCallOptions[P, R]:
         """Returns the handler with options for one call."""
         made = super().using(
@@ -149,6 +152,8 @@ class SyncHandler(Handler[P, R]):
             idempotency_key=idempotency_key,
             scope=scope,
             limit_key=limit_key,
+            labels=labels,
+            deadline=deadline,
         )
         return SyncCallOptions(made)
 
@@ -179,6 +184,8 @@ class SyncBoundHandler(BoundHandler[P, R]):
         idempotency_key: str | None = None,
         scope: str | None = None,
         limit_key: str | None = None,
+        labels: LabelValues | None = None,
+        deadline: Duration | datetime | None = None,
     ) -> SyncCallOptions[P, R]:
         """Returns the handler with options for one call."""
         made = super().using(
@@ -187,6 +194,8 @@ class SyncBoundHandler(BoundHandler[P, R]):
             idempotency_key=idempotency_key,
             scope=scope,
             limit_key=limit_key,
+            labels=labels,
+            deadline=deadline,
         )
         return SyncCallOptions(made)
 

@@ -14,18 +14,21 @@ import msgspec
 
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
+from perdure.core.labels import APPLIED_HEADER, DEADLINE_HEADER, LABELS_HEADER
 from perdure.core.limits import CLIENT_TIMEOUT_MS, CLIENT_UPLOAD_BYTES_PER_SECOND_MIN
 from perdure.proto.automatic_keys import BUCKETS_HEADER, decode_buckets, make_key
 from perdure.sdk.api.calls import handler_of, target_of
 from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
+from perdure.sdk.api.labels import LabelValues, add_option_headers
 from perdure.sdk.api.propagation import add_context, propagated
 from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
 from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, TerminalError, Unreachable
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime import tracing
+from perdure.sdk.runtime.labels import warn_unsupported
 from perdure.sdk.runtime.payloads import Payloads, payloads_for
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
 from perdure.sdk.serialization.payloads import PayloadCodec
@@ -136,12 +139,21 @@ class Client:
         delay: Duration = 0,
         scope: str | None = None,
         limit_key: str | None = None,
+        labels: LabelValues | None = None,
+        deadline: Duration | datetime | None = None,
     ) -> "ClientCall":
         """Returns the client with options for one call.
 
         ``scope`` and ``limit_key``: what the call counts for, if rules limit how many run.
+        ``labels``: names and values to find the invocation by. ``deadline``: when it is cancelled,
+        as a time or as a duration that begins after ``delay``.
         """
         found = add_context(headers or {}, is_limited=True) if propagated else dict(headers or {})
+        if labels or deadline is not None:
+            given = {
+                name: value for name, value in (labels or {}).items() if value not in (None, "")
+            }
+            found = add_option_headers(found, given, deadline)
         if limit_key is not None:
             found["x-restate-limit-key"] = limit_key
         return ClientCall(self, idempotency_key, found, delay, scope)
@@ -417,6 +429,9 @@ class ClientCall:
         for name, value in response.headers:
             if name == BUCKETS_HEADER:
                 buckets[handler.service_name] = decode_buckets(value)
+        has_options = LABELS_HEADER in headers or DEADLINE_HEADER in headers
+        if has_options and APPLIED_HEADER not in dict(response.headers):
+            warn_unsupported(f"a call of {handler!r}")
         return signature.result, response.body
 
 

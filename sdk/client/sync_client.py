@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
+from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
 
@@ -11,6 +12,7 @@ import msgspec
 from perdure.core.clock import sleep
 from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
+from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.client.async_client import TIMEOUT_S, Client, ClientCall
 from perdure.sdk.client.started import Details, Handle, Listed, Started, Status
 from perdure.sdk.errors import OutsideStep
@@ -205,6 +207,8 @@ class SyncClient:
         delay: Duration = 0,
         scope: str | None = None,
         limit_key: str | None = None,
+        labels: LabelValues | None = None,
+        deadline: Duration | datetime | None = None,
     ) -> "SyncCall":
         """Returns the client with options for one call."""
         if tracing.API in sys.modules:  # the event loop has other context variables
@@ -215,6 +219,8 @@ class SyncClient:
             delay=delay,
             scope=scope,
             limit_key=limit_key,
+            labels=labels,
+            deadline=deadline,
         )
         return SyncCall(options, self._runner)
 

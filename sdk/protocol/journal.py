@@ -44,6 +44,8 @@ class Start(NamedTuple):
     step_report: bytes | None = None  # the last one. None: the server accepts none
     knows_runs: bool = False  # the server accepts an ``Ending``
     run: Run | None = None  # None in the first run
+    labels: str | None = None  # None: the server supports neither labels nor deadlines
+    deadline_ms: int = 0
 
 
 class Notification(NamedTuple):
@@ -64,6 +66,8 @@ class Journal:
 
     _awaited_command = 0  # see ``call_after``
     _on_command: Callable[[], None] | None = None
+    has_taken_cancel = False  # before its turn
+    before_new_command: "Callable[[Journal], None] | None" = None
 
     def __init__(self, version: int) -> None:
         self.version = version
@@ -176,6 +180,8 @@ class Journal:
         self._commands += 1
         place = place or find_user_code()
         if not self._recorded:
+            if self.before_new_command is not None:
+                self.before_new_command(self)
             self._unsent_bytes += len(command.payload)
             if self._unsent_bytes >= HANDLER_UNSENT_BYTES_HIGH:
                 check_size(command.payload, describe(command), place)
@@ -229,6 +235,7 @@ class Journal:
         for notification in self.notifications:
             if notification.signal == CANCEL_SIGNAL:
                 self._take_early(notification)
+                self.has_taken_cancel = True
                 return True
         return False
 
@@ -323,6 +330,8 @@ def _read_start(payload: bytes) -> Start:
         step_report=found.get(1001),
         knows_runs=1010 in found,
         run=run,
+        labels=found[1020].decode() if 1020 in found else None,
+        deadline_ms=found.get(1021, 0),
     )
 
 

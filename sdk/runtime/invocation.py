@@ -36,6 +36,7 @@ from perdure.sdk.runtime.failures import (
     encode_fault,
     log_fault,
 )
+from perdure.sdk.runtime.labels import LabelState
 from perdure.sdk.runtime.live_steps import LiveStep, LiveSteps, Registry, make_report
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
 from perdure.sdk.runtime.payloads import UNCHANGED, Payloads
@@ -60,6 +61,7 @@ class Invocation:
     on_end: Callable[[Any], None] | None = (
         None  # gets the handler's task, once all tasks have ended
     )
+    labels: LabelState | None = None
     _reported = NO_STEPS  # what the server knows about the steps
     _report_timer: asyncio.Handle | None = None
     _report_due_at = inf  # uvloop's handles for delays below 1 ms have no `when`
@@ -121,6 +123,19 @@ class Invocation:
     @property
     def is_over(self) -> bool:
         return self.journal.is_ended
+
+    @property
+    def expects_cancel(self) -> bool:
+        """True if the deadline has passed, and the server's cancellation has yet to arrive."""
+        is_expired = 0 < self.start.deadline_ms <= self.clock.now_ms()
+        is_cancelled = self._is_cancelled or self.journal.has_taken_cancel
+        return is_expired and not is_cancelled and not self.is_over
+
+    @property
+    def description(self) -> str:
+        """The id and the labels, for log messages."""
+        labels = str(self.labels or "")
+        return f"{self.start.name} [{labels}]" if labels else self.start.name
 
     # --- Events from outside ----------------------------------------------------------------------
     # While a thread of the handler computes, the invocation belongs to it: all this waits.
@@ -431,7 +446,7 @@ class Invocation:
                 self._run()
         except JournalMismatch as mismatch:
             if self.runs_steps:
-                log_fault(self.start.name, mismatch)
+                log_fault(self.description, mismatch)
             message = str(mismatch)
             if mismatch is not self.journal.mismatch:  # it is about a value, and may quote it
                 message = self.payloads.encode_text(message, "JournalMismatch")
@@ -444,7 +459,7 @@ class Invocation:
             self._is_driving = False
         if self.fault is not None and not self.is_over:
             if self.runs_steps:
-                log_fault(self.start.name, self.fault)
+                log_fault(self.description, self.fault)
             self._fail(encode_error(self.fault, self.payloads))
         if not self.journal.is_ended:
             if self.loop.is_paused:

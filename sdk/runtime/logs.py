@@ -4,6 +4,7 @@ import asyncio
 import logging
 from contextvars import ContextVar
 
+from perdure.sdk.runtime.labels import current_labels
 from perdure.sdk.runtime.loop import DurableLoop
 
 invocation_id: ContextVar[str] = ContextVar("invocation_id", default="")
@@ -13,11 +14,13 @@ invocation_id: ContextVar[str] = ContextVar("invocation_id", default="")
 class ReplayFilter(logging.Filter):
     """Drops the records of a handler while it repeats what it did in an earlier attempt.
 
-    Formats may use ``%(invocation)s``, which is empty outside of handlers and steps.
+    Formats may use ``%(invocation)s`` and ``%(invocation_labels)s``, which are empty outside of
+    handlers and steps.
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
         record.invocation = invocation_id.get()
+        record.invocation_labels = str(current_labels.get() or "")
         loop = asyncio._get_running_loop()
         if not isinstance(loop, DurableLoop):
             return True

@@ -7,6 +7,7 @@ from base64 import b64decode
 from collections.abc import Callable
 from typing import Any, NoReturn
 
+from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.core.limits import ENCODED_ERROR_TEXT_BYTES_MAX, ENCODED_EVENT_TEXT_BYTES_MAX
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import Failure, TerminalError, UndecodablePayload
@@ -19,7 +20,7 @@ from perdure.sdk.serialization.payloads import TOKEN, PayloadCodec, make_token
 _METADATA = "perdure-encoded"  # holds all the metadata of a failure
 _HEAD_CHARACTERS = ENCODED_EVENT_TEXT_BYTES_MAX // 4
 _CONFLICT = 409
-_ENDINGS = ("canceled", "cancelled", "killed")
+_ENDINGS = ("canceled", "cancelled", "killed", DEADLINE_MESSAGE)
 """The server recognizes these by their text, even when a caller passes them on."""
 
 

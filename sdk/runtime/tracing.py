@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
+from perdure.core.labels import LABEL_METADATA, parse_labels
 from perdure.sdk.errors import AttemptOver, text_of
 
 if TYPE_CHECKING:
@@ -58,6 +59,8 @@ def attempt_span(invocation: "Invocation", name: str) -> Iterator[None]:
         span.set_status(trace.StatusCode.ERROR, text_of(error))
         raise
     finally:
+        for label, value in parse_labels(str(invocation.labels or "")):
+            span.set_attribute(LABEL_METADATA + label, value)
         span.end()
 
 

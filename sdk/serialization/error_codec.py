@@ -9,8 +9,10 @@ from typing import Any, get_type_hints
 
 import msgspec
 
+from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.sdk.errors import (
     COMMON_ATTRIBUTES,
+    DeadlineExceeded,
     Failure,
     StepFailed,
     TerminalError,
@@ -50,6 +52,8 @@ def from_failure(failure: Failure) -> TerminalError:
     kinds = TerminalError._classes.get(metadata.pop(_CLASS, ""), {})
     kind = kinds.get(metadata.pop(_MODULE, ""), next(iter(kinds.values()), None))
     fields, attributes = metadata.pop(_FIELDS, "{}"), metadata.pop(_ATTRIBUTES, None)
+    if kind is None and failure.message == DEADLINE_MESSAGE:
+        kind = DeadlineExceeded
     error = TerminalError(failure.message, code=failure.code)
     if kind is not None:
         with suppress(KeyError, TypeError, ValueError):  # the class has changed since

@@ -9,6 +9,7 @@ from perdure.sdk.api import inputs, schedules
 from perdure.sdk.api.gathering import gather_metadata
 from perdure.sdk.api.handler_options import Options
 from perdure.sdk.api.handlers import Handler, Object, ServiceLike
+from perdure.sdk.api.labels import option_metadata
 from perdure.sdk.api.mappings import MappingField
 from perdure.sdk.options import to_seconds
 from perdure.sdk.retries import Retry
@@ -112,6 +113,7 @@ def _declared(handler: Handler[..., Any]) -> dict[str, str]:
         found |= gather_metadata(handler.options.gather)
     if handler.options.sticky:
         found[_STICKY] = "true"
+    found |= option_metadata(handler.options.labels, handler.options.deadline)
     return found
 
 

@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Service as Service
     from perdure.sdk.api.handlers import Workflow as Workflow
     from perdure.sdk.api.handlers import handler as handler
+    from perdure.sdk.api.labels import label as label
     from perdure.sdk.api.mappings import mapping as mapping
     from perdure.sdk.api.middleware import Attempt as Attempt
     from perdure.sdk.api.middleware import handler_middleware as handler_middleware
@@ -67,6 +68,7 @@ if TYPE_CHECKING:
     from perdure.sdk.client.step_pruning import prune_step_table as prune_step_table
     from perdure.sdk.client.sync_client import SyncClient as SyncClient
     from perdure.sdk.errors import AccessRefused as AccessRefused
+    from perdure.sdk.errors import DeadlineExceeded as DeadlineExceeded
     from perdure.sdk.errors import InvocationPaused as InvocationPaused
     from perdure.sdk.errors import OutsideHandler as OutsideHandler
     from perdure.sdk.errors import OutsideStep as OutsideStep
@@ -99,6 +101,7 @@ _MODULES = {
     "sdk.api.current_step": "CurrentStep current_step",
     "sdk.api.gathering": "Gather",
     "sdk.api.handlers": "Handler Object Service Workflow handler",
+    "sdk.api.labels": "label",
     "sdk.api.mappings": "mapping",
     "sdk.api.middleware": "Attempt handler_middleware step_middleware",
     "sdk.api.once.table": "create_step_table step_table",
@@ -115,7 +118,7 @@ _MODULES = {
     "sdk.client.step_pruning": "prune_step_table",
     "sdk.client.sync_client": "SyncClient",
     "sdk.errors": "AccessRefused InvocationPaused OutsideHandler OutsideStep PauseForPeople "
-    "RetryLater StepFailed TerminalError UndecodablePayload Unreachable",
+    "DeadlineExceeded RetryLater StepFailed TerminalError UndecodablePayload Unreachable",
     "sdk.retries": "Retry",
     "sdk.runtime.logs": "logger",
     "sdk.serialization.aes_gcm": "AesGcmCodec",

@@ -4,6 +4,7 @@ from perdure.sdk.api.context import changed, invocation, now, reject, resolve, r
 from perdure.sdk.api.continuation import continue_as_new
 from perdure.sdk.api.current_step import current_step
 from perdure.sdk.api.handlers import Object, Workflow
+from perdure.sdk.api.labels import label
 from perdure.sdk.api.middleware import Attempt, handler_middleware, step_middleware
 from perdure.sdk.api.propagation import propagate
 from perdure.sdk.api.resources import resource
@@ -24,13 +25,20 @@ from perdure.sdk.api.sync import (
     step,
     stream,
 )
-from perdure.sdk.errors import PauseForPeople, RetryLater, StepFailed, TerminalError
+from perdure.sdk.errors import (
+    DeadlineExceeded,
+    PauseForPeople,
+    RetryLater,
+    StepFailed,
+    TerminalError,
+)
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.threads import wait
 
 __all__ = [
     "Attempt",
     "Awakeable",
+    "DeadlineExceeded",
     "Object",
     "PauseForPeople",
     "Pending",
@@ -49,6 +57,7 @@ __all__ = [
     "handler",
     "handler_middleware",
     "invocation",
+    "label",
     "mapping",
     "now",
     "promise",

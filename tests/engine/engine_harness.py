@@ -7,9 +7,11 @@ the replayed tables are the same, byte for byte.
 from dataclasses import dataclass, field
 
 from google.protobuf import text_format
+from msgspec.structs import replace
 from tests.engine.entries import DAY_MS, SERVICE
 
 from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
+from perdure.core.labels import Labels
 from perdure.engine.actions import (
     Accepted,
     Action,
@@ -70,11 +72,11 @@ from perdure.engine.tables.invocations import (
     target_key,
 )
 from perdure.engine.tables.journal import Entry, Event
-from perdure.engine.tables.keys import index_suffix, outbox_key
+from perdure.engine.tables.keys import index_suffix, outbox_key, split_timer_key
 from perdure.engine.tables.labels import label_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import VERSION_KEY, Rule, rule_key
-from perdure.engine.tables.timers import POOLS_TO_SCAN
+from perdure.engine.tables.timers import POOLS_TO_SCAN, TimerKind
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 from perdure.storage.memory import MemoryStore
@@ -238,6 +240,8 @@ class EngineHarness:
         idempotency_key: str | None = None,
         retention: tuple[int, int] = (DAY_MS, DAY_MS),
         flow: Flow | None = None,
+        labels: Labels = (),
+        deadline_ms: int = 0,
     ) -> InvocationId:
         """Submits a client's call and returns its invocation id."""
         chosen = id if id is not None else self.new_id()
@@ -249,6 +253,8 @@ class EngineHarness:
             idempotency_key=idempotency_key,
             retention=retention,
             flow=flow,
+            labels=labels,
+            deadline_ms=deadline_ms,
         )
         return chosen
 
@@ -263,6 +269,8 @@ class EngineHarness:
         retention: tuple[int, int] = (DAY_MS, DAY_MS),
         request: int = 0,
         flow: Flow | None = None,
+        labels: Labels = (),
+        deadline_ms: int = 0,
     ) -> Accepted | Existing | Refused:
         """Submits a client's call and returns the response."""
         source = Source(SourceKind.INGRESS, request=request)
@@ -270,6 +278,7 @@ class EngineHarness:
         command = Invoke(
             id, target, source, None, execute_at_ms, idempotency_key, *retention, entry, flow
         )
+        command = replace(command, labels=labels, deadline_ms=deadline_ms)
         outcome = self.propose(command, self.partition_for(id))
         assert isinstance(outcome, Accepted | Existing | Refused)
         return outcome
@@ -427,6 +436,13 @@ def check_indexes(store: PartitionStore) -> None:
         assert store.invoked.count(handler) == len(positions)
     assert dict(store.statuses.scan(b"", 100_000)) == statuses
     assert dict(store.targets.scan(b"", 100_000)) == targets
+    for key, _ in store.timers.scan(b"", 100_000):
+        at_ms, kind, id, _ = split_timer_key(key)
+        if kind == TimerKind.DEADLINE:
+            owner = store.invocations.get(id)
+            assert owner is not None
+            assert not isinstance(owner, Completed)
+            assert owner.spec.deadline_ms == at_ms
     assert dict(store.labels.scan(b"", 100_000)) == labels
 
 

@@ -17,8 +17,10 @@ import pytest
 from hypothesis import is_hypothesis_test
 from tests.engine import (
     test_chunked_state,
+    test_deadlines,
     test_gathering,
     test_hooks,
+    test_labels,
     test_objects,
     test_pool_order,
     test_pools,
@@ -44,8 +46,10 @@ _SEEDS = 3
 """So many histories are recorded of each test that plays random ones."""
 _MODULES = (
     test_chunked_state,
+    test_deadlines,
     test_gathering,
     test_hooks,
+    test_labels,
     test_objects,
     test_pool_order,
     test_pools,

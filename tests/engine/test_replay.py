@@ -22,7 +22,16 @@ from tests.engine.engine_harness import (
 from tests.engine.test_runs import continuation, rerun, upgraded
 
 from perdure.core.ids import InvocationId
-from perdure.engine.attempt_effects import AttemptFailed, Effect, End, Fail, PauseAttempt, Suspend
+from perdure.engine.apply_version import LABELS
+from perdure.engine.attempt_effects import (
+    AttemptFailed,
+    Effect,
+    End,
+    Fail,
+    PauseAttempt,
+    SetLabels,
+    Suspend,
+)
 from perdure.engine.commands import Cancel, Effects, Kill, Pause, Purge, PurgeJournal, Resume
 from perdure.engine.tables.invocations import (
     Completed,
@@ -126,13 +135,25 @@ def play(harness: EngineHarness, steps: list[Step], ids: list[InvocationId] | No
             case Submit((a, b, c)):
                 delay = 0 if a % 3 else harness.now_ms + c
                 kept = (1000 * (b % 3), 500 * (b % 2))
-                harness.submit(TARGETS[c % 6], ids[b % 8], execute_at_ms=delay, retention=kept)
+                harness.submit(
+                    TARGETS[c % 6],
+                    ids[b % 8],
+                    execute_at_ms=delay,
+                    retention=kept,
+                    labels=(("a", str(b % 2)),) if a % 2 else (),
+                    deadline_ms=0 if a % 4 else harness.now_ms + 200 * b,
+                )
             case Attempt(choices):
                 running = [id for id in ids if isinstance(harness.row(id), Invoked)]
                 if running:
                     id = running[choices[0][1] % len(running)]
                     is_keyed = harness.started(id).spec.target.key is not None
                     effects = [_effect(harness, ids, choice, is_keyed) for choice in choices]
+                    if (
+                        choices[0][2] % 3 == 0
+                        and harness.partitions[0].store.apply_version >= LABELS
+                    ):
+                        effects.insert(0, SetLabels((("a", "x" * (choices[0][0] % 3)),)))
                     session = harness.session(id)
                     harness.propose(Effects(id, session, PIN, effects), harness.partition_for(id))
             case Operate((a, b, _)):
@@ -180,10 +201,10 @@ def _check_locks(store: PartitionStore) -> None:
 
 
 @pytest.mark.slow
-@given(st.lists(_STEP, max_size=60), st.integers(1, 3))
+@given(st.lists(_STEP, max_size=60), st.integers(1, 3), st.booleans())
 @settings(max_examples=120)
-def test_replay_gives_same_tables(steps: list[Step], partition_count: int) -> None:
-    harness = EngineHarness(partition_count)
+def test_replay_gives_same_tables(steps: list[Step], partition_count: int, is_latest: bool) -> None:
+    harness = (upgraded if is_latest else EngineHarness)(partition_count)
     play(harness, steps)
     assert all(outgoing_count(partition) == 0 for partition in harness.partitions)
     harness.check()

@@ -357,5 +357,6 @@ def test_table_numbers_are_stable() -> None:
     later |= {"invoked_order": 38, "invoked_counts": 39}
     later |= {"gathering": 40, "gathered": 41, "joined": 42}
     later |= {"chunks": 44, "chunk_counts": 45, "chunk_roots": 46}
+    later |= {"labels": 47}
     numbers = {name: number for number, name in enumerate(first)} | later
     assert {table.name.lower(): table.value for table in TableId} == numbers

@@ -1,0 +1,71 @@
+"""The syntax of durations such as ``500ms``, ``1m 30s``, ``2 days`` and ``PT1M30S``. Pure."""
+
+import re
+from decimal import Decimal
+
+_UNITS_MS: dict[str, Decimal] = {
+    name: Decimal(size)
+    for names, size in (
+        (("ns", "nsec", "nanos"), "0.000001"),
+        (("us", "usec", "µs", "micros"), "0.001"),
+        (("ms", "msec", "millis", "millisecond", "milliseconds"), "1"),
+        (("s", "sec", "secs", "second", "seconds"), "1000"),
+        (("m", "min", "mins", "minute", "minutes"), "60000"),
+        (("h", "hr", "hrs", "hour", "hours"), "3600000"),
+        (("d", "day", "days"), "86400000"),
+        (("w", "wk", "wks", "week", "weeks"), "604800000"),
+    )
+    for name in names
+}
+_PART = re.compile(r"\s*([0-9]+(?:\.[0-9]+)?)\s*([a-zµ]+)\s*", re.ASCII)
+_ISO = re.compile(
+    r"P(?:(?P<w>[0-9]+)W)?(?:(?P<d>[0-9]+)D)?"
+    r"(?:T(?:(?P<h>[0-9]+)H)?(?:(?P<m>[0-9]+)M)?(?:(?P<s>[0-9]+(?:[.,][0-9]+)?)S)?)?",
+    re.ASCII,
+)
+# Arithmetic on thousands of digits is slow, so longer texts are rejected.
+_TEXT_LENGTH_MAX = 128
+SYNTAX = "a number with a unit (ms, s, m, h, d, w) such as '500ms' or '1h 30m', or ISO 8601 'PT90S'"
+
+
+def exact_milliseconds(text: str) -> Decimal:
+    """Returns the milliseconds of a duration, with fractions and without an upper limit.
+
+    Raises:
+        ValueError: the text is no duration.
+    """
+    stripped = text.strip()
+    if len(stripped) > _TEXT_LENGTH_MAX:
+        raise ValueError(f"expected {SYNTAX}")
+    if stripped == "0":
+        return Decimal(0)
+    return _parse_iso(stripped) if stripped[:1] in ("P", "p") else _parse_units(stripped)
+
+
+def _parse_units(text: str) -> Decimal:
+    total = Decimal(0)
+    position = 0
+    while position < len(text) or position == 0:
+        part = _PART.match(text, position)
+        if part is None:
+            raise ValueError(f"expected {SYNTAX}")
+        unit = _UNITS_MS.get(part[2])
+        if unit is None:
+            raise ValueError(f"unknown unit {part[2]!r}: expected {SYNTAX}")
+        total += Decimal(part[1]) * unit
+        position = part.end()
+    return total
+
+
+def _parse_iso(text: str) -> Decimal:
+    found = _ISO.fullmatch(text.upper())
+    if found is None or text.upper().endswith("T") or not any(found.groups()):
+        raise ValueError(f"expected {SYNTAX}; ISO years and months have no fixed length")
+    return sum(
+        (
+            Decimal(value.replace(",", ".")) * _UNITS_MS[unit]
+            for unit, value in found.groupdict().items()
+            if value
+        ),
+        Decimal(0),
+    )

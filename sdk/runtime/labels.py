@@ -1,0 +1,55 @@
+"""The labels of a running invocation, and when changes to them are sent to the server.
+
+Changes aren't journal entries. They accumulate while the handler replays, and only the difference
+from the stored labels is sent: before the next new command, or when the handler waits.
+"""
+
+from collections.abc import Iterable
+from contextvars import ContextVar
+from functools import cache
+
+from perdure.core.labels import format_labels, parse_labels
+from perdure.proto.frames import SET_LABELS
+from perdure.sdk.own_log import log as _log
+from perdure.sdk.protocol.journal import Journal
+
+
+class LabelState:
+    """The labels during one attempt. ``text`` has the stored ones."""
+
+    def __init__(self, text: str) -> None:
+        self._stored = dict(parse_labels(text))
+        self._changes = dict[str, str]()
+
+    def __str__(self) -> str:
+        labels = self._stored | self._changes
+        return format_labels(sorted(each for each in labels.items() if each[1]))
+
+    def change(self, changes: Iterable[tuple[str, str]]) -> None:
+        self._changes.update(changes)
+
+    def send(self, journal: Journal) -> None:
+        """Sends the changes that the server doesn't have."""
+        stored = self._stored
+        changes = [each for each in self._changes.items() if stored.get(each[0], "") != each[1]]
+        self._changes.clear()
+        if changes:
+            stored.update(changes)
+            journal.send(SET_LABELS, format_labels(changes).encode())
+
+    def send_unless_replaying(self, journal: Journal) -> None:
+        if self._changes and not journal.is_replaying:
+            self.send(journal)
+
+
+current_labels: ContextVar[LabelState | None] = ContextVar("current_labels", default=None)
+"""The labels of the invocation whose handler or step is running, for logs."""
+
+
+@cache
+def warn_unsupported(subject: str) -> None:
+    """Warns, once for each handler, that the server has neither labels nor deadlines."""
+    _log.warning(
+        "%s uses labels or a deadline, which this server ignores: they need perdure 0.6.0 or later",
+        subject,
+    )
