@@ -475,6 +475,9 @@ def _remove_unstarted(
     context.store.journal.clear(target)
     if row.spec.prefix is not None:
         context.store.notifications.clear(target)  # a restart copies them with the journal
+    if row.spec.run is not None:  # a workflow's rerun has inherited these from the run it replaced
+        drop_streams(context, target)
+        _drop_workflow(context, row.spec)
     context.store.invocations.delete(target)
     update_indexes(context.store, target, row.spec, STATUS_OF[type(row)], None)
 

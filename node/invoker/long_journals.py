@@ -59,4 +59,7 @@ class LongJournals:
 
 
 def _is_active(store: PartitionStore, id: InvocationId) -> bool:
-    return isinstance(store.invocations.get(id), Invoked | Suspended | Queued)
+    row = store.invocations.get(id)
+    if not isinstance(row, Invoked | Suspended | Queued):
+        return False
+    return row.spec.run is None or row.progress.journal_length >= LONG_JOURNAL_ENTRIES

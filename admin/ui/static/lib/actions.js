@@ -34,6 +34,15 @@ export const ACTIONS = {
   },
 };
 
+/** The verbs of jobs. Their `retry` is for failed invocations. @type {Record<string, Action>} */
+export const JOB_ACTIONS = {
+  ...ACTIONS,
+  retry: {
+    ...{ verb: "retry", title: "Retry failed", done: "Retried" },
+    question: "Each one runs from the start, on the latest version. It is skipped if it was retried before, or if its caller has failed too.",
+  },
+};
+
 /** The actions for a status, the most useful first.
  * @param {string} status
  * @returns {string[]} */

@@ -1,7 +1,7 @@
 // A job: one action for many invocations, with its progress.
 
 import { useState } from "../vendor/libraries.js";
-import { ACTIONS } from "../lib/actions.js";
+import { JOB_ACTIONS } from "../lib/actions.js";
 import { formatFilter } from "../lib/filters.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { duration } from "../lib/times.js";
@@ -15,11 +15,11 @@ import { now } from "../parts/settings.js";
 const RUNNING_MS = 700;
 
 /** @param {any} job */
-function verdict({ verb, state, done, failed, total, has_more: hasMore }) {
-  const title = ACTIONS[verb]?.title ?? verb;
-  const tried = `${grouped(done + failed)}${hasMore ? "" : ` of ${grouped(total)}`}`;
+function verdict({ verb, state, done, failed, skipped = 0, total, has_more: hasMore }) {
+  const title = JOB_ACTIONS[verb]?.title ?? verb;
+  const tried = `${grouped(done + failed + skipped)}${hasMore ? "" : ` of ${grouped(total)}`}`;
   if (state === "running") return `${title}: ${tried}${hasMore ? " so far" : ""}`;
-  const refused = failed ? `, ${grouped(failed)} refused` : "";
+  const refused = (skipped ? `, ${grouped(skipped)} skipped` : "") + (failed ? `, ${grouped(failed)} refused` : "");
   if (state === "done") return `${title}: ${counted(done, "invocation")} done${refused}`;
   return `${title}: ${state} after ${tried}${refused}`;
 }
@@ -42,7 +42,7 @@ export default function Job({ parts: [, id] }) {
       ${isRunning && html`<div class="actions"><button type="button" onClick=${() => send("DELETE", path`perdure/jobs/${id}`).finally(data.reload)}>Stop</button></div>`}
     </header>
     <div class="progress">
-      <progress max=${Math.max(job.total, 1)} value=${isRunning && job.has_more ? undefined : job.done + job.failed} aria-label="Progress"></progress>
+      <progress max=${Math.max(job.total, 1)} value=${isRunning && job.has_more ? undefined : job.done + job.failed + (job.skipped ?? 0)} aria-label="Progress"></progress>
       <p class="muted">${duration(Math.max(took, 0))}${job.done > 0 && took > 1000 ? `, ${grouped(Math.round((job.done * 1000) / took))} a second` : ""}.
         ${isRunning ? " It goes on when this page is closed." : ""}</p>
     </div>

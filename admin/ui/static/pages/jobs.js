@@ -1,6 +1,6 @@
 // Jobs, the latest first.
 
-import { ACTIONS } from "../lib/actions.js";
+import { JOB_ACTIONS } from "../lib/actions.js";
 import { grouped } from "../lib/sizes.js";
 import { useData } from "../parts/api.js";
 import { Ago, Empty, Heading, Missing } from "../parts/basics.js";
@@ -17,7 +17,7 @@ export default function Jobs() {
     ${jobs.length > 0 && html`<table class="rows" data-rows aria-label="Jobs">
       <thead><tr><th>Job</th><th>State</th><th class="end">Done</th><th class="end wide">Began</th></tr></thead>
       <tbody>${jobs.map((/** @type {any} */ job) => html`<tr key=${job.id}>
-        <td><a class="row-link" href=${address(["jobs", job.id])}>${ACTIONS[job.verb]?.title ?? job.verb} ${grouped(job.total)}${job.has_more ? "+" : ""}</a></td>
+        <td><a class="row-link" href=${address(["jobs", job.id])}>${JOB_ACTIONS[job.verb]?.title ?? job.verb} ${grouped(job.total)}${job.has_more ? "+" : ""}</a></td>
         <td>${job.state}</td>
         <td class="end number">${grouped(job.done)}</td>
         <td class="end wide muted"><${Ago} at=${job.started_at} /></td>

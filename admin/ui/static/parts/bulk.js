@@ -1,7 +1,7 @@
 // Changes many invocations: a preview first, then a job that everybody can watch and stop.
 
 import { useEffect, useState } from "../vendor/libraries.js";
-import { ACTIONS } from "../lib/actions.js";
+import { JOB_ACTIONS } from "../lib/actions.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { lookOf } from "../lib/statuses.js";
 import { send } from "./api.js";
@@ -10,7 +10,7 @@ import { html } from "./html.js";
 import { address, go } from "./place.js";
 
 const TYPED_FROM = 100;
-const VERBS = ["resume", "pause", "start", "restart-as-new", "cancel", "kill", "purge"];
+const VERBS = ["resume", "pause", "start", "retry", "restart-as-new", "cancel", "kill", "purge"];
 
 /** @param {{ filter?: Record<string, string>, ids?: string[], verb?: string, onClose: () => void }} props
  *   `filter`: of the admin API's list. `ids`: instead of a filter. */
@@ -48,7 +48,7 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", onClose })
     }
   }
 
-  const { title, question } = ACTIONS[verb];
+  const { title, question } = JOB_ACTIONS[verb];
   const isDanger = verb === "kill" || verb === "purge";
   const isTyped = preview?.count > 0 && (isDanger || preview.count > TYPED_FROM || preview.has_more);
   const number = String(preview?.count);
@@ -57,7 +57,7 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", onClose })
     <form onSubmit=${submit}>
       <label class="field">What to do
         <select value=${verb} onChange=${(/** @type {any} */ event) => setVerb(event.target.value)}>
-          ${VERBS.map((each) => html`<option value=${each}>${ACTIONS[each].title}</option>`)}
+          ${VERBS.map((each) => html`<option value=${each}>${JOB_ACTIONS[each].title}</option>`)}
         </select>
       </label>
       ${question && html`<p class="muted">${question}</p>`}
