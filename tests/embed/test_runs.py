@@ -2,6 +2,10 @@
 
 import asyncio
 import json
+import re
+import sqlite3
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,6 +19,7 @@ from perdure import (
     Workflow,
     awakeable,
     continue_as_new,
+    create_step_table,
     current_step,
     handler,
     promise,
@@ -26,6 +31,9 @@ from perdure import (
     sync,
     uuid4,
 )
+from perdure.core.errors import NotImplementedHere
+from perdure.node.partition.gateway import LocalGateway
+from perdure.sdk.api import handlers
 
 loops = Service("Loops", elsewhere=True)
 plain = sync.Service("Plain", elsewhere=True)
@@ -312,3 +320,79 @@ def test_retry_job_starts_nothing_twice(durable):
         job = admin(durable, "GET", f"/perdure/jobs/{job['id']}")
         assert (job["done"], job["skipped"], job["failed"]) == expected
         assert names().count("fetch") == 3
+
+
+def test_once_step_commits_again_in_each_run(durable, tmp_path):
+    def connect() -> sqlite3.Connection:
+        return sqlite3.connect(tmp_path / "shop.db")
+
+    create_step_table(connect)
+    with closing(connect()) as db:
+        db.execute("create table orders (id integer primary key)")
+
+    @step(once=connect)
+    def insert(db: sqlite3.Connection) -> int:
+        return db.execute("insert into orders default values").lastrowid
+
+    class Orders(Workflow, elsewhere=True):
+        @handler
+        async def run(self, left: int) -> list[int]:
+            ids = [await insert(), await insert()]
+            return continue_as_new(left - 1) if left else ids
+
+    durable.serve(Orders)
+    run = durable.run(Orders("a").run, 1)
+    assert run.result == [3, 4]
+    assert run.restart(from_step="insert#2").result == [3, 5]
+
+
+def test_rerun_does_not_adopt_a_step_of_the_killed_run(durable):
+    keys: list[str] = []
+    has_started = asyncio.Event()
+
+    @step
+    async def render() -> int:
+        keys.append(current_step().idempotency_key)
+        if len(keys) == 1:
+            has_started.set()
+            await asyncio.Event().wait()
+        return len(keys)
+
+    class Film(Workflow, elsewhere=True):
+        @handler
+        async def run(self) -> int:
+            return await render()
+
+    async def scenario() -> bytes:
+        await durable._open(Film("a").run)
+        ingress, admin = durable._engine.ingress, durable._engine.admin
+        id = (await ingress.send(Film("a").run)).id
+        await has_started.wait()
+        await admin.request("PATCH", f"/invocations/{id}/kill", b"", {})
+        await admin.request("PATCH", f"/invocations/{id}/restart-as-new?from_entry=0", b"", {})
+        return await ingress.request("GET", f"/restate/invocation/{id}/attach", b"", {})
+
+    durable.serve(Film)
+    assert durable._do(asyncio.wait_for(scenario(), 10)) == b"2"
+    assert len(set(keys)) == 2
+
+
+def test_reruns_and_retries_wait_for_the_last_upgrade(durable, monkeypatch):
+    def refuse(self: object, version: int, feature: str) -> None:
+        raise NotImplementedHere(f"{feature} need an upgrade")
+
+    run = durable.run(book)
+    monkeypatch.setattr(LocalGateway, "check_version", refuse)
+    with pytest.raises(TerminalError, match="need an upgrade"):
+        run.restart(from_step="publish")
+    with pytest.raises(TerminalError, match="need an upgrade"):
+        admin(durable, "POST", "/perdure/jobs", {"verb": "retry", "ids": [run.id]})
+
+
+def test_example_in_the_manual(durable, monkeypatch):
+    monkeypatch.setattr(handlers, "declared", [])
+    page = Path(__file__).parents[2] / "docs/python/continue-as-new.md"
+    found: dict[str, Any] = {"__name__": __name__}
+    exec(re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL)[0], found)
+    durable.serve(found["monitor"])
+    assert durable.run(found["watch"], "ftp://shop").result == "ftp://shop is down"
