@@ -396,3 +396,22 @@ def test_example_in_the_manual(durable, monkeypatch):
     exec(re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL)[0], found)
     durable.serve(found["monitor"])
     assert durable.run(found["watch"], "ftp://shop").result == "ftp://shop is down"
+
+
+def test_labels_and_deadline_carry_over_but_a_rerun_has_no_deadline(durable):
+    timed = Service("Timed", elsewhere=True)
+
+    @timed.handler(deadline=150, labels={"customer": "acme"})
+    async def tick(left: int) -> None:
+        await fetch()
+        await asyncio.sleep(60)
+        if left:
+            continue_as_new(left - 1)
+
+    durable.serve(timed)
+    run = durable.run(tick, 4)
+    assert ("deadline" in str(run.outcome), len(seen)) == (True, 3)
+    again = run.restart()
+    assert (again.result, len(seen)) == (None, 6)
+    listed = admin(durable, "GET", "/perdure/invocations?label=customer%3Dacme")["invocations"]
+    assert {each["id"] for each in listed} == {run.id, again.id}
