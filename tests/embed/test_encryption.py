@@ -34,6 +34,7 @@ from perdure import (
     current_step,
     decode_text,
     handler,
+    label,
     mapping,
     promise,
     reject,
@@ -161,6 +162,11 @@ async def repeat(text: str, times: int) -> str:
     if times:
         continue_as_new(secret(f"run-{times}"), times - 1)
     return text
+
+
+@talks.handler(labels={"customer": "{input:/customer}"})
+async def publish(customer: str, text: str) -> None:
+    label(stage="done")
 
 
 events = list[dict[str, Any]]()
@@ -465,6 +471,16 @@ def test_selections_encrypt_signals_and_decrypt_errors(tmp_path: Path) -> None:
         with pytest.raises(TerminalError):
             await engine.call(Review("a").run)
         assert [each.error for each in await engine.list(status="failed")] == [secret("promise")]
+
+    run(tmp_path, CODEC, work)
+    assert secret("").encode() not in read_all(tmp_path)
+
+
+def test_label_templates_see_the_input_before_it_is_encrypted(tmp_path: Path) -> None:
+    async def work(engine: Embedded) -> None:
+        await engine.call(publish, "acme", secret("text"))
+        (found,) = await engine.list(labels={"customer": "acme"})
+        assert found.labels == {"customer": "acme", "stage": "done"}
 
     run(tmp_path, CODEC, work)
     assert secret("").encode() not in read_all(tmp_path)
