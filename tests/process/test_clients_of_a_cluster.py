@@ -1,4 +1,4 @@
-"""Clients of any node cancel and signal what runs, and learn that a handler can't go on."""
+"""Clients of any node list, cancel and signal invocations, and learn that a handler can't go on."""
 
 import asyncio
 import sys
@@ -56,6 +56,29 @@ async def _use(client: Client) -> None:
             await cancelled.result()
 
 
+async def _manage_through_a_failover(cluster: ClusterServers) -> None:
+    """Lists and changes labelled invocations of all partitions, also after a leader's death."""
+    node, victim, _ = cluster.nodes  # the worker is connected to the first one
+    assert await victim.led()
+    url, admin_url = (f"http://127.0.0.1:{port}" for port in (node.ingress_port, node.admin_port))
+    async with Client(url, admin_url=admin_url) as client:
+        for number in range(30):
+            labels = f"show=s{number % 2},stage=approval"
+            await client.using(headers={"x-perdure-labels": labels}).send(wait)
+        even, odd = (
+            client.list(handler=wait, labels={"show": show, "stage": "approval"})
+            for show in ("s0", "s1")
+        )
+        first = await even.page(10)
+        victim.kill()
+        rest = await even.page(10, first.cursor)
+        assert len({run.id for run in first.items + rest.items}) == 15
+        assert (await odd.kill()).done == 15
+        assert (await even.signal("paid", 5)).done == 15
+        assert [await run.result() async for run in even] == [5] * 15
+        assert [run.status async for run in odd] == ["killed"] * 15
+
+
 def test_any_node_takes_requests_for_all_invocations(tmp_path: Path) -> None:
     async def scenario() -> None:
         cluster = ClusterServers(tmp_path)
@@ -73,6 +96,7 @@ def test_any_node_takes_requests_for_all_invocations(tmp_path: Path) -> None:
                 await asyncio.gather(*map(_wait_known, clients))
                 async with asyncio.timeout(120):
                     await asyncio.gather(*map(_use, clients))
+                    await _manage_through_a_failover(cluster)
                 for client in clients:
                     client.close()
             finally:
