@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from tests.cli.fake_admin_server import serving
 
 from perdure import (
     AesGcmCodec,
@@ -13,10 +14,12 @@ from perdure import (
     Client,
     Embedded,
     Service,
+    SyncClient,
     TerminalError,
     Unreachable,
     Workflow,
     handler,
+    label,
     signal,
     step,
 )
@@ -32,6 +35,7 @@ class Cut(msgspec.Struct):
 class Episode(Workflow, name="ManagedEpisode"):
     @handler
     async def run(self) -> str:
+        label(stage="approval")
         return await signal("verdict", str)
 
 
@@ -128,6 +132,14 @@ def test_bulk_operations_change_only_the_selection(durable: Durable) -> None:
     assert [run.key for run in client.list()] == ["e2"]
 
 
+def test_labels_of_a_handler_and_deadlines_are_listed(durable: Durable) -> None:
+    durable.client.using(deadline=timedelta(hours=1)).send(Episode("e1").run)
+    (run,) = durable.client.list(labels={"stage": "approval"})
+    assert run.deadline is not None and run.deadline > durable.now
+    durable.advance(hours=2)
+    assert [each.status for each in durable.client.list(status="cancelled")] == ["cancelled"]
+
+
 def test_codec_applies_to_errors_results_and_signals(durable: Durable) -> None:
     durable.serve(App(studio, Episode, codec=AesGcmCodec({"k1": bytes(32)})))
     client = durable.client
@@ -189,6 +201,19 @@ def test_admin_address_is_not_guessed() -> None:
     assert Client(token="secret")._admin()._origin.authority == b"localhost:9070"
     with pytest.raises(ValueError, match="admin_url"):
         Client("http://server.invalid", token="secret")._admin()
+
+
+def test_older_server_is_not_trusted_with_new_parameters() -> None:
+    row = {"id": "inv_1", "service": "S", "handler": "h", "status": "paused"}
+    page = {"invocations": [{**row, "created_at": "2026-01-01T00:00:00Z"}]}
+    with serving() as old, SyncClient(old.url, admin_url=old.url) as client:
+        old.documents["GET", "/perdure/invocations?label=a%3Db&order=newest&limit=50"] = 200, page
+        old.documents["GET", "/version"] = 200, {"server": "perdure", "server_version": "0.5.0"}
+        with pytest.raises(TerminalError, match=r"0\.6"):
+            client.list(labels={"a": "b"}).page()
+        with pytest.raises(TerminalError, match=r"0\.6"):
+            client.invocation(cut, "inv_1").restart(from_step="transcribe")
+        assert {method for method, _ in old.requests} == {"GET"}
 
 
 def test_async_fixture_has_a_client(durable_async: AsyncDurable) -> None:

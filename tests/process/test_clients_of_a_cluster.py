@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.process.cluster import ClusterServers
+from tests.process.cluster import ClusterNode, ClusterServers
 from tests.process.processes import ManagedProcess
 
 from perdure import Client, InvocationPaused, Service, TerminalError
@@ -56,15 +56,12 @@ async def _use(client: Client) -> None:
             await cancelled.result()
 
 
-async def _manage_through_a_failover(cluster: ClusterServers) -> None:
+async def _manage_through_a_failover(node: ClusterNode, victim: ClusterNode) -> None:
     """Lists and changes labelled invocations of all partitions, also after a leader's death."""
-    node, victim, _ = cluster.nodes  # the worker is connected to the first one
-    assert await victim.led()
     url, admin_url = (f"http://127.0.0.1:{port}" for port in (node.ingress_port, node.admin_port))
     async with Client(url, admin_url=admin_url) as client:
         for number in range(30):
-            labels = f"show=s{number % 2},stage=approval"
-            await client.using(headers={"x-perdure-labels": labels}).send(wait)
+            await client.using(labels={"show": f"s{number % 2}", "stage": "approval"}).send(wait)
         even, odd = (
             client.list(handler=wait, labels={"show": show, "stage": "approval"})
             for show in ("s0", "s1")
@@ -84,11 +81,12 @@ def test_any_node_takes_requests_for_all_invocations(tmp_path: Path) -> None:
         cluster = ClusterServers(tmp_path)
         try:
             cluster.start()
-            await cluster.wait_healthy()
+            victim = await cluster.find_busiest()
+            survivor = next(node for node in cluster.nodes if node is not victim)
             ports = [node.ingress_port for node in cluster.nodes]
             (tmp_path / "orders.py").write_text(_PROGRAM)
             command = [sys.executable, "-m", "perdure", "run", str(tmp_path / "orders.py")]
-            command += ["--connect", f"http://127.0.0.1:{ports[0]}"]
+            command += ["--connect", f"http://127.0.0.1:{survivor.ingress_port}"]
             process = ManagedProcess("handlers", command, tmp_path / "handlers.log", {})
             process.start()
             try:
@@ -96,7 +94,7 @@ def test_any_node_takes_requests_for_all_invocations(tmp_path: Path) -> None:
                 await asyncio.gather(*map(_wait_known, clients))
                 async with asyncio.timeout(120):
                     await asyncio.gather(*map(_use, clients))
-                    await _manage_through_a_failover(cluster)
+                    await _manage_through_a_failover(survivor, victim)
                 for client in clients:
                     client.close()
             finally:
