@@ -212,7 +212,7 @@ def gathered(context: CliContext) -> None:
 @click.argument("pattern")
 @admin_options
 def remove(context: CliContext, pattern: str) -> None:
-    """Remove the rule of PATTERN. What waited for it starts."""
+    """Remove the rule of PATTERN. If code declares a default for it, that applies again."""
     context.client.request("DELETE", _PATH, query={"pattern": pattern})
     context.emit({"removed": pattern}, lambda: click.echo(f"removed {pattern}"))
 
@@ -266,10 +266,18 @@ def _emit_rules(rules: list[Document]) -> None:
             "RATE": _rate,
             "QUEUE": lambda row: row.get("queue", "-"),
             "MORE": _others,
+            "FROM": _origin,
             "CHANGED": "modified_at",
             "DESCRIPTION": "description",
         },
     )
+
+
+def _origin(row: Document) -> str:
+    for field, text in (("declared_by", "code"), ("overrides", "operator, overrides code")):
+        if isinstance(services := row.get(field), list):
+            return f"{text} ({', '.join(services)})"
+    return "operator"
 
 
 def _state(row: Document) -> str:

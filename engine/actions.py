@@ -215,6 +215,7 @@ class OperatorResult(Enum):
     JOURNAL_TOO_SHORT = "journal_too_short"
     NOT_RESTARTABLE = "not_restartable"
     TOO_MANY = "too_many"
+    KEY_HELD = "key_held"
 
 
 class Accepted(msgspec.Struct, frozen=True):

@@ -8,7 +8,7 @@ from perdure.core.invariant import invariant
 from perdure.engine import notifications
 from perdure.engine.actions import Accepted, CallRefused, Existing, Refused
 from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
-from perdure.engine.apply_version import LABELS, SEEDS_BY_TIME
+from perdure.engine.apply_version import LABELS, SEEDS_BY_TIME, UNIQUE_KEYS
 from perdure.engine.commands import Complete, Invoke
 from perdure.engine.invocation_streams import expect_end
 from perdure.engine.journal_writer import JournalWriter, run_session, update_indexes
@@ -51,6 +51,10 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refu
     if command.flow is not None and (refusal := _find_refusal(context, command)) is not None:
         return refusal
     has_seed = context.store.apply_version >= SEEDS_BY_TIME
+    group = unique = b""
+    if (gather := command.gather) is not None:
+        is_unique = gather.on_conflict and context.store.apply_version >= UNIQUE_KEYS
+        group, unique = (b"", gather.group) if is_unique else (gather.group, b"")
     spec = Spec(
         context.lsn,
         command.target,
@@ -63,6 +67,7 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refu
         command.journal_retention_ms,
         random_seed=random_seed_of_run(command.id, context.now_ms) if has_seed else 0,
         flow=command.flow,
+        unique=unique,
     )
     if (command.labels or command.deadline_ms) and context.store.apply_version >= LABELS:
         spec = msgspec.structs.replace(spec, labels=command.labels, deadline_ms=command.deadline_ms)
@@ -71,7 +76,6 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refu
     entry = Entry(MessageType.INPUT_COMMAND, command.input, context.now_ms)
     context.store.journal.put(command.id, index_suffix(0), entry)
     if command.execute_at_ms:
-        group = command.gather.group if command.gather is not None else b""
         context.store.invocations.put(command.id, Scheduled(spec, False, group))
         update_indexes(context.store, command.id, spec, None, Status.SCHEDULED)
         context.set_timer(command.execute_at_ms, TimerKind.START, command.id, context.lsn)

@@ -72,6 +72,12 @@ LABELS = 6
 """Invocations have labels, which are indexed, and deadlines."""
 RUNS = 6
 """Invocations continue as new and are rerun, and each run has its own identity."""
+UNIQUE_KEYS = 6
+"""Calls with a unique key join or replace the invocation that holds it."""
+DECLARED_LIMITS = 6
+"""A rule records the services that declare it."""
+POOL_HOLDS = 6
+"""An attempt can hold back a shared pool."""
 INCREMENTAL_SNAPSHOTS = 6
 """All nodes read and prune snapshots that share packs of rows."""
 

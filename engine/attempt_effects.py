@@ -110,6 +110,13 @@ class SetLabels(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
     changes: Labels
 
 
+class HoldBack(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
+    """Holds back a shared pool. Ignored unless the invocation counts in it."""
+
+    pool: str
+    duration_ms: int
+
+
 Effect = (
     Append
     | CompleteRun
@@ -124,4 +131,5 @@ Effect = (
     | ReportSteps
     | BindHost
     | SetLabels
+    | HoldBack
 )

@@ -13,7 +13,8 @@ from perdure.engine.tables.ruleset import Rule
 class ClosedPool(NamedTuple):
     """A pool that starts nothing now, and the pattern of its rule.
 
-    ``next_at_ms``: when its rate lets the next invocation start, or 0 if all places are taken.
+    ``next_at_ms``: when its rate or a hold lets the next invocation start, or 0 if all places are
+    taken. A pool that is held back may have no rule, and then no pattern.
     """
 
     pool: str
@@ -29,6 +30,8 @@ def find_closed(
     for length in range(1, len(parts) + 1):
         name = "/".join(parts[:length])
         found, row = find_rule(rules, name), row_of(name.encode())
+        if row is not None and row.held_until_ms:
+            return ClosedPool(name, found[0] if found is not None else "", row.held_until_ms)
         if found is None or row is None:
             continue
         pattern, rule = found

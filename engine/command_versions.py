@@ -13,6 +13,7 @@ from perdure.engine.apply_version import (
     GATHERING,
     LABELS,
     OPERATORS_COMPLETE_PROMISES,
+    POOL_HOLDS,
     RUNS,
     SCHEDULES,
     SHARED_POOLS,
@@ -20,6 +21,7 @@ from perdure.engine.apply_version import (
     STICKY_HOSTS,
     STREAM_WRITERS,
     STREAMS,
+    UNIQUE_KEYS,
 )
 from perdure.engine.commands import (
     AdoptRules,
@@ -37,7 +39,7 @@ from perdure.engine.commands import (
     SourceCommand,
     StartRuns,
 )
-from perdure.engine.pool_commands import PoolMessage, RefreshPools
+from perdure.engine.pool_commands import HoldPool, PoolMessage, RefreshPools
 from perdure.engine.stream_commands import Publish, StreamCommand
 
 _SINCE: dict[type[Command], int] = {
@@ -49,6 +51,7 @@ _SINCE: dict[type[Command], int] = {
     Move: STICKY_HOSTS,
     Rerun: RUNS,
     **dict.fromkeys(get_args(PoolMessage), SHARED_POOLS),
+    HoldPool: POOL_HOLDS,
     **dict.fromkeys(get_args(StreamCommand), STREAMS),
     **dict.fromkeys(get_args(ScheduleCommand), SCHEDULES),
     **dict.fromkeys(get_args(SourceCommand), SOURCES),
@@ -57,8 +60,11 @@ _SINCE: dict[type[Command], int] = {
 
 def needed_version(command: Command) -> int:
     """Returns the first apply version that knows the command with all its fields."""
-    if any(call.labels or call.deadline_ms for call in _calls_in(command)):
-        return LABELS
+    for call in _calls_in(command):
+        if call.labels or call.deadline_ms:
+            return LABELS
+        if call.gather is not None and call.gather.on_conflict:
+            return UNIQUE_KEYS
     if isinstance(command, Invoke) and command.gather is not None:
         return GATHERING
     if isinstance(command, Publish) and command.extensions:

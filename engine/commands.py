@@ -470,8 +470,10 @@ def encode_stored_command(command: Command, apply_version: int) -> bytes:
 
 
 def _former_fields(call: Invoke) -> tuple[object, ...]:
-    count = Invoke.__struct_fields__.index("gather") + 1
-    return Invoke.__struct_config__.tag, *msgspec.structs.astuple(call)[:count]
+    fields = msgspec.structs.astuple(call)[: Invoke.__struct_fields__.index("gather")]
+    count = Gather.__struct_fields__.index("takes_lists") + 1
+    gather = None if call.gather is None else msgspec.structs.astuple(call.gather)[:count]
+    return Invoke.__struct_config__.tag, *fields, gather
 
 
 def decode_command(payload: bytes) -> Command:

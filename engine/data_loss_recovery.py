@@ -38,7 +38,6 @@ from perdure.engine.commands import (
 )
 from perdure.engine.completions import find_started
 from perdure.engine.gathered_callers import run_of_call
-from perdure.engine.gathering import accept_call
 from perdure.engine.lifecycle import encode_completion
 from perdure.engine.schedules import request_run_results
 from perdure.engine.sources import forget_samples
@@ -61,6 +60,7 @@ from perdure.engine.tables.timers import (
     result_request_key,
 )
 from perdure.engine.ticket_renewal import report_members
+from perdure.engine.unique import accept_call
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 

@@ -15,6 +15,7 @@ from perdure.engine.attempt_effects import (
     CompleteRun,
     End,
     Fail,
+    HoldBack,
     PauseAttempt,
     ReportSteps,
     SetLabels,
@@ -34,6 +35,7 @@ from perdure.engine.journal_writer import (
 )
 from perdure.engine.lifecycle import end_with_output, finish, set_paused
 from perdure.engine.pools import back_off
+from perdure.engine.shared_pools import request_hold
 from perdure.engine.tables.invocations import Invoked, Pin, Status, Suspended
 from perdure.engine.tables.journal import EventKind
 from perdure.proto.frames import MessageType
@@ -80,6 +82,8 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 labels = merge_labels(row.spec.labels, effect.changes)
                 spec = relabel(context.store, command.id, row.spec, labels)
                 row = Invoked(spec, row.progress, row.session, row.is_pausing)
+            case HoldBack():
+                request_hold(context, row.spec, effect)
             case Attempted():
                 if effect.failure is not None:
                     hooks.on_retrying(context, command.id, row.spec, effect.failure)

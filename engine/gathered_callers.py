@@ -84,5 +84,5 @@ def leave_run(context: ApplyContext, command: LeaveRun) -> None:
         if sink.type == _CALL and not is_killed:
             context.send(sink.caller, encode_completion(sink, CANCELED))
     row = store.invocations.get(run)
-    if isinstance(row, Scheduled):
+    if isinstance(row, Scheduled) and row.group:
         take_out(context, run, row.group, {*leaving})

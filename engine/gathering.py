@@ -33,12 +33,6 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 
 
-def accept_call(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refused:
-    """Accepts an invocation, or lets the call join the run of its group."""
-    wanted = command.gather
-    return accept(context, command) if wanted is None else _gather(context, command, wanted)
-
-
 def start_scheduled(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:
     """Starts a scheduled invocation when its timer has fired."""
     row = context.store.invocations.get(target)
@@ -73,9 +67,10 @@ def forget_group(context: ApplyContext, run: InvocationId, row: Scheduled) -> No
     context.store.gathered.clear(run)
 
 
-def _gather(
+def gather_call(
     context: ApplyContext, command: Invoke, wanted: Gather
 ) -> Accepted | Existing | Refused:
+    """Adds a call to the run of its group, or begins a new run."""
     store = context.store
     if store.invocations.get(command.id) is not None:
         return accept(context, command)  # the first call of a group was repeated
@@ -93,9 +88,9 @@ def _gather(
     else:
         if group.next_number < group.count:  # stored before callers could leave
             group = msgspec.structs.replace(group, next_number=group.count)
-            _add_caller(context, group.run, None)  # for those that have no row
+            add_caller(context, group.run, None)  # for those that have no row
         due_ms = _join(context, command, wanted, group)
-    call = _add_caller(context, group.run, command.sink or wanted.notified)
+    call = add_caller(context, group.run, command.sink or wanted.notified)
     if wanted.count:
         item = GatheredInput(body, call)
         store.gathered.put(group.run, index_suffix(group.next_number), item, len(body))
@@ -175,7 +170,7 @@ def _merge_options(
     return msgspec.structs.replace(spec, deadline_ms=deadline_ms)
 
 
-def _add_caller(context: ApplyContext, run: InvocationId, sink: CallerSink | None) -> bytes:
+def add_caller(context: ApplyContext, run: InvocationId, sink: CallerSink | None) -> bytes:
     """Adds the caller of a call to those of its run. Returns the suffix of its row.
 
     Handlers can leave the run. Clients can't, so one row is enough for all of them. Subscriptions

@@ -65,6 +65,7 @@ from perdure.engine.tables.journal import AttemptFailure, EventKind, run_of_suff
 from perdure.engine.tables.keys import index_suffix, sequence_suffix, timer_key
 from perdure.engine.tables.objects import Lock, WaitingInvocation, WaitingMutation
 from perdure.engine.tables.timers import TimerKind, deadline_key
+from perdure.engine.tables.unique import KeyHolder
 from perdure.proto.frames import MessageType
 from perdure.proto.runs import ENDING_TAG, Continuation
 
@@ -454,6 +455,10 @@ def _send_result(
     if spec.deadline_ms:
         context.store.timers.delete(deadline_key(spec.deadline_ms, target))
     existed = result is not QUEUE_FULL
+    if spec.unique:
+        _release_key(context, target, spec.unique)
+        if not existed:
+            context.store.joined.delete(target)  # its client may repeat the call
     if existed and context.store.ruleset.hooks:
         hooks.on_ended(context, target, spec, result)
     if spec.sink is not None:
@@ -465,6 +470,25 @@ def _send_result(
         context.store.attachers.clear(target)
         close_streams(context, target, spec, result)
     context.actions.append(InvocationEnded(target, result, spec if existed else None))
+
+
+def _release_key(context: ApplyContext, target: InvocationId, key: bytes) -> None:
+    """Passes the unique key of an invocation that ends to its successor, if there is one."""
+    store = context.store
+    holder = store.unique.get(key)
+    invariant(holder is not None, "an unfinished invocation has its unique key", id=target)
+    assert holder is not None
+    if holder.successor is None:
+        store.unique.delete(key)
+    elif holder.successor == target:
+        store.unique.put(key, KeyHolder(holder.run))
+    else:
+        store.unique.put(key, KeyHolder(holder.successor))
+        row = store.invocations.get(holder.successor)
+        invariant(isinstance(row, Scheduled), "a successor waits for its key", id=holder.successor)
+        assert row is not None
+        spec = row.spec
+        context.set_timer(spec.execute_at_ms, TimerKind.START, holder.successor, spec.accepted_lsn)
 
 
 def _remove_unstarted(

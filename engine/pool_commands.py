@@ -67,4 +67,11 @@ class ForgetMembers(msgspec.Struct, frozen=True, array_like=True, tag=29, gc=Fal
     partition: int
 
 
-PoolMessage = AcquirePlace | ReleasePlace | AnswerPlace | ForgetMembers
+class HoldPool(msgspec.Struct, frozen=True, array_like=True, tag=60, gc=False):
+    """Message to the home of a shared pool: it grants no places for ``duration_ms``."""
+
+    pool: str
+    duration_ms: int
+
+
+PoolMessage = AcquirePlace | ReleasePlace | AnswerPlace | ForgetMembers | HoldPool

@@ -112,7 +112,7 @@ class PoolTree:
             if row.waiting >= found[1].queue and not self._has_place(
                 pools, queue, is_new=True, may_overtake=True
             ):
-                due_ms = next_start_ms(row.arrival_us, found[1])
+                due_ms = max(next_start_ms(row.arrival_us, found[1]), row.held_until_ms)
                 return pool, found[0], max(due_ms - self._now_ms, 0)
         return None
 
@@ -127,6 +127,8 @@ class PoolTree:
         is_waited_for = False
         for pool in pools:
             row = store.pools.get(pool) or EMPTY
+            if row.held_until_ms:
+                return False
             found = rule_of(store.ruleset, pool)
             if found is not None:
                 if not _has_room(row, found[1]):
@@ -217,6 +219,14 @@ class PoolTree:
 
     # --- Rates ------------------------------------------------------------------------------------
 
+    def hold(self, pool: bytes, duration_ms: int) -> None:
+        """Lets nothing start in a pool for a while. An earlier hold is never shortened."""
+        row = self._store.pools.get(pool) or EMPTY
+        until_ms = max(row.held_until_ms, self._now_ms + duration_ms)
+        self._store.pools.put(pool, replace(row, held_until_ms=until_ms))
+        self._rated[pool] = None
+        self.refresh(pool)
+
     def look_again(self, at_ms: int) -> bool:
         """Gives pools their turns again whose rates allow a start now.
 
@@ -232,7 +242,8 @@ class PoolTree:
             store.pool_times.delete(key)
             row = store.pools.get(pool)
             if row is not None:
-                store.pools.put(pool, replace(row, look_at_ms=0))
+                held_until_ms = row.held_until_ms if row.held_until_ms > until_ms else 0
+                store.pools.put(pool, replace(row, look_at_ms=0, held_until_ms=held_until_ms))
                 self._rated[pool] = None
                 self.refresh(pool)
                 self.open[root_of(pool)] = None
@@ -262,8 +273,8 @@ class PoolTree:
             rule = found[1] if found is not None else _NO_RULE
             if row.arrival_us <= self._now_ms * 1000 or rule.rate is None:
                 row = replace(row, arrival_us=0)
-            at_ms = 0
-            if row.arrival_us:
+            at_ms = row.held_until_ms
+            if row.arrival_us and not at_ms:
                 at_ms = next_start_ms(row.arrival_us, rule)
                 if at_ms <= self._now_ms or not any(line.number < STARTED for line in row.lines):
                     at_ms = (row.arrival_us // 1000 // _FORGET_MS + 1) * _FORGET_MS
@@ -305,7 +316,7 @@ class PoolTree:
 
     def _startable(self, key: bytes, row: Pool) -> tuple[int, ...]:
         """Returns the lines of the parent in which a branch has something that could start."""
-        if not row.lines:
+        if not row.lines or row.held_until_ms:
             return ()
         if is_queue(key):
             # If the lock is held, its holder may still wait here to continue.
@@ -420,7 +431,8 @@ class PoolTree:
 
     def _put(self, key: bytes, row: Pool) -> None:
         """Writes a row, or deletes it if nothing is left in it."""
-        if row.usage or row.waiting or row.lines or row.turn or row.turns or row.look_at_ms:
+        is_used = row.usage or row.waiting or row.lines or row.turn or row.turns
+        if is_used or row.look_at_ms or row.held_until_ms:
             self._store.pools.put(key, row)
         else:
             self._store.pools.delete(key)

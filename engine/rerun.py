@@ -27,6 +27,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.keys import text_suffix
+from perdure.engine.unique import is_key_held, take_key
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
@@ -56,6 +57,8 @@ def rerun(context: ApplyContext, command: Rerun) -> Accepted | OperatorResult:
         not is_replaced and store.invocations.get(command.new_id) is not None
     ):
         return OperatorResult.NOT_RESTARTABLE
+    if is_key_held(context, row.spec):
+        return OperatorResult.KEY_HELD
     journal = [entry for _, entry in store.journal.scan(command.id)]
     entries, pending = _retain(context, journal, command)
     callees = _callees(entries)
@@ -77,6 +80,7 @@ def rerun(context: ApplyContext, command: Rerun) -> Accepted | OperatorResult:
     spec = _wait_again(context, command.new_id, spec, pending, callees)
     # The flag also makes a purge look for the streams of the run that is replaced.
     start_or_queue(context, command.new_id, spec, is_replaced and row.progress.has_attachers)
+    take_key(context, command.new_id, spec)
     return Accepted(0)
 
 
@@ -98,6 +102,7 @@ def _make_spec(context: ApplyContext, command: Rerun, row: Completed, entries: l
         random_seed=run.retained[0].seed if run.retained else run.seed,
         flow=old.flow,
         labels=old.labels,
+        unique=old.unique,
         run=msgspec.structs.replace(run, declared_input=command.declared_input),
     )
 

@@ -34,6 +34,7 @@ from perdure.engine.tables.journal import (
     signal_suffix,
 )
 from perdure.engine.tables.keys import index_suffix
+from perdure.engine.unique import is_key_held, take_key
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
@@ -79,6 +80,8 @@ def _restart_completed(
         return OperatorResult.NOT_RESTARTABLE
     if context.store.invocations.get(command.new_id) is not None:
         return Accepted(0)  # the request was repeated
+    if is_key_held(context, old):
+        return OperatorResult.KEY_HELD
     commands = sum(is_command(entry.type) for entry in entries)
     prefix = None
     if is_resumed:
@@ -112,10 +115,12 @@ def _restart_completed(
         random_seed=seed,
         flow=old.flow,
         labels=old.labels,
+        unique=old.unique,
         run=run,
     )
     write_journal(context, command.new_id, entries)
     start_or_queue(context, command.new_id, spec, has_attachers=False)
+    take_key(context, command.new_id, spec)
     return Accepted(0)
 
 

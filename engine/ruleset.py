@@ -1,9 +1,13 @@
 """Adopts the rules of the cluster, so that ``apply`` can go by them on every replica alike."""
 
+from msgspec.structs import replace
+
 from perdure.engine.apply_context import ApplyContext
+from perdure.engine.apply_version import DECLARED_LIMITS
 from perdure.engine.commands import AdoptRules
 from perdure.engine.pools import on_rules_changed
 from perdure.engine.sources import on_subscriptions_changed
+from perdure.engine.tables.ruleset import Rule
 from perdure.engine.ticket_renewal import on_order_changed
 
 
@@ -17,7 +21,13 @@ def adopt(context: ApplyContext, command: AdoptRules) -> None:
             ruleset.connections,
         )
         ranks = ruleset.ranks
-        ruleset.adopt(command.version, command.put, command.removed)
+        put = command.put
+        if context.store.apply_version < DECLARED_LIMITS:  # older replicas drop the field
+            put = tuple(
+                (key, replace(row, declared_by=()) if isinstance(row, Rule) else row)
+                for key, row in put
+            )
+        ruleset.adopt(command.version, put, command.removed)
         if ruleset.rules != rules:
             on_rules_changed(context)
         if ruleset.ranks != ranks:

@@ -18,7 +18,8 @@ from perdure.core.ids import InvocationId
 from perdure.core.limits import OUTBOX_ERA_COUNT
 from perdure.engine.actions import CallDecided
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.pool_commands import AcquirePlace, AnswerPlace, ReleasePlace
+from perdure.engine.attempt_effects import HoldBack
+from perdure.engine.pool_commands import AcquirePlace, AnswerPlace, HoldPool, ReleasePlace
 from perdure.engine.pool_queue import PoolTree
 from perdure.engine.pool_rules import rule_of
 from perdure.engine.tables.invocations import SourceKind, Spec
@@ -115,6 +116,13 @@ def ask(
         target, ticket.number, pool, service, flow.urgency, is_new, ticket.may_refuse
     )
     context.send_by_key(home_key(pool), request)
+
+
+def request_hold(context: ApplyContext, spec: Spec, effect: HoldBack) -> None:
+    """Asks a shared pool to hold back its members, if the invocation is one of them."""
+    pools = spec.flow.pools if spec.flow is not None else ()
+    if any(effect.pool.encode() in path_of(pool) for pool in pools):
+        context.send_by_key(home_key(effect.pool), HoldPool(effect.pool, effect.duration_ms))
 
 
 # --- At the home of the pool ----------------------------------------------------------------------

@@ -17,7 +17,6 @@ from perdure.core.errors import SnapshotDamaged
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import INVOCATION_ID_BYTES, partition_key_of, partition_of
 from perdure.core.invariant import invariant
-from perdure.engine.tables.gathering import OpenGroup
 from perdure.engine.tables.invocations import split_filed_service
 from perdure.engine.tables.keys import (
     PARTITION_KEY_BYTES,
@@ -170,7 +169,7 @@ def _object_partition_key(split: Split, group: bytes) -> int:
 
 def _by_run(split: Split, table: TableId) -> Iterator[ChildRow]:
     for key, value in split.rows(table):
-        run = msgspec.msgpack.decode(value, type=OpenGroup).run
+        run = msgspec.msgpack.decode(value)[0]  # of an ``OpenGroup`` or a ``KeyHolder``
         yield split.child_of(partition_key_of(run), key), key, value
 
 
@@ -287,6 +286,7 @@ DIVISIONS: dict[int, Division] = {
     TableId.INVOKED_ORDER: _by(_trailing_invocation),
     TableId.INVOKED_COUNTS: _count_invoked,
     TableId.GATHERING: _by_run,
+    TableId.UNIQUE: _by_run,
     TableId.GATHERED: _by(_leading_invocation),
     TableId.JOINED: _by(_leading_invocation),
     TableId.CHUNKS: _by(_leading_partition_key),

@@ -67,13 +67,13 @@ from perdure.engine.commands import (
 )
 from perdure.engine.effects import apply_effects
 from perdure.engine.gathered_callers import leave_run
-from perdure.engine.gathering import accept_call
 from perdure.engine.invocation_streams import open_stream
 from perdure.engine.journal_writer import build_invoked_index
 from perdure.engine.pool_commands import (
     AcquirePlace,
     AnswerPlace,
     ForgetMembers,
+    HoldPool,
     RefreshPools,
     ReleasePlace,
 )
@@ -92,6 +92,7 @@ from perdure.engine.stream_commands import (
 from perdure.engine.tables.keys import outbox_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import inbound_counter
+from perdure.engine.unique import accept_call
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -264,6 +265,8 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             shared_pools.release_place(context, command)
         case AnswerPlace():
             lifecycle.apply_answer(context, command)
+        case HoldPool():
+            context.pool_tree().hold(command.pool.encode(), command.duration_ms)
         case ForgetMembers():
             ticket_renewal.forget_members(context, command)
         case RaiseApplyVersion():

@@ -110,7 +110,7 @@ class Future(_message.Message):
     def __init__(self, waiting_completions: _Optional[_Iterable[int]] = ..., waiting_signals: _Optional[_Iterable[int]] = ..., waiting_named_signals: _Optional[_Iterable[str]] = ..., nested_futures: _Optional[_Iterable[_Union[Future, _Mapping]]] = ..., combinator_type: _Optional[_Union[CombinatorType, str]] = ...) -> None: ...
 
 class StartMessage(_message.Message):
-    __slots__ = ("id", "debug_id", "known_entries", "state_map", "partial_state", "key", "retry_count_since_last_stored_entry", "duration_since_last_stored_entry", "random_seed", "scope", "limit_key", "idempotency_key", "declared_input", "step_report", "absent_state_keys", "run", "labels", "deadline_ms")
+    __slots__ = ("id", "debug_id", "known_entries", "state_map", "partial_state", "key", "retry_count_since_last_stored_entry", "duration_since_last_stored_entry", "random_seed", "scope", "limit_key", "idempotency_key", "declared_input", "step_report", "absent_state_keys", "run", "labels", "deadline_ms", "holdable_pools", "is_unique")
     class StateEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -136,6 +136,8 @@ class StartMessage(_message.Message):
     RUN_FIELD_NUMBER: _ClassVar[int]
     LABELS_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
+    HOLDABLE_POOLS_FIELD_NUMBER: _ClassVar[int]
+    IS_UNIQUE_FIELD_NUMBER: _ClassVar[int]
     id: bytes
     debug_id: str
     known_entries: int
@@ -154,7 +156,9 @@ class StartMessage(_message.Message):
     run: bytes
     labels: str
     deadline_ms: int
-    def __init__(self, id: _Optional[bytes] = ..., debug_id: _Optional[str] = ..., known_entries: _Optional[int] = ..., state_map: _Optional[_Iterable[_Union[StartMessage.StateEntry, _Mapping]]] = ..., partial_state: _Optional[bool] = ..., key: _Optional[str] = ..., retry_count_since_last_stored_entry: _Optional[int] = ..., duration_since_last_stored_entry: _Optional[int] = ..., random_seed: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., declared_input: _Optional[str] = ..., step_report: _Optional[bytes] = ..., absent_state_keys: _Optional[_Iterable[bytes]] = ..., run: _Optional[bytes] = ..., labels: _Optional[str] = ..., deadline_ms: _Optional[int] = ...) -> None: ...
+    holdable_pools: str
+    is_unique: bool
+    def __init__(self, id: _Optional[bytes] = ..., debug_id: _Optional[str] = ..., known_entries: _Optional[int] = ..., state_map: _Optional[_Iterable[_Union[StartMessage.StateEntry, _Mapping]]] = ..., partial_state: _Optional[bool] = ..., key: _Optional[str] = ..., retry_count_since_last_stored_entry: _Optional[int] = ..., duration_since_last_stored_entry: _Optional[int] = ..., random_seed: _Optional[int] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., declared_input: _Optional[str] = ..., step_report: _Optional[bytes] = ..., absent_state_keys: _Optional[_Iterable[bytes]] = ..., run: _Optional[bytes] = ..., labels: _Optional[str] = ..., deadline_ms: _Optional[int] = ..., holdable_pools: _Optional[str] = ..., is_unique: _Optional[bool] = ...) -> None: ...
 
 class SuspensionMessage(_message.Message):
     __slots__ = ("waiting_completions", "waiting_signals", "waiting_named_signals", "awaiting_on")
@@ -421,12 +425,14 @@ class SendSignalCommandMessage(_message.Message):
     def __init__(self, target_invocation_id: _Optional[str] = ..., idx: _Optional[int] = ..., name: _Optional[str] = ..., void: _Optional[_Union[Void, _Mapping]] = ..., value: _Optional[_Union[Value, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., entry_name: _Optional[str] = ...) -> None: ...
 
 class RunCommandMessage(_message.Message):
-    __slots__ = ("result_completion_id", "name")
+    __slots__ = ("result_completion_id", "name", "called_at")
     RESULT_COMPLETION_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    CALLED_AT_FIELD_NUMBER: _ClassVar[int]
     result_completion_id: int
     name: str
-    def __init__(self, result_completion_id: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
+    called_at: int
+    def __init__(self, result_completion_id: _Optional[int] = ..., name: _Optional[str] = ..., called_at: _Optional[int] = ...) -> None: ...
 
 class AttachInvocationCommandMessage(_message.Message):
     __slots__ = ("invocation_id", "idempotent_request_target", "workflow_target", "result_completion_id", "name")

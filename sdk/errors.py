@@ -4,7 +4,7 @@ A ``TerminalError`` is a result: it ends the invocation, and its caller gets it.
 a fault: the server tries the invocation again, with what it has recorded.
 """
 
-from typing import Any, ClassVar, NamedTuple, get_origin, get_type_hints
+from typing import Any, ClassVar, NamedTuple, Protocol, get_origin, get_type_hints
 
 from perdure.sdk.options import Duration, to_seconds
 
@@ -112,17 +112,37 @@ They follow from what was recorded, so a retry would only repeat them.
 """
 
 
+class _Pool(Protocol):
+    @property
+    def pattern(self) -> str: ...
+
+
 class RetryLater(Exception):
-    """Ends this attempt. The server tries the invocation again after ``seconds``."""
+    """Retries a step or a handler after a given delay, for example after an HTTP 429.
+
+    Args:
+        seconds: The delay before the next attempt.
+        message: The reason, which operators see.
+        hold: One of the handler's pools, or its name. No invocation starts in that pool during
+            the delay, or for an hour if the delay is longer.
+    """
+
+    hold = ""
 
     def __init__(
-        self, seconds: Duration, message: str = "the handler asked for a later retry"
+        self,
+        seconds: Duration,
+        message: str = "the handler asked for a later retry",
+        *,
+        hold: _Pool | str = "",
     ) -> None:
         super().__init__(message)
         self.seconds = to_seconds("seconds", seconds)
+        if hold:
+            self.hold = "@" + hold.removeprefix("@") if isinstance(hold, str) else hold.pattern
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.seconds, *self.args)
+        return type(self), (self.seconds, *self.args), {"hold": self.hold}
 
 
 class PauseForPeople(Exception):

@@ -17,6 +17,12 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     ``tries`` None: until it works. ``on``: the exceptions after which another try may work, such as
     ``(OSError, httpx.HTTPError)``. Any other one is a mistake: after three tries, the invocation
     pauses until people have corrected the code and resume it. Only steps have ``on``.
+
+    Args:
+        total: The time after which no retry starts. For a step it counts from the moment that the
+            handler calls it. For a handler it counts from its last journal entry.
+        jitter: The largest random addition to a delay, as a fraction of it. By default it is 0 for
+            steps and 0.3 for handlers.
     """
 
     on: type[BaseException] | tuple[type[BaseException], ...] = ()
@@ -24,6 +30,8 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     first: Duration = 0.5
     factor: float = 2.0
     longest: Duration = 60.0
+    total: Duration | None = None
+    jitter: float | None = None
 
     def __post_init__(self) -> None:
         tries: object = self.tries
@@ -32,6 +40,10 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
         to_exceptions("on", self.on)
         check_duration("first", self.first)
         check_duration("longest", self.longest)
+        if self.total is not None and to_seconds("total", self.total) <= 0:
+            raise ValueError(f"total must be a positive duration, not {self.total!r}")
+        if self.jitter is not None and not 0 <= self.jitter <= 1:
+            raise ValueError(f"jitter must be between 0 and 1, not {self.jitter!r}")
 
     def is_mistake(self, error: BaseException) -> bool:
         """Returns whether no further try heals an error. That of a time-out may always work."""

@@ -404,6 +404,8 @@ def _refusal(target: InvocationId, verb: str, verdict: OperatorResult) -> Perdur
             return Conflict(f"{text} has completed: {verb} is for invocations that have not")
         case OperatorResult.NOT_COMPLETED:
             return Conflict(f"{text} has not completed yet: {verb} is for invocations that have")
+        case OperatorResult.KEY_HELD:
+            return Conflict(f"another invocation holds the unique key of {text}: wait for its end")
         case _:
             return Conflict(f"{text} has not started yet: {verb} is for invocations that have")
 

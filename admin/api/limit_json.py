@@ -1,6 +1,5 @@
 """Rules of pools, and members of shared pools, as the admin API has them. Pure."""
 
-import re
 from typing import Annotated
 
 import msgspec
@@ -10,10 +9,9 @@ from perdure.admin.api.json_types import Count, Given, Time, format_time, given
 from perdure.core.errors import Unprocessable
 from perdure.engine.tables.ruleset import Membership, Rule
 from perdure.node.config.durations import format_duration, parse_duration
+from perdure.node.config.rates import format_rate, parse_rate
 
 _COUNT_MAX = (1 << 32) - 1
-_RATE = re.compile(r"\s*([0-9]{1,10})\s*/\s*(.+)", re.ASCII)
-_RATE_SYNTAX = "write a rate like 300/1m: so many starts, and the time for them"
 
 Limit = Annotated[int, msgspec.Meta(ge=0, le=_COUNT_MAX)]
 
@@ -39,10 +37,16 @@ class LimitRule(msgspec.Struct, kw_only=True):
 
 
 class ListedRule(LimitRule, kw_only=True):
-    """A rule with its version, and the time of its last change."""
+    """A rule with its version, and the time of its last change.
+
+    `declared_by`: the services whose code declares the rule, unless an operator has set it.
+    `overrides`: the services whose declared rule applies again if this rule is removed.
+    """
 
     version: Count
     modified_at: Time
+    declared_by: Given[list[str]] = UNSET
+    overrides: Given[list[str]] = UNSET
 
 
 class PoolMember(msgspec.Struct, kw_only=True):
@@ -78,8 +82,9 @@ def rule_from(wanted: LimitRule) -> Rule:
     )
 
 
-def listed_rule(pattern: str, rule: Rule) -> ListedRule:
-    """Returns a rule without the fields that have no effect."""
+def listed_rule(pattern: str, rule: Rule, declared: Rule | None = None) -> ListedRule:
+    """Returns a rule without the fields that have no effect. ``declared``: the code's default."""
+    is_override = declared is not None and not rule.declared_by
     return ListedRule(
         pattern=pattern,
         concurrency=given(rule.concurrency),
@@ -93,6 +98,8 @@ def listed_rule(pattern: str, rule: Rule) -> ListedRule:
         disabled=rule.disabled,
         version=rule.version,
         modified_at=format_time(rule.modified_at_ms),
+        declared_by=given([*rule.declared_by] or None),
+        overrides=[*declared.declared_by] if declared and is_override else UNSET,
     )
 
 
@@ -116,28 +123,6 @@ def pool_member(found: Membership) -> PoolMember:
         rank=given(found.rank),
         disabled=found.disabled,
     )
-
-
-def parse_rate(text: str) -> tuple[int, int]:
-    """Returns starts and milliseconds of a rate such as ``300/1m`` or ``5/s``.
-
-    Raises:
-        Unprocessable: it is another text.
-    """
-    found = _RATE.fullmatch(text)
-    if found is None:
-        raise Unprocessable(f"rate {text!r} can't be read: {_RATE_SYNTAX}")
-    starts, period = found.groups()
-    try:
-        return int(starts), parse_duration(period if period[0] in "P0123456789" else f"1{period}")
-    except ValueError as error:
-        raise Unprocessable(f"rate {text!r} can't be read: {_RATE_SYNTAX}") from error
-
-
-def format_rate(rate: tuple[int, int]) -> str:
-    """Returns a rate such as ``300/1m``."""
-    starts, period_ms = rate
-    return f"{starts}/{format_duration(period_ms)}"
 
 
 def _parse_idle(text: str) -> int:

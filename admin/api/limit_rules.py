@@ -135,6 +135,7 @@ def _change(pattern: str, wanted: RuleToPut, known: dict[str, Rule]) -> RuleChan
         concurrency=wanted.limits.concurrency,
         description=wanted.description,
         disabled=wanted.disabled,
+        declared_by=(),
     )
     match wanted.precondition:
         case _IfNew():

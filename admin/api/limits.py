@@ -25,7 +25,7 @@ from perdure.admin.api.limit_rules import FEATURE
 from perdure.admin.api.partition_parts import ask_leaders
 from perdure.admin.api.requests import Request
 from perdure.admin.api.table_scan import store_of
-from perdure.core.errors import NotFound
+from perdure.core.errors import Conflict, NotFound
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import partition_of
 from perdure.core.limits import POOLS_SHOWN_MAX
@@ -35,6 +35,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import Pool, is_pool, root_of
 from perdure.engine.tables.ruleset import Rule
 from perdure.node.access.rights import Right
+from perdure.node.config.declared_limits import declared_rules
 from perdure.node.ruleset.rules import (
     RuleChange,
     parse_pattern,
@@ -95,7 +96,8 @@ async def list_limits(context: Context, request: Request) -> LimitsInUse:
         store = store_of(context, partition)
         uses += await _read_uses(store, ruleset.rules, scope, context.clock.now_ms())
     pools = sorted(uses, key=_rank_of)[:POOLS_SHOWN_MAX]
-    rules = [listed_rule(pattern, rule) for pattern, rule in sorted(ruleset.rules.items())]
+    declared = declared_rules(context.registry.registry)
+    rules = [listed_rule(p, rule, declared.get(p)) for p, rule in sorted(ruleset.rules.items())]
     members = [pool_member(each) for _, each in sorted(ruleset.memberships.items())]
     return LimitsInUse(rules=rules, members=members, pools=pools, missing=parts.missing)
 
@@ -110,7 +112,8 @@ async def put_limit(context: Context, request: Request) -> ListedRule:
     change = RuleChange(pattern=pattern, rule=rule)
     now_ms = context.clock.now_ms()
     ruleset = await context.rule_store.change(lambda ruleset: put_rules(ruleset, [change], now_ms))
-    return listed_rule(pattern, ruleset.rules[pattern])
+    declared = declared_rules(context.registry.registry).get(pattern)
+    return listed_rule(pattern, ruleset.rules[pattern], declared)
 
 
 @ROUTES.add(
@@ -119,13 +122,18 @@ async def put_limit(context: Context, request: Request) -> ListedRule:
     right=Right.RUN,
     query=(PATTERN,),
     meaning="What waited for it starts.",
-    errors=(404, 422, 503),
+    errors=(404, 409, 422, 503),
 )
 async def remove_limit(context: Context, request: Request) -> None:
-    """Remove the rule of a pattern."""
+    """Remove the rule of a pattern. A default that code declares applies again."""
     pattern = parse_pattern(request.get(PATTERN) or "")
     if pattern not in context.rule_store.ruleset.rules:
         raise NotFound(f"there is no rule {pattern!r}")
+    if services := context.rule_store.ruleset.rules[pattern].declared_by:
+        raise Conflict(
+            f"rule {pattern!r} is declared in the code of {', '.join(services)}: remove it there, "
+            f"or override it with `perdure limits set '{pattern}' --unlimited`"
+        )
     await context.rule_store.change(lambda ruleset: remove_rules(ruleset, [(pattern, None)]))
 
 

@@ -20,6 +20,7 @@ from perdure.engine.tables.pools import (
     queue_of,
     turn_key,
 )
+from perdure.engine.tables.ruleset import Rule
 
 # Positions of a queue that are looked at to say how many are before an invocation.
 _POSITIONS_MAX = 64
@@ -114,7 +115,7 @@ def _closed(store: PartitionStore, pool: str, now_ms: int) -> PoolWait:
         return PoolWait(0, 0)
     row, rule = (
         store.pools.get(closed.pool.encode()) or Pool(),
-        store.ruleset.rules[closed.pattern],
+        store.ruleset.rules.get(closed.pattern, Rule()),
     )
     return PoolWait(
         0,

@@ -153,6 +153,8 @@ def reason_of(facts: Facts) -> Reason:
             at = format_time(row.spec.execute_at_ms)
             since = format_time(row.spec.created_at_ms)
             text = f"starts at {at}"
+            if row.spec.unique:
+                text += ", or once the previous run with its unique key has ended"
             return Reason(code="later", short=text, sentence=text, since=since, next_at=at)
         case Inboxed() as row:
             wait = facts.pool_wait
@@ -229,7 +231,7 @@ def _limited(wait: PoolWait, changed_at_ms: int) -> Reason:
     if at:
         short = f"rate of {wait.pool}"
         text = f"waits for the rate of {wait.pool}, which lets the next one start at {at}"
-        text += f": rule {wait.pattern}"
+        text += f": rule {wait.pattern}" if wait.pattern else ""
     elif wait.place:
         running = "1 invocation runs" if wait.usage == 1 else f"{wait.usage} invocations run"
         short = f"limit of {wait.limit} in {wait.pool}"

@@ -16,6 +16,8 @@ FEATURES = {
         "stored owners and progress of long steps",
         "sticky handlers",
         "labels and deadlines",
+        "unique keys",
+        "holds of pools",
         "incremental snapshots",
         "reruns",
         "continue_as_new",

@@ -516,7 +516,8 @@ class Durable:
         self, seconds: float, step: Step[Any, Any], tries: int, error: BaseException
     ) -> None:
         """Waits for the next try of a step. Time doesn't move for one that never works."""
-        if step.options.retry.tries is not None or tries <= FAILURES_MAX:
+        retry = step.options.retry
+        if retry.tries is not None or retry.total is not None or tries <= FAILURES_MAX:
             await self._engine.pause(seconds)
             return
         failure = f"step {step.name} has failed {tries} times: {describe_error(error)}"

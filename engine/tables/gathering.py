@@ -25,6 +25,7 @@ class Gather(msgspec.Struct, frozen=True, array_like=True, gc=False):
     - ``notified``: the handler that made the call, and learns the id of the run.
     - ``repeatable_ms``: the command may arrive again within this time.
     - ``takes_lists``: each input is an array, and the run gets their elements in one.
+    - ``on_conflict``: an ``OnConflict`` if the group is a unique key (``unique.py``), else 0.
     """
 
     group: bytes
@@ -34,6 +35,7 @@ class Gather(msgspec.Struct, frozen=True, array_like=True, gc=False):
     notified: CallerSink | None = None
     repeatable_ms: int = 0
     takes_lists: bool = False
+    on_conflict: int = 0
 
 
 class Gathering(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="gathering"):

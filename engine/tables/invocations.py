@@ -197,6 +197,7 @@ class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     labels: Labels = ()
     deadline_ms: int = 0
     run: Run | None = None  # None in the first run
+    unique: bytes = b""  # its row in ``unique``, if it has a unique key
 
 
 class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -429,8 +430,8 @@ def object_of(spec: Spec) -> bytes:
 
 
 def lock_of(spec: Spec) -> bytes:
-    """Returns the object that an invocation locks while it runs. Empty if it locks none."""
-    return object_of(spec) if spec.target.kind == HandlerKind.EXCLUSIVE else b""
+    """Returns the object or unique key that an invocation holds while it runs, or nothing."""
+    return object_of(spec) if spec.target.kind == HandlerKind.EXCLUSIVE else spec.unique
 
 
 def target_key(target: Target, created_at_ms: int, invocation: InvocationId) -> bytes:

@@ -39,6 +39,7 @@ from perdure.engine.tables.sources import ParkedRecord, SourcePart
 from perdure.engine.tables.streams import Stream, StreamItem, StreamWriter
 from perdure.engine.tables.table_rows import ENCODE_KEY, TABLE_COUNT, Groups, Layers, Rows, TableId
 from perdure.engine.tables.timers import Outgoing
+from perdure.engine.tables.unique import KeyHolder
 from perdure.storage.kv_store import KeyValueStore
 
 _ENCODE = msgspec.msgpack.Encoder().encode
@@ -131,6 +132,7 @@ class PartitionStore(Layers):
         self.pools: Rows[Pool] = Rows(self, TableId.POOLS, Pool)
         self.pool_turns: Rows[bytes] = Rows(self, TableId.POOL_TURNS, bytes)
         self.gathering: Rows[OpenGroup] = Rows(self, TableId.GATHERING, OpenGroup)
+        self.unique: Rows[KeyHolder] = Rows(self, TableId.UNIQUE, KeyHolder)
         self.gathered: Groups[GatheredInput] = Groups(self, TableId.GATHERED, GatheredInput)
         self.joined: Rows[InvocationId] = Rows(self, TableId.JOINED, bytes)
         self.pool_times: Rows[int] = Rows(self, TableId.POOL_TIMES, int)

@@ -63,6 +63,7 @@ class Pool(msgspec.Struct, frozen=True, array_like=True):
     - ``arrival_us``: with a rate, the time in which all starts so far would fit, in microseconds.
     - ``look_at_ms``: its time in ``pool_times``, or 0.
     - ``starts``: since its turn began, or for the outermost pool since the last less urgent start.
+    - ``held_until_ms``: unless this is 0, nothing starts. The timer of ``look_at_ms`` resets it.
     """
 
     usage: int = 0
@@ -74,6 +75,7 @@ class Pool(msgspec.Struct, frozen=True, array_like=True):
     arrival_us: int = 0
     look_at_ms: int = 0
     starts: int = 0
+    held_until_ms: int = 0
 
 
 class PoolTicket(msgspec.Struct, frozen=True, array_like=True, gc=False):

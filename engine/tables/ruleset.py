@@ -38,6 +38,7 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True, tag="rule"):
       rules and memberships of the pool have the same.
     - ``idle_ms``: an attempt that only waits is suspended after this time, None for that of its
       handler.
+    - ``declared_by``: the services whose code declares it. Empty if an operator has set it.
     """
 
     concurrency: int | None = None
@@ -51,6 +52,7 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True, tag="rule"):
     weight: int = 1
     rank: int | None = None
     idle_ms: int | None = None
+    declared_by: tuple[str, ...] = ()
 
 
 class Membership(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="membership"):

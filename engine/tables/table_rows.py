@@ -64,6 +64,7 @@ class TableId(IntEnum):
     CHUNK_COUNTS = 45
     CHUNK_ROOTS = 46
     LABELS = 47
+    UNIQUE = 49
 
 
 # Tables whose keys or groups are invocation ids.

@@ -284,7 +284,7 @@ class IngressApplication:
             headers = [*response.headers, (BUCKETS_HEADER, pending.advice)]
             response = Response(response.status, headers, response.body)
         if pending.has_options:
-            headers = [*response.headers, (APPLIED_HEADER, b"labels, deadline")]
+            headers = [*response.headers, (APPLIED_HEADER, b"labels, deadline, unique")]
             response = Response(response.status, headers, response.body)
         self._respond(pending.exchange, response)
 
@@ -400,7 +400,10 @@ class IngressApplication:
         if has_options := bool(command.labels or command.deadline_ms):
             self._gateway.check_version(LABELS, "labels and deadlines")
         if command.gather is not None or command.flow is not None:
-            self._gateway.check_version(needed_version(command), "limits and gathered calls")
+            has_options |= command.gather is not None and command.gather.on_conflict > 0
+            self._gateway.check_version(
+                needed_version(command), "limits, gathered calls and unique keys"
+            )
         assert route is not None  # ``make_invoke`` has rejected unknown handlers
         pending: PendingCall | PendingSend
         if call.is_send:
@@ -412,7 +415,7 @@ class IngressApplication:
         pending.has_options = has_options
         advise = self._gateway.advise
         if advise is not None and (key := command.idempotency_key) is not None:
-            is_placed_by_key = call.key is None and call.scope is None and rule is None
+            is_placed_by_key = call.key is None and call.scope is None and command.gather is None
             if is_placed_by_key and is_automatic(key):
                 pending.advice = advise(call.service, partition_key_of(command.id))
         self._propose(command, command.id, pending, pending.on_applied)

@@ -28,7 +28,7 @@ from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.ingress.content_types import check_input
 from perdure.node.ingress.delays import parse_delay_ms
 from perdure.node.ingress.routes import Call, normalize
-from perdure.node.registry import calls
+from perdure.node.registry import calls, unique
 from perdure.node.registry.callee import find_long_key
 from perdure.node.registry.calls import HandlerCall
 from perdure.node.registry.catalogue import Route
@@ -106,12 +106,7 @@ def make_invoke(
     if (problem := find_long_key(call.key, idempotency_key)) is not None:
         raise BadRequest(problem)
     if rule is not None:
-        problem = rule.find_problem(
-            has_idempotency_key=idempotency_key is not None and not is_automatic(idempotency_key),
-            is_delayed=delay_ms is not None,
-        )
-        if problem is not None:
-            raise BadRequest(f"{call.service}/{call.handler}: {problem}")
+        _check_gathered(call, rule, idempotency_key, delay_ms is not None)
     wanted = HandlerCall(
         service=call.service,
         handler=call.handler,
@@ -123,9 +118,18 @@ def make_invoke(
         flow=flow,
     )
     made = calls.make_invoke(route, wanted, _source(kind, entropy), clock, entropy, rule, place)
+    if unique.HEADER in fields or unique.METADATA in route.handler.metadata:
+        made = unique.claim_key(made, route.handler, fields, request.body)
     if route.call_options is not None or LABELS_HEADER in fields or DEADLINE_HEADER in fields:
         return calls.add_options(made, route, fields, request.body, clock.now_ms())
     return made
+
+
+def _check_gathered(call: Call, rule: GatherRule, key: str | None, is_delayed: bool) -> None:
+    has_key = key is not None and not is_automatic(key)
+    problem = rule.find_problem(has_idempotency_key=has_key, is_delayed=is_delayed)
+    if problem is not None:
+        raise BadRequest(f"{call.service}/{call.handler}: {problem}")
 
 
 def _source(kind: int, entropy: Entropy) -> Source:

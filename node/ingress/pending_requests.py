@@ -66,7 +66,7 @@ class Pending:
         self.id: InvocationId | None = None
         self.is_closed = False
         self.is_new = False  # whether it started the invocation
-        self.has_options = False  # labels or a deadline, which the response confirms
+        self.has_options = False  # labels, a deadline or a unique key, which the response confirms
         self.advice = b""  # the buckets for the client's next idempotency keys
         exchange.on_disconnect = self.on_disconnect
 

@@ -61,6 +61,7 @@ from perdure.proto.frames import (
     encode_header,
 )
 from perdure.proto.journal_commands import COMMANDS, type_name
+from perdure.proto.pool_holds import HOLD, Hold, decode_hold
 from perdure.proto.step_reports import REPORT, StepReport, decode_report
 from perdure.proto.stream_frames import PUBLICATION
 
@@ -140,6 +141,7 @@ class Attempt:
     takes_reports = False  # the service is a worker
     report: StepReport | None = None  # the latest one, until it is taken
     labels: Labels | None = ()  # after the effects so far; None until all nodes are upgraded
+    holds: tuple[Hold, ...] = ()  # until they are taken
     _timers: dict[int, int] | None = None  # wake-up times by completion id
     has_reported_wait = False  # without a running step, and nothing has happened since
 
@@ -425,15 +427,15 @@ class Attempt:
             if type_code == SET_LABELS:
                 self._on_labels(payload, effects, flags)
                 return None
-            match type_code:
-                case MessageType.END:
-                    return Ended()
-                case MessageType.SUSPENSION:
-                    return Suspended(self._parse_suspension(payload))
-                case MessageType.ERROR:
-                    return self._parse_error(payload)
-                case _:
-                    pass
+            if type_code == HOLD:
+                self.holds += (decode_hold(payload),)
+                return None
+            if type_code == MessageType.END:
+                return Ended()
+            if type_code == MessageType.SUSPENSION:
+                return Suspended(self._parse_suspension(payload))
+            if type_code == MessageType.ERROR:
+                return self._parse_error(payload)
         except (DecodeError, msgspec.DecodeError) as error:
             raise AttemptError(f"{type_name(type_code)} can't be decoded") from error
         what = "custom entry" if type_code >= CUSTOM_FIRST else type_name(type_code)

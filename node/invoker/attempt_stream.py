@@ -24,11 +24,12 @@ from perdure.core.limits import (
     EFFECTS_PER_RECORD_MAX,
     ENTRY_CHUNK_BYTES,
     KEY_HEADER_BYTES_MAX,
+    POOL_HOLD_MS_MAX,
     RUN_HOLD_MS,
 )
 from perdure.engine.actions import Outcome, Recorded, Stale
-from perdure.engine.apply_version import LABELS, STREAM_WRITERS
-from perdure.engine.attempt_effects import Append, AttemptFailed, Effect
+from perdure.engine.apply_version import LABELS, POOL_HOLDS, STREAM_WRITERS
+from perdure.engine.attempt_effects import Append, AttemptFailed, Effect, HoldBack
 from perdure.engine.pool_rules import rule_of
 from perdure.engine.tables.invocations import Flow, HandlerKind, Invoked, Target
 from perdure.engine.tables.keys import index_suffix
@@ -334,6 +335,11 @@ class AttemptStream:
         """True if the stream is closed and all effects of the attempt are applied."""
         return self.is_closed and self._in_flight == 0
 
+    @property
+    def is_recording(self) -> bool:
+        """True if some effects of the attempt are proposed, but not yet applied."""
+        return self._in_flight > 0
+
     def when_settled(self, callback: Callable[[], None]) -> None:
         """Calls back once the attempt is settled; a later callback replaces this one."""
         if self.is_settled:
@@ -380,6 +386,8 @@ class AttemptStream:
         self._mark_active()
         if protocol.report is not None:
             self._take_report(protocol.report)
+        if protocol.holds:
+            self._take_holds()
         if protocol.publications:
             size = self._publish(size)
         if self.trace is not None:
@@ -469,6 +477,13 @@ class AttemptStream:
         self.protocol.report = None
         self._has_steps = bool(report.step)
         self.session.on_report(report)
+
+    def _take_holds(self) -> None:
+        holds, self.protocol.holds = self.protocol.holds, ()
+        if self.session.ports.store.apply_version >= POOL_HOLDS:
+            for each in holds:
+                duration_ms = min(max(each.duration_ms, 0), POOL_HOLD_MS_MAX)
+                self.session.propose([HoldBack(each.pool, duration_ms)], lambda outcome: None)
 
     def _publish(self, size: int) -> int:
         """Publishes what has arrived for streams; returns how many bytes belong to the rest."""

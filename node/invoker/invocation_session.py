@@ -27,6 +27,7 @@ from perdure.engine.attempt_effects import (
     Append,
     Attempted,
     AttemptFailed,
+    CompleteRun,
     Effect,
     End,
     Fail,
@@ -617,7 +618,10 @@ class InvocationSession:
         settings = self.ports.catalogue().defaults if route is None else route.effective
         if any(isinstance(effect, Append) for effect in effects):
             self.retry_state.on_progress(has_commands=True)
-        decision = self.retry_state.on_failed(failed, settings.retry, self.ports.entropy)
+        stalled_ms = self._stalled_ms(effects)
+        decision = self.retry_state.on_failed(
+            failed, settings.retry, self.ports.entropy, stalled_ms
+        )
         is_new = isinstance(decision, Retry) and bool(decision.effects)
         _log_failure(self.ports.store, self.id, failed, is_new=is_new)
         if self._is_pausing() and failed.behavior is not Behavior.FAIL:
@@ -646,6 +650,15 @@ class InvocationSession:
         else:
             self._count_end(AttemptEnd.RETRIED)
             self._retry_when_settled(decision.delay_ms)
+
+    def _stalled_ms(self, effects: list[Effect]) -> int:
+        """Returns the time since the last progress. It is stored, so a new leader knows it too."""
+        row = self.ports.store.invocations.get(self.id)
+        has_new = any(isinstance(effect, Append | CompleteRun) for effect in effects)
+        is_recording = self._attempt is not None and self._attempt.is_recording
+        if has_new or is_recording or not isinstance(row, Invoked):
+            return 0
+        return self.ports.clock.now_ms() - row.progress.modified_at_ms
 
     def _is_misfit(self, failed: Failed) -> bool:
         """Returns whether the code of another version than before can't continue the journal.

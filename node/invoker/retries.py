@@ -61,8 +61,9 @@ class RetryState:
         failed: Failed,
         policy: InvocationRetryPolicy,
         entropy: Entropy,
+        stalled_ms: int = 0,
     ) -> Retry | GiveUp:
-        """Counts a failure; returns what follows it."""
+        """Counts a failure; returns what follows it. ``stalled_ms``: since the last progress."""
         if failed.is_connection_loss and self._silent_retries < _SILENT_RETRIES_MAX:
             self._silent_retries += 1
             return Retry(0.0, [])
@@ -84,12 +85,18 @@ class RetryState:
         if failed.retry_after_ms is not None:
             return Retry(min(float(failed.retry_after_ms), RETRY_DELAY_MS_MAX), effects)
         delay_ms = policy.delay_ms(self.retries + 1)
-        if delay_ms is None:
+        if delay_ms is not None:
+            delay_ms = min(delay_ms, RETRY_DELAY_MS_MAX)
+            if policy.jitter is None:
+                delay_ms = with_jitter(delay_ms, entropy)
+            else:
+                delay_ms += entropy.jitter(delay_ms * policy.jitter)
+        total_ms = policy.total_ms
+        if delay_ms is None or (total_ms is not None and stalled_ms + delay_ms > total_ms):
             if policy.on_max_attempts is OnMaxAttempts.KILL:
                 return GiveUp(_fail_invocation(failure))
             return GiveUp(PauseAttempt(failure))
         self.retries += 1
-        delay_ms = with_jitter(min(delay_ms, RETRY_DELAY_MS_MAX), entropy)
         return Retry(delay_ms, effects)
 
 

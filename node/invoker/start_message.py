@@ -3,7 +3,7 @@
 from perdure.core.hashing import random_seed
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import format_labels
-from perdure.engine.apply_version import RUNS
+from perdure.engine.apply_version import POOL_HOLDS, RUNS
 from perdure.engine.objects import first_state_entries, get_state
 from perdure.engine.tables.invocations import Completed, Spec, Started, object_of
 from perdure.engine.tables.objects import StateEntry
@@ -58,6 +58,10 @@ def start_frame(
         start.labels = format_labels(row.spec.labels) if row.spec.labels else ""
         if row.spec.deadline_ms:
             start.deadline_ms = row.spec.deadline_ms
+    if row.spec.unique:
+        start.is_unique = True
+    if row.spec.flow is not None and row.spec.flow.pools and store.apply_version >= POOL_HOLDS:
+        start.holdable_pools = " ".join(row.spec.flow.pools)
     if version >= _FIRST_VERSION_WITH_SCOPES:
         if row.spec.idempotency_key is not None:
             start.idempotency_key = row.spec.idempotency_key

@@ -29,6 +29,7 @@ from perdure.engine.apply_version import (
     GATHERING,
     LABELS,
     SHARED_POOLS,
+    UNIQUE_KEYS,
 )
 from perdure.engine.scopes import ScopeError
 from perdure.engine.tables.gathering import Gather
@@ -40,6 +41,7 @@ from perdure.engine.tables.invocations import (
     make_flow,
 )
 from perdure.engine.tables.journal import CallInfo
+from perdure.node.registry import unique
 from perdure.node.registry.call_options import LABELS_NEED_UPGRADE, OPTION_HEADERS, resolve_options
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.gathering import GatheredCall, GatherRule
@@ -140,13 +142,16 @@ class CatalogueResolver:
             self._place,
         )
         call = CallInfo(child, kind, key, completion, journal, flow=flow)
-        if route.call_options is None and not callee.headers:
+        is_unique = unique.METADATA in route.handler.metadata
+        if route.call_options is None and not callee.headers and not is_unique:
             return call
         return self._add_options(call, callee, route)
 
     def _add_options(self, call: CallInfo, callee: Callee, route: Route) -> CallInfo:
-        """Returns the call with its own labels and its deadline."""
+        """Returns the call with its own labels, its deadline and its unique key."""
         headers = {header.key.lower(): header.value for header in callee.headers}
+        if unique.HEADER in headers or unique.METADATA in route.handler.metadata:
+            call = self._claim_key(call, callee, route, headers)
         if route.call_options is None and OPTION_HEADERS.isdisjoint(headers):
             return call
         if self._version() < LABELS:
@@ -167,6 +172,24 @@ class CatalogueResolver:
         return msgspec.structs.replace(
             call, labels=labels, deadline_ms=min(deadline_ms, TIME_MS_MAX)
         )
+
+    def _claim_key(
+        self, call: CallInfo, callee: Callee, route: Route, headers: dict[str, str]
+    ) -> CallInfo:
+        if self._version() < UNIQUE_KEYS:
+            raise CommandPrecondition(unique.NEEDS_UPGRADE)
+        if call.gather is not None:
+            raise CommandPrecondition(unique.GATHERS)
+        target = Target(callee.service, callee.handler, call.key, call.kind)
+        try:
+            child, gather = unique.place_call(
+                call.child, target, callee.flow, route.handler, headers, callee.input
+            )
+        except BadRequest as error:
+            raise CommandPrecondition(error.message) from error
+        if callee.idempotency_key is not None:
+            gather = msgspec.structs.replace(gather, repeatable_ms=call.completion_retention_ms)
+        return msgspec.structs.replace(call, child=child, gather=gather)
 
     def _enter_pools(self, callee: Callee, key: str | None) -> Flow | None:
         """Returns the flow of a call with an urgency, or in shared pools. None for other calls."""

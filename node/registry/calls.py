@@ -20,6 +20,7 @@ from perdure.engine.notifications import input_entry
 from perdure.engine.scopes import ScopeError
 from perdure.engine.tables.gathering import Gather
 from perdure.engine.tables.invocations import CallerSink, Flow, HandlerKind, Source, Target
+from perdure.node.registry import unique
 from perdure.node.registry.call_options import OPTION_HEADERS, resolve_options
 from perdure.node.registry.callee import find_long_key, new_invocation_id
 from perdure.node.registry.catalogue import Catalogue, Route
@@ -102,6 +103,8 @@ def resolve(
     headers = {name.lower(): value for name, value in call.headers}
     if route.call_options is not None or not OPTION_HEADERS.isdisjoint(headers):
         made = add_options(made, route, headers, call.input, clock.now_ms())
+    if unique.METADATA in route.handler.metadata:
+        made = unique.claim_key(made, route.handler, headers, call.input)
     pools = catalogue.pools_of(call.service, call.handler)
     if pools is None:
         return made

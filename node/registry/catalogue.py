@@ -28,6 +28,7 @@ from perdure.node.registry.model import (
     Service,
 )
 from perdure.node.registry.pool_members import HandlerPools
+from perdure.node.registry.retry_metadata import with_metadata
 from perdure.node.registry.versions import (
     Presence,
     find_former,
@@ -355,7 +356,10 @@ def effective(defaults: Defaults, service: Service, handler: Handler) -> Effecti
             defaults.eager_state_bytes_max if keys is None else EAGER_STATE_BYTES_MAX
         ),
         eager_state_keys=None if keys is None else tuple(key.encode() for key in keys),
-        retry=handler.options.retry.over(service.options.retry.over(defaults.retry)),
+        retry=with_metadata(
+            handler.options.retry.over(service.options.retry.over(defaults.retry)),
+            {**service.metadata, **handler.metadata},
+        ),
         public=service.public if handler.public is None else service.public and handler.public,
     )
 

@@ -32,9 +32,15 @@ class OnMaxAttempts(Enum):
 
 
 class InvocationRetryPolicy(RetryPolicy, frozen=True, kw_only=True):
-    """When failed attempts are repeated, and what follows the last one."""
+    """When failed attempts are repeated, and what follows the last one.
+
+    ``total_ms``: no retry starts later than this after the invocation's last progress.
+    ``jitter``: the largest random addition to a delay, as a fraction of it. None: the default.
+    """
 
     on_max_attempts: OnMaxAttempts = OnMaxAttempts.PAUSE
+    total_ms: int | None = None
+    jitter: float | None = None
 
 
 class RetryOptions(

@@ -46,6 +46,8 @@ class RegistryStore:
         self._listeners: list[Callable[[], None]] = []
         # Returns when the other nodes know a change. A single node has none.
         self.announce: Callable[[], Awaitable[None]] = _announce_to_none
+        # Stores what follows from this node's change, before the change returns.
+        self.after_change: Callable[[], Awaitable[None]] = _announce_to_none
         self.presence = Presence()
         self.catalogue = Catalogue(Registry(), defaults, self._builtin, self.presence)
 
@@ -93,6 +95,7 @@ class RegistryStore:
             outcome = await self._metadata.cas(KEY, self._version, compress(value))
             if isinstance(outcome, Versioned):
                 self._replace(outcome.version, changed, value)
+                await self.after_change()
                 await self.announce()
                 return changed
             await self.load()

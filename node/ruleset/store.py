@@ -34,6 +34,8 @@ class RuleStore:
         self._listeners: list[Callable[[], None]] = []
         # Returns when the other nodes know a change. A single node has none.
         self.announce: Callable[[], Awaitable[None]] = _announce_to_none
+        # Completes each edit with the limits that code declares.
+        self.add_defaults: Callable[[Ruleset], Ruleset] = lambda ruleset: ruleset
         self.ruleset = Ruleset()
 
     def on_change(self, listener: Callable[[], None]) -> None:
@@ -86,7 +88,7 @@ class RuleStore:
 
         def change(known: Ruleset | None) -> Ruleset | None:
             known = known or Ruleset()
-            wanted = edit(known)
+            wanted = self.add_defaults(edit(known))
             if wanted == known:
                 return None
             return msgspec.structs.replace(wanted, version=known.version + 1)

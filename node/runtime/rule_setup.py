@@ -20,6 +20,7 @@ from perdure.node.registry.pool_members import pools_in_effect
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.registry.taken_pool import HANDLER, SERVICE, TakenPool
 from perdure.node.ruleset.store import RuleStore
+from perdure.node.runtime.limit_defaults import LimitDefaults
 from perdure.node.runtime.schedule_setup import add_schedule_service
 from perdure.node.webhooks.delivery import WebhookDelivery, open_client
 
@@ -61,6 +62,7 @@ async def open_rules(
     rule_store.on_change(use_settings)
     registry.on_change(use_settings)
     await retry_until_available(partial(rule_store.open, entropy), "the rules", clock, entropy)
+    LimitDefaults(registry, rule_store, clock, supervisor.start).start()
     if config.is_clustered:
         supervisor.start("book", rule_store.follow())
     client = open_client(config, clock, entropy)

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
-from perdure.node.config import gathering
-from perdure.node.registry import call_options, pool_members
+from perdure.node.config import declared_limits, gathering
+from perdure.node.registry import call_options, pool_members, retry_metadata, unique
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.manifest import Discovered
 from perdure.node.registry.model import Service
@@ -22,6 +22,9 @@ def check_discovered(discovered: Discovered) -> None:
     gathering.check_declared(discovered.services)
     pool_members.check_declared(discovered.services)
     call_options.check_declared(discovered.services)
+    declared_limits.check_declared(discovered.services)
+    retry_metadata.check_declared(discovered.services)
+    unique.check_declared(discovered.services)
 
 
 async def prepare_hooks(
@@ -30,5 +33,6 @@ async def prepare_hooks(
     """Lets hooks call handlers that gather calls, or are in shared pools, from now on."""
     services = [*services]
     handlers = gathering.declaring(services) | pool_members.declaring(services)
+    handlers |= unique.declaring(services)
     if forward_events(rule_store.ruleset, handlers, catalogue) != rule_store.ruleset:
         await rule_store.change(lambda ruleset: forward_events(ruleset, handlers, catalogue))

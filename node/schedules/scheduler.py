@@ -22,7 +22,7 @@ from perdure.core.limits import (
 )
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import Action, LookAtSchedule, RunCounted, ScheduleChanged
-from perdure.engine.apply_version import LABELS
+from perdure.engine.apply_version import LABELS, UNIQUE_KEYS
 from perdure.engine.commands import (
     PauseSchedule,
     PlannedRun,
@@ -41,6 +41,7 @@ from perdure.engine.tables.schedules import (
     split_schedule_time_key,
 )
 from perdure.node.partition.timers import TimerWindow
+from perdure.node.registry import unique
 from perdure.node.registry.call_options import LABELS_NEED_UPGRADE
 from perdure.node.schedules.calls import RunCalls
 from perdure.node.schedules.declared import declared_schedules
@@ -192,6 +193,8 @@ class Scheduler:
             call = self._calls.make(name, row, planned_ms)
             if (call.labels or call.deadline_ms) and self._store.apply_version < LABELS:
                 raise NotImplementedHere(LABELS_NEED_UPGRADE)
+            if call.gather is not None and self._store.apply_version < UNIQUE_KEYS:
+                raise NotImplementedHere(unique.NEEDS_UPGRADE)  # runs of schedules never gather
         except PerdureError as error:
             log.warning("schedule.run.failed", schedule=name, reason=error)
             return PlannedRun(planned_ms, None, error.message)

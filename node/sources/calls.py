@@ -17,6 +17,7 @@ from perdure.engine.tables.gathering import Gather
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
 from perdure.engine.tables.ruleset import Subscription
 from perdure.engine.tables.sources import ParkedRecord, part_partition_key
+from perdure.node.registry import unique
 from perdure.node.registry.callee import find_long_key, new_invocation_id
 from perdure.node.registry.calls import add_options, enter_pools
 from perdure.node.registry.catalogue import Catalogue, Route
@@ -113,12 +114,17 @@ class RecordCalls:
             input=input,
             gather=gather,
         )
-        if callee.pools is None and callee.route.call_options is None:
+        route = callee.route
+        is_unique = unique.METADATA in route.handler.metadata
+        if callee.pools is None and route.call_options is None and not is_unique:
             return command
         fields, body = {name.lower(): text for name, text in headers}, record.value or b""
-        if callee.route.call_options is not None:
+        if is_unique or route.call_options is not None:
             try:
-                command = add_options(command, callee.route, fields, body, self._clock.now_ms())
+                if is_unique:
+                    command = unique.claim_key(command, route.handler, fields, body)
+                if route.call_options is not None:
+                    command = add_options(command, route, fields, body, self._clock.now_ms())
             except BadRequest as error:
                 raise ValueError(error.message) from error
         return command if callee.pools is None else enter_pools(command, callee.pools, fields, body)

@@ -12,6 +12,7 @@ from perdure.core.limits import HOOK_PATTERNS_MAX
 from perdure.engine.hook_events import EVENTS, FAILED, PAUSED, PAYLOADS
 from perdure.engine.tables.invocations import HandlerKind, Target
 from perdure.engine.tables.ruleset import Hook
+from perdure.node.registry import unique
 from perdure.node.registry.calls import HANDLER_PREFIX, parse_handler_path
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.ruleset.named_entries import check_name
@@ -93,7 +94,8 @@ def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tupl
     if kind == HandlerKind.WORKFLOW_RUN:
         raise ValueError(f"to: {to} runs only once: name another handler")
     has_pools = catalogue.pools_of(service, handler) is not None
-    if has_pools or catalogue.gather_rule(service, handler) is not None:
+    is_unique = unique.METADATA in route.handler.metadata
+    if has_pools or is_unique or catalogue.gather_rule(service, handler) is not None:
         return _forward(name, catalogue)
     return Target(service, handler, key, kind), route.effective.retention(kind, False)
 

@@ -10,6 +10,7 @@ from perdure.sdk import strict_mode
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.labels import LabelValues, add_option_headers
 from perdure.sdk.api.propagation import add_context, propagated
+from perdure.sdk.api.unique import Unique, with_unique
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.protocol import commands
@@ -150,6 +151,7 @@ class CallOptions(Generic[P, R]):
         limit_key: str | None = None,
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
+        unique: Unique | str | None = None,
     ) -> None:
         self._handler = handler
         self._key = key
@@ -157,6 +159,8 @@ class CallOptions(Generic[P, R]):
         self._has_options = bool(labels) or deadline is not None
         if self._has_options:
             headers = add_option_headers(headers, labels, deadline)
+        if unique is not None:
+            headers, self._has_options = with_unique(headers, unique), True
         self._headers = headers or {}
         self._idempotency_key = idempotency_key
         self._limits = scope, limit_key

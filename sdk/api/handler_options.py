@@ -6,7 +6,9 @@ import msgspec
 
 from perdure.core.labels import check_label
 from perdure.sdk.api.gathering import Gather
+from perdure.sdk.api.pools import Pool
 from perdure.sdk.api.schedules import Schedule
+from perdure.sdk.api.unique import Unique
 from perdure.sdk.options import Duration, check_duration, to_seconds
 from perdure.sdk.retries import Retry
 
@@ -59,16 +61,18 @@ class HandlerOptions(Options, frozen=True, kw_only=True):
     """Options of a handler. ``schedule``: when the server calls it by itself.
 
     ``gather``: when one run takes several calls. ``pools``: the shared pools that its calls count
-    in, such as ``@model/{input:/tenant}``. ``sticky``: all attempts of an invocation run on the
-    same host, so that its steps can share files on a local disk. ``labels``: templates by name,
-    such as ``{"customer": "{input:/customer}"}``. ``deadline``: how long an invocation may take,
-    including all waits and retries, before it is cancelled.
+    in, such as ``@model/{input:/tenant}``, or ``Pool`` objects with limits. ``sticky``: all
+    attempts of an invocation run on the same host, so that its steps can share files on a local
+    disk. ``labels``: templates by name, such as ``{"customer": "{input:/customer}"}``.
+    ``deadline``: how long an invocation may take, including all waits and retries, before it is
+    cancelled. ``unique``: a key such as ``{input:/account}``, for which only one invocation runs.
     """
 
     schedule: Schedule | Duration | str | None = None
     gather: Gather | None = None
-    pools: str | Sequence[str] = ()
+    pools: str | Pool | Sequence[str | Pool] = ()
     sticky: bool = False
+    unique: Unique | str | None = None
     labels: dict[str, str] | None = None
     deadline: Duration | None = None
 

@@ -32,6 +32,7 @@ from perdure.sdk.api.promises import check_completed
 from perdure.sdk.api.propagation import make_context, propagated
 from perdure.sdk.api.schedules import check_schedule
 from perdure.sdk.api.states import StateField, States, StatesOfStep
+from perdure.sdk.api.unique import Unique, warn_unenforced
 from perdure.sdk.options import Duration, make_options, to_exceptions
 from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.causes import find_result, without_results
@@ -110,12 +111,14 @@ class Handler(Generic[P, R]):
         limit_key: str | None = None,
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
+        unique: Unique | str | None = None,
     ) -> CallOptions[P, R]:
         """Returns the handler with options for one call.
 
         ``scope`` and ``limit_key``: what the call counts for, if rules limit how many run.
         ``labels``: added to those that the call inherits. ``deadline``: when the call is cancelled,
         as a time or as a duration that begins after ``delay``.
+        ``unique``: a key for which only one invocation runs at a time; see ``Unique``.
         """
         return CallOptions(
             self,
@@ -127,6 +130,7 @@ class Handler(Generic[P, R]):
             limit_key=limit_key,
             labels=labels,
             deadline=deadline,
+            unique=unique,
         )
 
     def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
@@ -153,6 +157,8 @@ class Handler(Generic[P, R]):
             current_labels.set(invocation.labels)
         elif start.labels is None and (self.options.labels or self.options.deadline is not None):
             warn_unsupported(repr(self))
+        if self.options.unique is not None and not start.is_unique:
+            warn_unenforced(invocation, f"{self.service_name}/{self.name}")
         if around_handlers and self.has_middleware:
             enter_handler(invocation)
         arguments = read_input(self, invocation)
@@ -326,6 +332,7 @@ class BoundHandler(Generic[P, R]):
         limit_key: str | None = None,
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
+        unique: Unique | str | None = None,
     ) -> CallOptions[P, R]:
         """Returns the handler with options for one call: see ``Handler.using``."""
         return CallOptions(
@@ -338,6 +345,7 @@ class BoundHandler(Generic[P, R]):
             limit_key=limit_key,
             labels=labels,
             deadline=deadline,
+            unique=unique,
         )
 
 

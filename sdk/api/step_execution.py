@@ -15,6 +15,7 @@ from typing import (
     cast,
 )
 
+from perdure.core.entropy import SystemEntropy
 from perdure.core.limits import (
     HANDLER_UNSENT_BYTES_HIGH,
     PERSISTENT_FAILURES,
@@ -115,6 +116,8 @@ class StepExecution:
 
     # Most executions keep these values.
     started_at_ms = slot_taken_at_ms = 0
+    give_up_at_ms = 0  # if its retry has a total time
+    is_overdue = False  # that time had passed when this attempt came to the step
     awaited_limit: Limit | None = None
     progress: bytes | None = None
     failure: StepFailure | None = None
@@ -379,8 +382,10 @@ class StepExecution:
         if crash is not None and (crash.completion, crash.name) == (self.completion, self.name):
             tries += crash.attempts
             if self._fails_by_crashing and retry.tries is not None and tries >= retry.tries:
-                text = f"step {self.name} failed {tries} times: its process {crash.cause}"
-                return self._invocation.payloads.encode_error(StepFailed(text))
+                return self._give_up(tries, f"its process {crash.cause}")
+        if self.is_overdue and not self._step.is_once:  # a `once` step may have committed
+            text = f"step {self.name} exceeded the total time of its retry"
+            return self._invocation.payloads.encode_error(StepFailed(text))
         while True:
             tries += 1
             raised: BaseException | None = None
@@ -396,7 +401,7 @@ class StepExecution:
                 raised = caught
                 if self._is_cancelled:
                     return None
-                is_last = retry.tries is not None and tries >= retry.tries
+                delay_s, wait_s, is_last = self._plan_retry(caught, tries)
                 cause = self._pause_if_in_doubt(caught, is_last)
                 result = find_result(cause, options.final, is_replayed=False)
                 if result is not None:
@@ -408,17 +413,16 @@ class StepExecution:
                 is_last = is_last and not isinstance(fault, PauseForPeople | TasksUnsent)
                 subject = f"step {self.name} of {self._invocation.description}"
                 log_fault(subject, error, is_passing=tries == 1 and not is_last, is_last=is_last)
+                self._invocation.on_step_error(fault)
                 if is_last:
-                    text = f"step {self.name} failed {tries} times: {name_error(fault)}"
-                    return self._invocation.payloads.encode_error(StepFailed(text))
-                delay_s = fault.seconds if isinstance(fault, RetryLater) else retry.delay(tries)
+                    return self._give_up(tries, name_error(fault))
                 is_for_server = delay_s * 1000 > STEP_WAIT_MS or isinstance(fault, PauseForPeople)
                 if is_for_server and self._invocation.steps.is_single:
-                    self._fail_attempt(error, delay_s)
+                    self._fail_attempt(error, wait_s)
                     return None
                 if not self._invocation.is_over:
                     self._report_failure(error, tries)
-                    await pause(delay_s, self._step, tries, error)
+                    await pause(wait_s, self._step, tries, error)
                     await self._wait_if_expired(error)
                     self._copy_arguments()
             else:
@@ -435,6 +439,19 @@ class StepExecution:
             if self._invocation.journal.is_input_closed:  # only the next attempt can receive it
                 self._fail_attempt(error, 0)
             await asyncio.sleep(STEP_PROGRESS_MS / 1000)
+
+    def _plan_retry(self, error: BaseException, tries: int) -> tuple[float, float, bool]:
+        """Returns the next delay without and with jitter, and whether the retries are used up."""
+        retry, fault = self._step.options.retry, find_fault(error)
+        delay_s = wait_s = fault.seconds if isinstance(fault, RetryLater) else retry.delay(tries)
+        if retry.jitter:
+            wait_s += SystemEntropy().jitter(delay_s * retry.jitter)
+        is_late = 0 < self.give_up_at_ms < self._invocation.clock.now_ms() + wait_s * 1000
+        return delay_s, wait_s, is_late or (retry.tries is not None and tries >= retry.tries)
+
+    def _give_up(self, tries: int, reason: str) -> Failure:
+        text = f"step {self.name} failed {tries} times: {reason}"
+        return self._invocation.payloads.encode_error(StepFailed(text))
 
     def _pause_if_in_doubt(self, error: BaseException, is_last: bool) -> BaseException:
         """Replaces an error that would fail a ``once`` step, if the step may have committed."""

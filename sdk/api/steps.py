@@ -131,8 +131,8 @@ class Step(Generic[P, R]):
         self._function = function
         self.is_coroutine_function = inspect.iscoroutinefunction(function)
         is_plain = not self.is_coroutine_function and not self.options.thread
-        limits = self.options.timeout, self.options.stall_timeout
-        self.is_quick = is_plain and limits == (None, None) and self.options.once is None
+        limits = self.options.timeout, self.options.stall_timeout, self.options.retry.total
+        self.is_quick = is_plain and limits == (None, None, None) and self.options.once is None
         self.has_values = self.scope is not None or has_values(function)
 
     def __repr__(self) -> str:
@@ -171,7 +171,14 @@ class Step(Generic[P, R]):
         if self.is_once:
             invocation.steps.announce(self.name)
         completion = journal.next_completion()
-        journal.add(commands.run(completion, self.name))
+        total, give_up_at_ms = self.options.retry.total, 0
+        if total is None:
+            journal.add(commands.run(completion, self.name))
+        else:
+            now_ms = invocation.clock.now_ms()
+            recorded = journal.add(commands.timed_run(completion, self.name, now_ms))
+            called_at_ms = commands.called_at_ms(recorded) or now_ms
+            give_up_at_ms = called_at_ms + round(to_seconds("total", total) * 1000)
         result: StepResult[R] = StepResult(invocation.loop, completion)
         result.place = journal.last_place
         result.read_recorded = self._read
@@ -180,6 +187,9 @@ class Step(Generic[P, R]):
         invocation.listen(completion, result.receive)
         call = partial(self._function, *args, **kwargs)
         work = StepExecution(invocation, result, self, call, self._codec, has_copies)
+        if give_up_at_ms:
+            work.give_up_at_ms = give_up_at_ms
+            work.is_overdue = invocation.clock.now_ms() > give_up_at_ms
         if self.is_once:
             invocation.steps.hold(work, invocation)
         else:

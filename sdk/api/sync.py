@@ -37,6 +37,7 @@ from perdure.sdk.api.handlers import BoundHandler, Handler, Method, Object
 from perdure.sdk.api.handlers import Service as AsyncService
 from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.steps import StepOptions
+from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.options import Duration, make_options, to_seconds
 from perdure.sdk.retries import Retry
@@ -144,6 +145,7 @@ class SyncHandler(Handler[P, R]):
         limit_key: str | None = None,
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
+        unique: Unique | str | None = None,
     ) -> SyncCallOptions[P, R]:
         """Returns the handler with options for one call."""
         made = super().using(
@@ -154,6 +156,7 @@ class SyncHandler(Handler[P, R]):
             limit_key=limit_key,
             labels=labels,
             deadline=deadline,
+            unique=unique,
         )
         return SyncCallOptions(made)
 
@@ -186,6 +189,7 @@ class SyncBoundHandler(BoundHandler[P, R]):
         limit_key: str | None = None,
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
+        unique: Unique | str | None = None,
     ) -> SyncCallOptions[P, R]:
         """Returns the handler with options for one call."""
         made = super().using(
@@ -196,6 +200,7 @@ class SyncBoundHandler(BoundHandler[P, R]):
             limit_key=limit_key,
             labels=labels,
             deadline=deadline,
+            unique=unique,
         )
         return SyncCallOptions(made)
 

@@ -23,6 +23,8 @@ from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.labels import LabelValues, add_option_headers
 from perdure.sdk.api.propagation import add_context, propagated
+from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
+from perdure.sdk.api.unique import Unique, with_unique
 from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
 from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, TerminalError, Unreachable
@@ -141,12 +143,14 @@ class Client:
         limit_key: str | None = None,
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
+        unique: Unique | str | None = None,
     ) -> "ClientCall":
         """Returns the client with options for one call.
 
         ``scope`` and ``limit_key``: what the call counts for, if rules limit how many run.
         ``labels``: names and values to find the invocation by. ``deadline``: when it is cancelled,
         as a time or as a duration that begins after ``delay``.
+        ``unique``: a key for which only one invocation runs at a time; see ``Unique``.
         """
         found = add_context(headers or {}, is_limited=True) if propagated else dict(headers or {})
         if labels or deadline is not None:
@@ -156,6 +160,8 @@ class Client:
             found = add_option_headers(found, given, deadline)
         if limit_key is not None:
             found["x-restate-limit-key"] = limit_key
+        if unique is not None:
+            found = with_unique(found, unique)
         return ClientCall(self, idempotency_key, found, delay, scope)
 
     async def call(
@@ -429,7 +435,9 @@ class ClientCall:
         for name, value in response.headers:
             if name == BUCKETS_HEADER:
                 buckets[handler.service_name] = decode_buckets(value)
-        has_options = LABELS_HEADER in headers or DEADLINE_HEADER in headers
+        has_options = (
+            LABELS_HEADER in headers or DEADLINE_HEADER in headers or UNIQUE_HEADER in headers
+        )
         if has_options and APPLIED_HEADER not in dict(response.headers):
             warn_unsupported(f"a call of {handler!r}")
         return signature.result, response.body

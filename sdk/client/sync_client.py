@@ -13,6 +13,7 @@ from perdure.core.clock import sleep
 from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.labels import LabelValues
+from perdure.sdk.api.unique import Unique
 from perdure.sdk.client.async_client import TIMEOUT_S, Client, ClientCall
 from perdure.sdk.client.started import Details, Handle, Listed, Started, Status
 from perdure.sdk.errors import OutsideStep
@@ -209,6 +210,7 @@ class SyncClient:
         limit_key: str | None = None,
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
+        unique: Unique | str | None = None,
     ) -> "SyncCall":
         """Returns the client with options for one call."""
         if tracing.API in sys.modules:  # the event loop has other context variables
@@ -221,6 +223,7 @@ class SyncClient:
             limit_key=limit_key,
             labels=labels,
             deadline=deadline,
+            unique=unique,
         )
         return SyncCall(options, self._runner)
 

@@ -21,6 +21,7 @@ _VOID, _VALUE, _FAILURE = 13, 14, 15  # the result in an output, or in an eager 
 _STATE_VALUE = 3
 _ENDING = 1000
 _WAKE_UP_TIME = 1
+_CALLED_AT = 1000  # perdure's SDK only. Servers store a command as it is, and replay it
 _COMPLETION_VALUE, _COMPLETION_FAILURE = 2, 3  # of a promise or awakeable
 _SIGNAL_NUMBER, _SIGNAL_NAME = 2, 3
 _SERVICE, _HANDLER, _PARAMETER, _INVOKE_TIME = 1, 2, 3, 4
@@ -170,6 +171,17 @@ def _identity(command: Command, kind: _Kind) -> list[str]:
 
 def run(completion: int, name: str) -> Command:
     return Command(_RUN, wire.number(_RESULT_COMPLETION, completion) + _encode_step_name(name))
+
+
+def timed_run(completion: int, name: str, now_ms: int) -> Command:
+    """Returns a run that records when it was called. Replays accept it in place of a plain one."""
+    return Command(_RUN, run(completion, name).payload + wire.number(_CALLED_AT, now_ms))
+
+
+def called_at_ms(command: Command) -> int:
+    """Returns the time of a ``timed_run``, or 0 for a plain run."""
+    found: int = dict(wire.fields(command.payload)).get(_CALLED_AT, 0)
+    return found
 
 
 @lru_cache(maxsize=4096)

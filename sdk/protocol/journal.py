@@ -46,6 +46,8 @@ class Start(NamedTuple):
     run: Run | None = None  # None in the first run
     labels: str | None = None  # None: the server supports neither labels nor deadlines
     deadline_ms: int = 0
+    holdable_pools: bytes = b""
+    is_unique: bool = False
 
 
 class Notification(NamedTuple):
@@ -332,6 +334,8 @@ def _read_start(payload: bytes) -> Start:
         run=run,
         labels=found[1020].decode() if 1020 in found else None,
         deadline_ms=found.get(1021, 0),
+        holdable_pools=found.get(1030, b""),
+        is_unique=1031 in found,
     )
 
 

@@ -55,7 +55,7 @@ def encode_error(
     ``delay_s``: when the server should try again; by default it decides.
     """
     fault = find_fault(error)
-    if isinstance(fault, RetryLater):
+    if delay_s is None and isinstance(fault, RetryLater):
         delay_s = fault.seconds
     message = encode_description(error, payloads)
     stack = payloads.encode_text("".join(traceback.format_exception(error)), "stack trace")

@@ -40,6 +40,7 @@ from perdure.sdk.runtime.labels import LabelState
 from perdure.sdk.runtime.live_steps import LiveStep, LiveSteps, Registry, make_report
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
 from perdure.sdk.runtime.payloads import UNCHANGED, Payloads
+from perdure.sdk.runtime.pool_holds import hold_pool
 from perdure.sdk.runtime.runs import encode_ending, enter_part
 from perdure.sdk.runtime.slots import HandlerSlots
 from perdure.sdk.runtime.step_table import StepTable
@@ -216,6 +217,13 @@ class Invocation:
             return
         if self.steps.fail(completion):
             self._fail(encode_error(error, self.payloads, delay_s, command))
+            self._flush()
+
+    def on_step_error(self, error: BaseException) -> None:
+        """Holds back a pool, if the error of a step asks for that."""
+        if self.loop.is_paused:
+            self._postponed.append(partial(self.on_step_error, error))
+        elif hold_pool(self.journal, error):
             self._flush()
 
     def resume(self) -> None:
@@ -460,6 +468,7 @@ class Invocation:
         if self.fault is not None and not self.is_over:
             if self.runs_steps:
                 log_fault(self.description, self.fault)
+                hold_pool(self.journal, self.fault)
             self._fail(encode_error(self.fault, self.payloads))
         if not self.journal.is_ended:
             if self.loop.is_paused:

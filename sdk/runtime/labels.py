@@ -48,8 +48,9 @@ current_labels: ContextVar[LabelState | None] = ContextVar("current_labels", def
 
 @cache
 def warn_unsupported(subject: str) -> None:
-    """Warns, once for each handler, that the server has neither labels nor deadlines."""
+    """Warns, once for each handler, that the server ignores these options."""
     _log.warning(
-        "%s uses labels or a deadline, which this server ignores: they need perdure 0.6.0 or later",
+        "%s uses labels, a deadline or a unique key, which this server ignores: they need "
+        "perdure 0.6.0 or later",
         subject,
     )

@@ -5,12 +5,13 @@ from typing import Any
 
 import msgspec
 
-from perdure.sdk.api import inputs, schedules
+from perdure.sdk.api import inputs, schedules, unique
 from perdure.sdk.api.gathering import gather_metadata
 from perdure.sdk.api.handler_options import Options
 from perdure.sdk.api.handlers import Handler, Object, ServiceLike
 from perdure.sdk.api.labels import option_metadata
 from perdure.sdk.api.mappings import MappingField
+from perdure.sdk.api.pools import pool_metadata
 from perdure.sdk.options import to_seconds
 from perdure.sdk.retries import Retry
 
@@ -18,8 +19,6 @@ CONTENT_TYPE = "application/vnd.restate.endpointmanifest.v{}+json"
 VERSIONS = (1, 2, 3, 4)
 PROTOCOL_MIN, PROTOCOL_MAX = 5, 7
 
-_POOLS = "perdure.pool"
-"""The server reads the shared pools of a handler from this field of its metadata."""
 _STICKY = "perdure.sticky"
 _EAGER_STATE = "perdure.eager-state"
 _UNLIMITED = 2**31 - 1  # without a number, the server has a limit of its own
@@ -96,8 +95,7 @@ def _handler(handler: Handler[..., Any], version: int) -> dict[str, Any]:
     if version >= 2:
         options["metadata"] = {**options.get("metadata", {}), **_declared(handler)}
     if handler.options.pools and version >= 2:
-        pools = handler.options.pools
-        declared = {_POOLS: pools if isinstance(pools, str) else " ".join(pools)}
+        declared = pool_metadata(handler.options.pools)
         options["metadata"] = {**options.get("metadata", {}), **declared}
     if handler.kind == "WORKFLOW" and "idempotencyRetention" in options:
         options["workflowCompletionRetention"] = options.pop("idempotencyRetention")
@@ -111,6 +109,8 @@ def _declared(handler: Handler[..., Any]) -> dict[str, str]:
         found[schedules.METADATA] = schedules.schedule_text(handler.options.schedule)
     if handler.options.gather is not None:
         found |= gather_metadata(handler.options.gather)
+    if handler.options.unique is not None:
+        found[unique.METADATA] = unique.unique_text(handler.options.unique)
     if handler.options.sticky:
         found[_STICKY] = "true"
     found |= option_metadata(handler.options.labels, handler.options.deadline)
@@ -127,6 +127,15 @@ def _retry(retry: Retry, give_up: bool) -> dict[str, Any]:
     }
 
 
+def _retry_metadata(retry: Retry) -> dict[str, str]:
+    found = {}
+    if retry.total is not None:
+        found["perdure.retry.total-ms"] = str(round(to_seconds("total", retry.total) * 1000))
+    if retry.jitter is not None:
+        found["perdure.retry.jitter"] = str(float(retry.jitter))
+    return found
+
+
 def _options(options: Options, documentation: str, version: int) -> dict[str, Any]:
     found = dict[str, Any]()
     if version >= 2:
@@ -134,6 +143,8 @@ def _options(options: Options, documentation: str, version: int) -> dict[str, An
             found["documentation"] = documentation
         if options.metadata:
             found["metadata"] = options.metadata
+        if options.retry is not None and (declared := _retry_metadata(options.retry)):
+            found["metadata"] = {**found.get("metadata", {}), **declared}
     if version >= 3:
         if options.private is not None:
             found["ingressPrivate"] = options.private

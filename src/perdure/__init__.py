@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from perdure.sdk.api.middleware import step_middleware as step_middleware
     from perdure.sdk.api.once.table import create_step_table as create_step_table
     from perdure.sdk.api.once.table import step_table as step_table
+    from perdure.sdk.api.pools import Pool as Pool
     from perdure.sdk.api.promises import promise as promise
     from perdure.sdk.api.propagation import propagate as propagate
     from perdure.sdk.api.resources import resource as resource
@@ -59,6 +60,7 @@ if TYPE_CHECKING:
     from perdure.sdk.api.states import State as State
     from perdure.sdk.api.states import state as state
     from perdure.sdk.api.steps import step as step
+    from perdure.sdk.api.unique import Unique as Unique
     from perdure.sdk.client.async_client import Client as Client
     from perdure.sdk.client.selection import BulkResult as BulkResult
     from perdure.sdk.client.selection import Selection as Selection
@@ -100,6 +102,8 @@ _MODULES = {
     "sdk.api.continuation": "continue_as_new",
     "sdk.api.current_step": "CurrentStep current_step",
     "sdk.api.gathering": "Gather",
+    "sdk.api.pools": "Pool",
+    "sdk.api.unique": "Unique",
     "sdk.api.handlers": "Handler Object Service Workflow handler",
     "sdk.api.labels": "label",
     "sdk.api.mappings": "mapping",

@@ -63,6 +63,7 @@ from perdure.engine.tables.streams import (
 )
 from perdure.engine.tables.table_rows import TableId
 from perdure.engine.tables.timers import TimerKind
+from perdure.engine.tables.unique import OnConflict
 from perdure.storage.memory import MemoryStore, MemoryTables
 
 _HOUR_MS = 3_600_000
@@ -210,8 +211,9 @@ class Program:
     def _batch(self) -> None:
         key = self._name()
         gather = Gather(self._dice.randbytes(16), 0, _HOUR_MS, 10, repeatable_ms=_HOUR_MS)
-        for _ in range(2):
-            self._propose(key_partition_key(key), self._call(self._id(key), gather))
+        unique = Gather(self._dice.randbytes(16), 0, 0, 0, on_conflict=OnConflict.REPLACE.value)
+        for wanted in (gather, gather, unique, unique):
+            self._propose(key_partition_key(key), self._call(self._id(key), wanted))
 
 
 def split(harness: EngineHarness, factor: int) -> int:

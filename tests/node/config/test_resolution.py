@@ -472,7 +472,7 @@ def test_service_defaults_come_from_settings() -> None:
     assert defaults.journal_retention_ms_max == 7
     assert defaults.idempotency_retention_ms_max == 8
     assert defaults.workflow_completion_retention_ms_max == 9
-    assert astuple(defaults.retry) == (10, 11, 12, 13, OnMaxAttempts.KILL)
+    assert astuple(defaults.retry) == (10, 11, 12, 13, OnMaxAttempts.KILL, None, None)
 
 
 def test_origins_are_compared_without_case_and_last_slash() -> None:

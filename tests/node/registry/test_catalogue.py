@@ -99,7 +99,7 @@ def test_retention_by_kind_and_idempotency_key(
 
 def test_services_can_set_each_field_of_the_retry_policy() -> None:
     fields = InvocationRetryPolicy.__struct_fields__
-    assert {*RetryOptions.__struct_fields__} == {*fields}
+    assert {*RetryOptions.__struct_fields__} == {*fields} - {"total_ms", "jitter"}  # by metadata
 
 
 def test_retry_settings_are_merged_one_by_one() -> None:

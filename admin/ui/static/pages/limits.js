@@ -40,12 +40,12 @@ export default function Limits() {
       ${rules.length > 0 && html`<${Long} rows=${rules}>${(/** @type {any[]} */ drawn) => html`<table class="rows stacked" aria-label="Rules">
         <thead><tr><th>For</th><th class="end">At the same time</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
         <tbody>${drawn.map((/** @type {any} */ rule) => html`<tr key=${rule.pattern}>
-          <td class="message-cell"><code>${rule.pattern}</code>${rule.disabled && html` <span class="tag">off</span>`}
+          <td class="message-cell"><code>${rule.pattern}</code>${rule.disabled && html` <span class="tag">off</span>`}${rule.declared_by && html` <span class="tag" title=${rule.declared_by.join(", ")}>from code</span>`}${rule.overrides && html` <span class="tag" title=${rule.overrides.join(", ")}>overrides code</span>`}
             ${termsOf(rule) && html`<p>${termsOf(rule)}</p>`}${rule.description && html`<p class="muted">${rule.description}</p>`}</td>
           <td class="end number">${rule.concurrency === undefined ? "any number" : grouped(rule.concurrency)}<span class="narrow muted"> at the same time</span></td>
           <td class="end">${canChange && html`<span class="inline"><button type="button" class="in-row" onClick=${() => edit(rule)}>Change</button>
             <${Act} title="Remove" look="in-row" method="DELETE" target=${`${LIMITS}?pattern=${encodeURIComponent(rule.pattern)}`}
-              question=${`What waits because of ${rule.pattern} starts.`} onDone=${data.reload} /></span>`}</td>
+              question=${rule.overrides ? "The limit that the code declares applies again." : `What waits because of ${rule.pattern} starts.`} onDone=${data.reload} /></span>`}</td>
         </tr>`)}</tbody>
       </table>`}<//>`}
     </section>
@@ -92,7 +92,7 @@ function RuleForm({ of, onClose, onDone }) {
   const [values, setValues] = useState(/** @type {Record<string, any>} */ (of));
   const field = (/** @type {string} */ name) => ({ value: String(values[name] ?? ""), set: (/** @type {string} */ text) => setValues({ ...values, [name]: text }) });
   const save = () => {
-    const { version, modified_at, ...rule } = values;
+    const { version, modified_at, declared_by, overrides, ...rule } = values;
     const given = Object.entries(rule).filter(([, value]) => value !== "" && value !== undefined);
     return send("PUT", LIMITS, Object.fromEntries(given.map(([name, value]) => [name, NUMBERS.includes(name) ? Number(value) : value]))).then(onDone);
   };

@@ -1,0 +1,26 @@
+"""Unique keys: at most one invocation runs for each.
+
+| table | key | row |
+| --- | --- | --- |
+| ``unique`` | digest of the handler and the key | ``KeyHolder``, until its last run has ended |
+"""
+
+from enum import IntEnum
+
+import msgspec
+
+from perdure.core.ids import InvocationId
+
+
+class OnConflict(IntEnum):
+    """What a call does if another invocation holds its key."""
+
+    JOIN = 1
+    REPLACE = 2
+
+
+class KeyHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The invocation that holds a key. Its ``successor`` is Scheduled, but has no timer yet."""
+
+    run: InvocationId
+    successor: InvocationId | None = None

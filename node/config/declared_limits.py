@@ -1,0 +1,112 @@
+"""Limits of shared pools that handlers declare, as defaults for an operator's rules. Pure.
+
+The metadata ``perdure.limits`` is a JSON object from patterns to limits, such as
+``{"@embed": {"concurrency": 8, "rate": "100/s"}}``.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from fractions import Fraction
+from typing import Annotated
+
+import msgspec
+
+from perdure.core.errors import BadRequest, Unprocessable
+from perdure.engine.tables.ruleset import Rule
+from perdure.node.config.rates import parse_rate
+from perdure.node.registry.model import Handler, Registry, Service
+from perdure.node.ruleset.ranks import is_shared
+from perdure.node.ruleset.register import Ruleset
+from perdure.node.ruleset.rules import RuleChange, parse_pattern, put_rules, remove_rules
+
+METADATA = "perdure.limits"
+DISAGREEMENT = "the declarations differ, so the strictest limits apply"
+
+_COUNT_MAX = (1 << 32) - 1
+
+
+class _Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    concurrency: Annotated[int, msgspec.Meta(ge=1, le=_COUNT_MAX)] | None = None
+    rate: str | None = None
+    burst: Annotated[int, msgspec.Meta(le=_COUNT_MAX)] = 1
+    queue: Annotated[int, msgspec.Meta(le=_COUNT_MAX)] | None = None
+
+
+def declared_rules(registry: Registry) -> dict[str, Rule]:
+    """Returns the rules that the latest revisions of all services declare, by pattern."""
+    found: dict[str, list[tuple[str, Rule]]] = defaultdict(list)
+    for name, deployment in sorted(registry.latest.items()):
+        for handler in registry.deployments[deployment].services[name].handlers.values():
+            try:
+                rules = _read(handler)
+            except BadRequest:
+                continue  # an older node has registered it unchecked
+            for pattern, rule in rules.items():
+                found[pattern].append((name, rule))
+    return {pattern: _strictest(found[pattern]) for pattern in sorted(found)}
+
+
+def with_defaults(ruleset: Ruleset, declared: Mapping[str, Rule], now_ms: int) -> Ruleset:
+    """Returns the rules with the declared rule of each pattern that no operator has set.
+
+    Raises:
+        Unprocessable: there would be too many rules.
+    """
+    rules = ruleset.rules
+    gone = [(each, None) for each in rules if rules[each].declared_by and each not in declared]
+    changes = [
+        RuleChange(pattern=pattern, rule=rule)
+        for pattern, rule in declared.items()
+        if pattern not in rules or rules[pattern].declared_by
+    ]
+    return put_rules(remove_rules(ruleset, gone), changes, now_ms) if gone or changes else ruleset
+
+
+def check_declared(services: Iterable[Service]) -> None:
+    """Checks the limits of services that are being registered.
+
+    Raises:
+        BadRequest: a declaration is invalid.
+    """
+    for service in services:
+        for handler in service.handlers.values():
+            try:
+                _read(handler)
+            except BadRequest as error:
+                where = f"{METADATA} of {service.name}/{handler.name}"
+                raise BadRequest(f"the metadata {where} is invalid: {error.message}") from error
+
+
+def _read(handler: Handler) -> dict[str, Rule]:
+    if METADATA not in handler.metadata:
+        return {}
+    rules = {}
+    try:
+        declared = msgspec.json.decode(handler.metadata[METADATA], type=dict[str, _Limits])
+        for text, limits in declared.items():
+            if not is_shared(pattern := parse_pattern(text)):
+                raise BadRequest(f"{text!r} is not a shared pool, whose name begins with @")
+            rate = None if limits.rate is None else parse_rate(limits.rate)
+            rules[pattern] = Rule(
+                limits.concurrency, rate=rate, burst=limits.burst, queue=limits.queue
+            )
+        put_rules(Ruleset(), [RuleChange(pattern=p, rule=rule) for p, rule in rules.items()], 0)
+    except msgspec.DecodeError as error:
+        raise BadRequest(str(error)) from error
+    except Unprocessable as error:
+        raise BadRequest(error.message) from error
+    return rules
+
+
+def _strictest(declarations: list[tuple[str, Rule]]) -> Rule:
+    """Combines the declarations of a pattern. The order of deployments doesn't matter."""
+    rules = {rule for _, rule in declarations}
+    rates = [rule.rate for rule in rules if rule.rate is not None]
+    return Rule(
+        concurrency=min((r.concurrency for r in rules if r.concurrency is not None), default=None),
+        rate=min(rates, key=lambda rate: (Fraction(*rate), rate), default=None),
+        burst=min((rule.burst for rule in rules if rule.rate is not None), default=1),
+        queue=min((rule.queue for rule in rules if rule.queue is not None), default=None),
+        description=DISAGREEMENT if len(rules) > 1 else None,
+        declared_by=tuple(sorted({service for service, _ in declarations})),
+    )

@@ -1,0 +1,31 @@
+"""Rate limits as text, such as ``300/1m``. Pure."""
+
+import re
+
+from perdure.core.errors import Unprocessable
+from perdure.node.config.durations import format_duration, parse_duration
+
+_RATE = re.compile(r"\s*([0-9]{1,10})\s*/\s*(.+)", re.ASCII)
+_RATE_SYNTAX = "write a rate like 300/1m: so many starts, and the time for them"
+
+
+def parse_rate(text: str) -> tuple[int, int]:
+    """Returns starts and milliseconds of a rate such as ``300/1m`` or ``5/s``.
+
+    Raises:
+        Unprocessable: it is another text.
+    """
+    found = _RATE.fullmatch(text)
+    if found is None:
+        raise Unprocessable(f"rate {text!r} can't be read: {_RATE_SYNTAX}")
+    starts, period = found.groups()
+    try:
+        return int(starts), parse_duration(period if period[0] in "P0123456789" else f"1{period}")
+    except ValueError as error:
+        raise Unprocessable(f"rate {text!r} can't be read: {_RATE_SYNTAX}") from error
+
+
+def format_rate(rate: tuple[int, int]) -> str:
+    """Returns a rate such as ``300/1m``."""
+    starts, period_ms = rate
+    return f"{starts}/{format_duration(period_ms)}"

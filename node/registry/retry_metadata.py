@@ -1,0 +1,41 @@
+"""Retry options that Restate's manifest lacks, from the metadata of services and handlers. Pure."""
+
+from collections.abc import Iterable, Mapping
+from typing import Annotated
+
+import msgspec
+
+from perdure.core.errors import BadRequest
+from perdure.node.registry.model import InvocationRetryPolicy, Service
+
+
+class _Declared(
+    msgspec.Struct, rename={"total_ms": "perdure.retry.total-ms", "jitter": "perdure.retry.jitter"}
+):
+    total_ms: Annotated[int, msgspec.Meta(ge=0)] | None = None
+    jitter: Annotated[float, msgspec.Meta(ge=0, le=1)] | None = None
+
+
+def with_metadata(
+    policy: InvocationRetryPolicy, metadata: Mapping[str, str]
+) -> InvocationRetryPolicy:
+    """Returns the policy with the total time and the jitter that the metadata declares."""
+    try:
+        found = msgspec.convert(metadata, _Declared, strict=False)
+    except msgspec.ValidationError:
+        return policy  # an older node has registered it unchecked
+    return msgspec.structs.replace(policy, total_ms=found.total_ms, jitter=found.jitter)
+
+
+def check_declared(services: Iterable[Service]) -> None:
+    """Checks the retry options of services that are being registered.
+
+    Raises:
+        BadRequest: a value is invalid.
+    """
+    for service in services:
+        for metadata in (service.metadata, *(each.metadata for each in service.handlers.values())):
+            try:
+                msgspec.convert(metadata, _Declared, strict=False)
+            except msgspec.ValidationError as error:
+                raise BadRequest(f"the metadata of {service.name} is invalid: {error}") from error

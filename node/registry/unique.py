@@ -1,0 +1,123 @@
+"""Resolves the unique key of a call, from its header or from its handler's metadata. Pure.
+
+Both have the form ``join:KEY`` or ``replace:KEY``. The metadata holds a template, and the header a
+percent-encoded key.
+"""
+
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
+from hashlib import blake2b
+from urllib.parse import unquote
+
+import msgspec
+
+from perdure.core.errors import BadRequest
+from perdure.core.ids import InvocationId, make_invocation_id
+from perdure.engine.commands import Invoke
+from perdure.engine.tables.gathering import Gather
+from perdure.engine.tables.invocations import Flow, HandlerKind, Target
+from perdure.engine.tables.unique import OnConflict
+from perdure.node.registry.model import Handler, Service
+from perdure.node.registry.templates import Template, TemplateValues
+
+METADATA = "perdure.unique"
+HEADER = "x-perdure-unique"
+NEEDS_UPGRADE = "unique keys can't be used until all nodes run release 0.6.0 or later"
+
+_GROUP_BYTES = 16
+_MODES = {"join": OnConflict.JOIN, "replace": OnConflict.REPLACE}
+_WORKFLOW = "a workflow already runs once per key, so it can't have a unique key"
+GATHERS = "a handler that gathers calls can't have a unique key"
+_template = lru_cache(maxsize=1024)(Template)
+
+
+def claim_key(command: Invoke, handler: Handler, headers: Mapping[str, str], body: bytes) -> Invoke:
+    """Returns a call with its unique key. See ``place_call`` for the arguments and errors."""
+    if command.gather is not None:
+        raise BadRequest(GATHERS)
+    id, gather = place_call(command.id, command.target, command.flow, handler, headers, body)
+    if command.idempotency_key is not None:
+        gather = msgspec.structs.replace(gather, repeatable_ms=command.completion_retention_ms)
+    return msgspec.structs.replace(command, id=id, gather=gather)
+
+
+def place_call(
+    id: InvocationId,
+    target: Target,
+    flow: Flow | None,
+    handler: Handler,
+    headers: Mapping[str, str],
+    body: bytes,
+) -> tuple[InvocationId, Gather]:
+    """Returns a call's id in the partition of its unique key, and how it claims the key.
+
+    The header or the metadata must be present. Names of ``headers`` are in lower case.
+
+    Raises:
+        BadRequest: the key is invalid, or the call can't have one.
+    """
+    scope = flow.scope if flow is not None else ""
+    if target.kind == HandlerKind.WORKFLOW_RUN:
+        raise BadRequest(_WORKFLOW)
+    if HEADER in headers:
+        on_conflict, text = _split(headers[HEADER])
+        key: str | None = unquote(text)
+    else:
+        on_conflict, text = _split(handler.metadata[METADATA])
+        values = TemplateValues(
+            service=target.service,
+            handler=target.handler,
+            key=target.key,
+            scope=scope or None,
+            headers=headers,
+            input=body,
+        )
+        key = _template(text).fill_if_complete(values)
+    if key is None:  # or unrelated calls would share a key, and replace each other
+        raise BadRequest(
+            f"{target.handler_name()} has the unique key {text!r}, and the call has no string, "
+            "number or boolean for it"
+        )
+    parts = ("unique", target.service, target.handler, target.key, scope, key)
+    group = blake2b(msgspec.msgpack.encode(parts), digest_size=_GROUP_BYTES).digest()
+    if not scope and target.key is None:
+        id = make_invocation_id(int.from_bytes(group[:8]), int.from_bytes(id[8:]))
+    return id, Gather(group, 0, 0, 0, on_conflict=on_conflict)
+
+
+def declaring(services: Iterable[Service]) -> set[str]:
+    """Returns the handlers that declare a unique key, as ``Service/handler``."""
+    return {
+        f"{service.name}/{handler.name}"
+        for service in services
+        for handler in service.handlers.values()
+        if METADATA in handler.metadata
+    }
+
+
+def check_declared(services: Iterable[Service]) -> None:
+    """Checks the unique keys of services that are being registered.
+
+    Raises:
+        BadRequest: a declaration is invalid.
+    """
+    for service in services:
+        for handler in service.handlers.values():
+            if METADATA not in handler.metadata:
+                continue
+            try:
+                Template(_split(handler.metadata[METADATA])[1])
+                if handler.kind == HandlerKind.WORKFLOW_RUN:
+                    raise BadRequest(_WORKFLOW)
+                if any(name.startswith("perdure.gather.") for name in handler.metadata):
+                    raise BadRequest(GATHERS)
+            except BadRequest as error:
+                where = f"{METADATA} of {service.name}/{handler.name}"
+                raise BadRequest(f"the metadata {where} is invalid: {error.message}") from error
+
+
+def _split(text: str) -> tuple[int, str]:
+    mode, _, key = text.partition(":")
+    if mode not in _MODES:
+        raise BadRequest(f"{text[:100]!r} is not a valid unique key: use join:KEY or replace:KEY")
+    return int(_MODES[mode]), key

@@ -1,0 +1,77 @@
+"""Keeps the limits that handlers declare in the cluster's rules."""
+
+import asyncio
+
+from perdure.core.clock import Clock
+from perdure.core.errors import MetadataConflict, MetadataUnavailable, Unprocessable
+from perdure.core.limits import REGISTER_RETRY_MS
+from perdure.core.structured_logging import logger
+from perdure.engine.tables.ruleset import Rule
+from perdure.node.config.declared_limits import declared_rules, with_defaults
+from perdure.node.registry.registry_store import RegistryStore
+from perdure.node.ruleset.register import Ruleset
+from perdure.node.ruleset.store import RuleStore, StartTask
+
+log = logger("pools")
+
+
+class LimitDefaults:
+    """Writes declared limits after each registration, and repairs them if that was interrupted."""
+
+    def __init__(
+        self, registry: RegistryStore, rules: RuleStore, clock: Clock, start_task: StartTask
+    ) -> None:
+        self._registry = registry
+        self._rules = rules
+        self._clock = clock
+        self._start_task = start_task
+        self._declared: dict[str, Rule] | None = None  # until the registry is loaded
+        self._is_repairing = False
+
+    def start(self) -> None:
+        """Call this after the rules have been loaded, and before the registry is."""
+        self._rules.add_defaults = self._add_to
+        self._registry.after_change = self._write
+        self._registry.on_change(self._read_declarations)
+        self._rules.on_change(self._repair_if_outdated)
+
+    def _read_declarations(self) -> None:
+        known, self._declared = self._declared or {}, declared_rules(self._registry.registry)
+        for pattern, rule in self._declared.items():
+            if rule.description and rule != known.get(pattern):
+                log.warning("pools.declarations.differ", pool=pattern, services=rule.declared_by)
+        self._repair_if_outdated()
+
+    def _add_to(self, ruleset: Ruleset) -> Ruleset:
+        if self._declared is None:
+            return ruleset
+        try:
+            return with_defaults(ruleset, self._declared, self._clock.now_ms())
+        except Unprocessable as error:  # operators must still be able to remove rules
+            log.error("pools.declarations.refused", reason=error)
+            return ruleset
+
+    def _is_outdated(self) -> bool:
+        return self._add_to(self._rules.ruleset) != self._rules.ruleset
+
+    def _repair_if_outdated(self) -> None:
+        if not self._is_repairing and self._is_outdated():
+            self._is_repairing = True
+            self._start_task("pools.declarations", self._repair())
+
+    async def _write(self) -> None:
+        if self._is_outdated():
+            await self._rules.change(lambda ruleset: ruleset)
+
+    async def _repair(self) -> None:
+        try:
+            while self._is_outdated():
+                # The node that has registered a change normally writes its limits first.
+                await asyncio.sleep(REGISTER_RETRY_MS / 1000)
+                try:
+                    await self._registry.load()  # a stale copy would undo a newer declaration
+                    await self._write()
+                except (MetadataConflict, MetadataUnavailable) as failure:
+                    log.warning("pools.declarations.delayed", reason=failure)
+        finally:
+            self._is_repairing = False

@@ -1,0 +1,30 @@
+"""Holds back a shared pool after a ``RetryLater`` that asks for it."""
+
+from perdure.core.limits import POOL_HOLD_MS_MAX
+from perdure.proto.pool_holds import HOLD, Hold, encode_hold
+from perdure.sdk.errors import RetryLater
+from perdure.sdk.own_log import log as _log
+from perdure.sdk.protocol.journal import Journal
+from perdure.sdk.runtime.causes import find_fault
+
+
+def hold_pool(journal: Journal, error: BaseException) -> bool:
+    """Adds the request to the journal's output, if the error has one. Returns whether it did."""
+    fault, start = find_fault(error), journal.start
+    if not isinstance(fault, RetryLater) or not fault.hold or start is None or journal.is_ended:
+        return False
+    wanted = fault.hold.split("/")
+    for pool in start.holdable_pools.decode().split():
+        parts = pool.split("/")[: len(wanted)]
+        pairs = zip(parts, wanted, strict=False)
+        if len(parts) == len(wanted) and all(each in (part, "*") for part, each in pairs):
+            duration_ms = round(min(fault.seconds * 1000, POOL_HOLD_MS_MAX))
+            journal.send(HOLD, encode_hold(Hold("/".join(parts), duration_ms)))
+            return True
+    _log.warning(
+        "%s can't hold back the pool %s. Either the pool isn't in its handler's `pools`, or a "
+        "server is older than perdure 0.6.0",
+        start.name,
+        fault.hold,
+    )
+    return False

@@ -1,0 +1,86 @@
+"""Unique keys, limits and retry options in the metadata of handlers."""
+
+import json
+
+import pytest
+from tests.sim.registered_service import MANIFEST
+
+from perdure.core.clock import SystemClock
+from perdure.core.entropy import SystemEntropy
+from perdure.core.errors import BadRequest
+from perdure.core.ids import partition_key_of
+from perdure.engine.commands import Invoke
+from perdure.engine.tables.ruleset import Rule, Subscription
+from perdure.node.config.declared_limits import declared_rules, with_defaults
+from perdure.node.registry.catalogue import Catalogue, Defaults
+from perdure.node.registry.edits import Candidate, register
+from perdure.node.registry.manifest import parse_manifest
+from perdure.node.registry.model import Registry
+from perdure.node.ruleset.register import Ruleset
+from perdure.node.runtime.service_registration import check_discovered
+from perdure.node.sources.calls import RecordCalls, find_callee
+from perdure.node.sources.interface import SourceRecord
+
+
+def registered(metadata: dict[str, str]) -> Registry:
+    service = {"name": "S", "ty": "SERVICE", "handlers": [{"name": "h", "metadata": metadata}]}
+    discovered = parse_manifest(json.dumps({**MANIFEST, "services": [service]}).encode(), None)
+    check_discovered(discovered)
+    candidate = Candidate(
+        id="dp_1",
+        uri="http://127.0.0.1:9080/",
+        http_version="HTTP/2.0",
+        discovered=discovered,
+        headers={},
+        metadata={},
+        created_at_ms=0,
+        allows_breaking=False,
+        overwrites=False,
+    )
+    return register(Registry(), candidate).registry
+
+
+def test_records_with_the_same_key_meet_in_one_partition() -> None:
+    catalogue = Catalogue(registered({"perdure.unique": "join:{input:/id}"}), Defaults())
+    callee = find_callee(catalogue, "S", "h")
+    subscription = Subscription(
+        source="", sink="", options={}, created=1, version=1, created_at_ms=0
+    )
+
+    def call(part: str, body: bytes) -> Invoke:
+        calls = RecordCalls("sub_1", subscription, part, SystemClock(), SystemEntropy())
+        return calls.make(callee, SourceRecord("1", None, body, (), 1), None)
+
+    one, two, other = call("0", b'{"id":1}'), call("1", b'{"id":1}'), call("0", b'{"id":2}')
+    assert one.id != two.id and one.gather == two.gather != other.gather
+    assert partition_key_of(one.id) == partition_key_of(two.id) != partition_key_of(other.id)
+    with pytest.raises(ValueError, match="unique key"):  # the record is parked
+        call("0", b"{}")
+
+
+def test_declared_rule_disappears_with_its_code_but_an_override_stays() -> None:
+    limits = '{"@a": {"concurrency": 1}, "@b": {"concurrency": 1}}'
+    declared = declared_rules(registered({"perdure.limits": limits}))
+    ruleset = with_defaults(Ruleset(rules={"@b": Rule(9, rank=50)}), declared, 0)
+    assert {name: rule.concurrency for name, rule in ruleset.rules.items()} == {"@a": 1, "@b": 9}
+    assert with_defaults(ruleset, declared, 1) == ruleset
+    assert [*with_defaults(ruleset, {}, 1).rules] == ["@b"]
+
+
+@pytest.mark.parametrize(
+    "metadata",
+    [
+        {"perdure.unique": "{input:/id}"},
+        {"perdure.unique": "join:{inptu:/id}"},
+        {"perdure.unique": "join:", "perdure.gather.quiet": "1s"},
+        {"perdure.limits": "8"},
+        {"perdure.limits": '{"scope": {"concurrency": 1}}'},
+        {"perdure.limits": '{"@a": {"rate": "fast"}}'},
+        {"perdure.limits": '{"@a": {"burst": 5}}'},
+        {"perdure.retry.jitter": "2"},
+    ],
+    ids=str,
+)
+def test_invalid_declaration_is_refused(metadata: dict[str, str]) -> None:
+    with pytest.raises(BadRequest, match="metadata"):
+        registered(metadata)
