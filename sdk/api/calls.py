@@ -209,7 +209,7 @@ class CallOptions(Generic[P, R]):
                 f"`{handler.name}.function`"
             )
         invocation = current()
-        if self._has_options and invocation.start.labels is None:
+        if self._has_options and invocation.start.labels is None and invocation.runs_steps:
             warn_unsupported(f"a call of {handler!r}")
         argument, headers = handler.signature.encode(args, kwargs), self._headers
         if invocation.payloads.codec is not None:

@@ -155,8 +155,10 @@ class Handler(Generic[P, R]):
         if start.labels:
             invocation.labels = LabelState(start.labels)
             current_labels.set(invocation.labels)
-        elif start.labels is None and (self.options.labels or self.options.deadline is not None):
-            warn_unsupported(repr(self))
+        elif start.labels is None and invocation.runs_steps:
+            options = self.options
+            if options.labels or options.deadline is not None:
+                warn_unsupported(repr(self))
         if self.options.unique is not None and not start.is_unique:
             warn_unenforced(invocation, f"{self.service_name}/{self.name}")
         if around_handlers and self.has_middleware:

@@ -5,7 +5,13 @@ import logging
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from tests.embed.test_started import Inverting
+from tests.sdk.simulated_server import SimulatedServer
+from tests.sdk.test_handlers import make
 
 from perdure import (
     App,
@@ -248,6 +254,25 @@ def test_caller_catches_the_deadline_of_a_queued_call(durable: Durable, stored) 
 def test_duration_begins_after_the_delay(durable: Durable, stored) -> None:
     assert durable.run(ring_later).result is None
     assert done == ["ring"]
+
+
+def test_span_of_an_attempt_has_labels(durable: Durable, stored, monkeypatch) -> None:
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
+    durable.run(convert)
+    assert exporter.get_finished_spans()[-1].attributes["perdure.label.stage"] == "done"
+
+
+def test_server_without_labels_gets_no_frame_and_causes_a_warning(caplog) -> None:
+    @make
+    async def on_older_server() -> None:
+        label(stage="new")
+        await asyncio.sleep(1)
+        label(stage="done")
+
+    SimulatedServer(on_older_server.run, 1).run()
+    assert caplog.text.count("this server ignores") == 1
 
 
 def test_invalid_options_are_errors_where_they_are_written() -> None:

@@ -59,6 +59,19 @@ def test_spans_of_a_call(runner: TracedScenarioRunner) -> None:
     runner.run(scenario())
 
 
+def test_spans_have_labels(runner: TracedScenarioRunner) -> None:
+    async def scenario() -> None:
+        headers = {"x-perdure-labels": "show=late%20night"}
+        answer = await runner.harness.call("/Probe/hello", "you", **headers)
+        assert "x-perdure-applied" in answer.headers
+        invocation = parse_invocation_id(answer.headers["x-restate-id"])
+        spans = await runner.collector.wait_trace(trace_of(invocation), 3)
+        for name in ("invoke Probe/hello", "attempt Probe/hello"):
+            assert spans[name].attributes["perdure.label.show"] == "late night"
+
+    runner.run(scenario())
+
+
 def test_callers_trace_continues_in_the_service(runner: TracedScenarioRunner) -> None:
     async def scenario() -> None:
         trace_id = 0x0AF7651916CD43DD8448EB211C80319C
