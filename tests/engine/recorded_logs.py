@@ -29,6 +29,7 @@ from tests.engine import (
     test_shared_pools,
     test_sources,
     test_streams,
+    test_unique,
 )
 from tests.engine.engine_harness import EngineHarness, Logged, Partition
 from tests.engine.test_replay import Attempt, Choice, Operate, Step, Submit, Wait, play
@@ -58,6 +59,7 @@ _MODULES = (
     test_shared_pools,
     test_sources,
     test_streams,
+    test_unique,
 )
 
 
