@@ -49,6 +49,7 @@ VERBS = {
         "perdure.cli.invocations:invocations",
         "Show invocations; cancel, kill, pause, resume or purge them.",
     ),
+    "erase": ("perdure.cli.erase:erase", "Erase everything with a label value or an object key."),
     "limits": (
         "perdure.cli.limits:limits",
         "Limit how many invocations run, start and wait in scopes and shared pools.",

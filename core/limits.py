@@ -1148,6 +1148,26 @@ JOBS_RUNNING_MAX = 4
 JOBS_KEPT_MAX = 100
 JOB_FAILURES_MAX = 20
 JOB_FAILED_IDS_MAX = 1_000
+
+# An erasure proposes this many deletions at a time, so other calls wait only milliseconds.
+ERASURE_PAGE_ROWS = 200
+# It gives up after this many passes if matching invocations keep arriving.
+ERASURE_ROUNDS_MAX = 6
+# It retries a page for long enough to outlast a failover.
+ERASURE_RETRY_MS = 30_000
+# Objects in a request, and kept objects or callers in a report.
+ERASURE_LISTED_MAX = 1_000
+# Clients wait this long for the report, which is enough for millions of invocations.
+ERASURE_RESPONSE_MS = 3_600_000
+# A scrub rewrites all tables, so the erasures of a day share one.
+SCRUB_DELAY_MS = 24 * 3_600_000
+SCRUB_CHECK_MS = 1_000
+# A forced scrub replaces all snapshots at most this often, then waits for the regular ones.
+SCRUB_FORCED_ROUNDS_MAX = 3
+# Longest pause between two checks of a scrub that waits for snapshots.
+SCRUB_PAUSE_MS_MAX = 300_000
+# The log's trim delay is skipped for this long after a forced erasure.
+SCRUB_URGENT_MS = 3_600_000
 # Views that users of the web UI share.
 SHARED_VIEWS_MAX = 200
 SHARED_VIEW_CHARACTERS_MAX = 4_096

@@ -19,6 +19,7 @@ from perdure.engine.commands import (
     Signal,
     encode_stored_command,
 )
+from perdure.engine.erasure_commands import Erase
 from perdure.engine.pool_commands import PoolMessage, ReleasePlace
 from perdure.engine.pool_queue import PoolTree
 from perdure.engine.stream_commands import StreamMessage
@@ -38,6 +39,7 @@ Message = (
     | Complete
     | Attach
     | Kill
+    | Erase
     | RequestResult
     | StreamMessage
     | PoolMessage

@@ -78,6 +78,8 @@ DECLARED_LIMITS = 6
 """A rule records the services that declare it."""
 POOL_HOLDS = 6
 """An attempt can hold back a shared pool."""
+ERASURE = 6
+"""Invocations can be erased, and all nodes scrub their files afterwards."""
 INCREMENTAL_SNAPSHOTS = 6
 """All nodes read and prune snapshots that share packs of rows."""
 

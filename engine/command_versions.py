@@ -9,6 +9,7 @@ from typing import get_args
 from perdure.engine.apply_version import (
     BOOK,
     COMPARES_TABLES,
+    ERASURE,
     FLOW_CONTROL,
     GATHERING,
     LABELS,
@@ -39,6 +40,7 @@ from perdure.engine.commands import (
     SourceCommand,
     StartRuns,
 )
+from perdure.engine.erasure_commands import ErasureCommand
 from perdure.engine.pool_commands import HoldPool, PoolMessage, RefreshPools
 from perdure.engine.stream_commands import Publish, StreamCommand
 
@@ -52,6 +54,7 @@ _SINCE: dict[type[Command], int] = {
     Rerun: RUNS,
     **dict.fromkeys(get_args(PoolMessage), SHARED_POOLS),
     HoldPool: POOL_HOLDS,
+    **dict.fromkeys(get_args(ErasureCommand), ERASURE),
     **dict.fromkeys(get_args(StreamCommand), STREAMS),
     **dict.fromkeys(get_args(ScheduleCommand), SCHEDULES),
     **dict.fromkeys(get_args(SourceCommand), SOURCES),

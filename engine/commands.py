@@ -11,6 +11,7 @@ from perdure.core.ids import InvocationId
 from perdure.core.labels import Labels
 from perdure.engine.apply_version import LABELS
 from perdure.engine.attempt_effects import Effect
+from perdure.engine.erasure_commands import ErasureCommand
 from perdure.engine.pool_commands import PoolMessage, RefreshPools
 from perdure.engine.stream_commands import StreamCommand
 from perdure.engine.tables.gathering import Gather
@@ -438,6 +439,7 @@ Command = (
     | AdoptRules
     | RefreshPools
     | PoolMessage
+    | ErasureCommand
     | StreamCommand
     | SourceCommand
     | LeaveRun

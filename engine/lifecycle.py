@@ -26,7 +26,14 @@ from perdure.engine.apply_context import ApplyContext
 from perdure.engine.apply_version import ALL_DROP_WORKFLOWS, RESULTS_HAVE_TYPES, RUNS
 from perdure.engine.attempt_effects import End
 from perdure.engine.commands import Complete, Kill, LeaveRun
-from perdure.engine.endings import CANCELED, DEADLINE_EXCEEDED, KILLED, QUEUE_FULL, ending_of
+from perdure.engine.endings import (
+    CANCELED,
+    DEADLINE_EXCEEDED,
+    ERASED,
+    KILLED,
+    QUEUE_FULL,
+    ending_of,
+)
 from perdure.engine.gathering import forget_group
 from perdure.engine.invocation_streams import close_streams, drop_streams
 from perdure.engine.journal_writer import (
@@ -216,17 +223,20 @@ def deliver_cancel(context: ApplyContext, target: InvocationId, row: Started) ->
         retry_now(context, target, queued)
 
 
-def kill(context: ApplyContext, target: InvocationId) -> OperatorResult:
-    """Ends an invocation immediately, and all invocations that it called."""
+def kill(context: ApplyContext, target: InvocationId, ending: Failure = KILLED) -> OperatorResult:
+    """Ends an invocation immediately, and all invocations that it called.
+
+    With ``ERASED``, the erasure takes care of the children.
+    """
     row = context.store.invocations.get(target)
     match row:
         case None | Completed():
             return _refusal_for(row)
         case Scheduled() | Inboxed():
-            _remove_unstarted(context, target, row, KILLED)
+            _remove_unstarted(context, target, row, ending)
         case _:
             if row.progress.pin is not None:
-                for child in children(context, target, row.progress):
+                for child in () if ending is ERASED else children(context, target, row.progress):
                     context.send(child, Kill(child))
                 for run in _joined_runs(context, target):
                     context.send(run, LeaveRun(run, target, 0))
@@ -234,7 +244,7 @@ def kill(context: ApplyContext, target: InvocationId) -> OperatorResult:
             context.actions.append(AbortAttempt(target, row.progress.steps, lock_of(row.spec)))
             if isinstance(row, Queued):
                 leave_queue(context, target, row)
-            finish(context, target, row.spec, row.progress, KILLED, STATUS_OF[type(row)])
+            finish(context, target, row.spec, row.progress, ending, STATUS_OF[type(row)])
     return OperatorResult.DONE
 
 
@@ -454,7 +464,7 @@ def _send_result(
 ) -> None:
     if spec.deadline_ms:
         context.store.timers.delete(deadline_key(spec.deadline_ms, target))
-    existed = result is not QUEUE_FULL
+    existed = result is not QUEUE_FULL and result is not ERASED
     if spec.unique:
         _release_key(context, target, spec.unique)
         if not existed:

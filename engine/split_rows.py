@@ -270,6 +270,7 @@ DIVISIONS: dict[int, Division] = {
     TableId.TARGETS: _by(_trailing_invocation),
     TableId.LABELS: _by(_trailing_invocation),
     TableId.BOOK: _copy,
+    TableId.SCRUBS: _copy,
     TableId.POOLS: _by(_pool),
     TableId.POOL_TURNS: _by(lambda key: _pool(key[:-9])),  # line (u8) and position (u64) follow
     TableId.POOL_TIMES: _by(lambda key: _pool(key[8:])),

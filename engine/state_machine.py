@@ -13,6 +13,7 @@ from perdure.core.limits import CLOCK_BACK_MS_MAX, OUTBOX_ERA_COUNT
 from perdure.engine import (
     completions,
     data_loss_recovery,
+    erasure,
     lifecycle,
     objects,
     pools,
@@ -66,6 +67,7 @@ from perdure.engine.commands import (
     TrimOutbox,
 )
 from perdure.engine.effects import apply_effects
+from perdure.engine.erasure_commands import Erase, EraseState, ScheduleScrub
 from perdure.engine.gathered_callers import leave_run
 from perdure.engine.invocation_streams import open_stream
 from perdure.engine.journal_writer import build_invoked_index
@@ -277,6 +279,8 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             return sources.apply_command(context, command)
         case LeaveRun():
             leave_run(context, command)
+        case Erase() | EraseState() | ScheduleScrub():
+            erasure.apply_command(context, command)
         case DataLoss():
             data_loss_recovery.renumber_messages(context, command)
         case PeerDataLoss():

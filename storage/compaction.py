@@ -46,6 +46,10 @@ class Compaction(Protocol):
         """
         ...
 
+    def rewrite(self) -> None:
+        """Like ``copy``, but slower, and leaves no trace of deleted keys in the copy."""
+        ...
+
     def cancel(self, reason: str) -> None:
         """Makes ``copy`` fail promptly, unless it has finished. Any thread may call it."""
         ...

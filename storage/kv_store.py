@@ -8,7 +8,7 @@ import fcntl
 import os
 import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -465,6 +465,19 @@ class LmdbBackup:
         except lmdb.Error as error:
             raise OSError(str(error)) from error
 
+    def batches(self) -> Generator[list[tuple[bytes, bytes]]]:
+        """Yields all rows in order, about a megabyte at a time. Any thread may call it."""
+        assert self._txn is not None
+        batch, size = list[tuple[bytes, bytes]](), 0
+        with self._txn.cursor() as cursor:
+            for row in cursor:
+                batch.append(row)
+                size += len(row[0]) + len(row[1])
+                if size >= MIB:
+                    yield batch
+                    batch, size = [], 0
+        yield batch
+
     def release(self) -> None:
         """Releases the state. Further calls do nothing."""
         txn, self._txn = self._txn, None
@@ -517,6 +530,21 @@ class LmdbCompaction:
             os.close(descriptor)
         sync_path(self._folder / _DATA_FILE)
         failpoint("compaction.after_copy")
+
+    def rewrite(self) -> None:
+        # LMDB's own copy keeps the branch pages, whose separators may be keys of deleted rows.
+        self._folder.mkdir(0o700)
+        try:
+            with (
+                _open(self._folder, self._env.info()["map_size"]) as copy,
+                closing(self._backup.batches()) as batches,
+            ):
+                for batch in batches:
+                    self._check_not_cancelled()
+                    with copy.begin(write=True) as txn, txn.cursor() as cursor:
+                        cursor.putmulti(batch, append=True)
+        except lmdb.Error as error:
+            raise OSError(str(error)) from error
 
     def cancel(self, reason: str) -> None:
         with self._cancel_lock:

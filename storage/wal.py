@@ -164,6 +164,8 @@ class Wal:
         # A write to an existing file has failed: the file system copies on write.
         self._lacks_blocks = False
         self._waiting_bytes = 0  # of a group that needs a new file
+        self._discarded_seq = 0  # files up to this one are deleted instead of recycled
+        self._ended_seq = 0  # this file takes no further group
         self._files_lock = threading.Lock()
         self._read_lock = threading.Lock()
         self._groups = self._frames = self._bytes = 0
@@ -267,7 +269,32 @@ class Wal:
 
     def must_roll(self, size: int) -> bool:
         """Returns whether a group of ``size`` bytes needs a new file. That takes several syncs."""
-        return self._tail.position + size > self._files[-1].size
+        file = self._files[-1]
+        return self._tail.position + size > file.size or file.seq == self._ended_seq
+
+    def discard_files(self) -> int:
+        """Ends the current file, and has all existing files deleted instead of recycled.
+
+        A recycled file would keep old records until they are overwritten. Returns the number of
+        the current file. Call it on the thread of ``recycle``.
+
+        Raises:
+            DiskFullError: there is no space for the next file.
+        """
+        with self._files_lock:
+            last = self._discarded_seq = self._files[-1].seq
+            while self._spares:
+                self._disk.remove(self._spares.pop()[0])
+            name, file = self._create_spare()
+            self._spares.append((name, file.size()))
+            file.close()
+            self._ended_seq = last
+        return last
+
+    def oldest_seq(self) -> int:
+        """Returns the number of the oldest file on the disk."""
+        with self._files_lock:
+            return self._files[0].seq
 
     def recycle(self, is_dead: Callable[[SegmentKey, int], bool]) -> int:
         """Turns the oldest files into spare files while all their records are dispensable.
@@ -465,7 +492,8 @@ class Wal:
     def _retire(self, file: WalFile) -> None:
         if self._disk.exists(index_name(file.seq)):
             self._disk.remove(index_name(file.seq))
-        if file.size == self._sizes.file and len(self._spares) < _SPARES_MAX:
+        is_reusable = file.size == self._sizes.file and file.seq > self._discarded_seq
+        if is_reusable and len(self._spares) < _SPARES_MAX:
             spare = f"{FOLDER}/{_SPARE_PREFIX}{self._entropy.bits(64):016x}"
             self._disk.rename(file_name(file.seq), spare)
             self._spares.append((spare, file.size))

@@ -251,6 +251,14 @@ class LeaderForwarder:
         response = await self._send_to(other.node, request, ADMIN_FORWARD_ONCE_MS / 1000)
         return _read(f"node {other.node}", response)
 
+    async def ask_node(self, node: NodeId, request: ForwardRequest) -> dict[str, object]:
+        """Returns the JSON body of another node's response to a request about itself.
+
+        Raises:
+            PerdureError: the node doesn't answer, or it returned an error.
+        """
+        return _read(f"node {node}", await self._send_to(node, request, ADMIN_FORWARD_MS / 1000))
+
     async def get_part(
         self,
         partition: int,

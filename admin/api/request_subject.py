@@ -11,8 +11,9 @@ from typing import Any
 
 import msgspec
 
+from perdure.node.access.audit import SHOWN_VALUE_MAX
+
 _ITEMS_MAX = 20
-_VALUE_MAX = 200
 
 Shown = str | int | float | bool | list[str] | None
 Claims = dict[str, Any]
@@ -126,4 +127,4 @@ def _without_credentials(value: Shown) -> str:
 
 
 def _cut(text: str) -> str:
-    return text if len(text) <= _VALUE_MAX else f"{text[:_VALUE_MAX]}…"
+    return text if len(text) <= SHOWN_VALUE_MAX else f"{text[:SHOWN_VALUE_MAX]}…"

@@ -18,6 +18,7 @@ FEATURES = {
         "labels and deadlines",
         "unique keys",
         "holds of pools",
+        "erasure",
         "incremental snapshots",
         "reruns",
         "continue_as_new",

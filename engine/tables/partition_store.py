@@ -35,6 +35,7 @@ from perdure.engine.tables.objects import Lock, ObjectNames, Promise, StateEntry
 from perdure.engine.tables.pools import Pool, PoolMember, PoolTicket
 from perdure.engine.tables.rule_table import RuleTable
 from perdure.engine.tables.schedules import Schedule, ScheduleRun
+from perdure.engine.tables.scrubs import Scrub
 from perdure.engine.tables.sources import ParkedRecord, SourcePart
 from perdure.engine.tables.streams import Stream, StreamItem, StreamWriter
 from perdure.engine.tables.table_rows import ENCODE_KEY, TABLE_COUNT, Groups, Layers, Rows, TableId
@@ -128,6 +129,7 @@ class PartitionStore(Layers):
         self.schedules: Rows[Schedule] = Rows(self, TableId.SCHEDULES, Schedule)
         self.schedule_runs: Groups[ScheduleRun] = Groups(self, TableId.SCHEDULE_RUNS, ScheduleRun)
         self.schedule_times: Rows[int] = Rows(self, TableId.SCHEDULE_TIMES, int)
+        self.scrubs: Rows[Scrub] = Rows(self, TableId.SCRUBS, Scrub)
         self.ruleset = RuleTable(self)
         self.pools: Rows[Pool] = Rows(self, TableId.POOLS, Pool)
         self.pool_turns: Rows[bytes] = Rows(self, TableId.POOL_TURNS, bytes)

@@ -65,6 +65,7 @@ class TableId(IntEnum):
     CHUNK_ROOTS = 46
     LABELS = 47
     UNIQUE = 49
+    SCRUBS = 50
 
 
 # Tables whose keys or groups are invocation ids.

@@ -4,6 +4,8 @@ Each line is a JSON object. ``chain`` is the SHA-256 of the line before, so a li
 removed or added without a trace in the next one. The end of the chain is published elsewhere.
 """
 
+import re
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from hashlib import sha256
 
@@ -12,6 +14,11 @@ import msgspec
 _TEXT_MAX = 1024
 # Lines that record the deletion of old ones. Their subject is the number of the last deleted line.
 DELETED = "delete_audit_lines"
+# Lines that record a redaction. Their subject is the digest of the redacted line.
+REDACTED = "redact_audit_line"
+ERASED_TEXT = "(erased)"
+SHOWN_VALUE_MAX = 200
+"""Longer values of a request's fields are cut off in the subject."""
 REFUSED = "refused"
 """Stands for the operation of a refused request, whose subject is the code of the error."""
 
@@ -45,7 +52,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
 class Line(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, rename={"source": "from"}
 ):
-    """A line of the log, as it is written."""
+    """A line of the log, as it is written. `was`: its digest before it was redacted."""
 
     at: str
     node: str
@@ -58,6 +65,7 @@ class Line(
     of: int | None = None
     times: int = 1
     chain: str
+    was: str = ""
 
 
 class Head(msgspec.Struct, frozen=True, kw_only=True):
@@ -100,6 +108,26 @@ def digest_of(line: bytes) -> str:
     return sha256(line).hexdigest()
 
 
+def erased_pattern(values: Sequence[str]) -> re.Pattern[str]:
+    """Returns a pattern for object keys and label values in subjects. Group 1 precedes them."""
+    forms = {*values, *(f"{value[:SHOWN_VALUE_MAX]}…" for value in values)}
+    texts = "|".join(map(re.escape, sorted(forms, key=len, reverse=True)))
+    return re.compile(rf"(^[^\s/]+/|key=|label=\S*?=)(?:{texts})(?=$|[\s/,])")
+
+
+def redact(data: bytes, pattern: re.Pattern[str]) -> bytes:
+    """Returns a line without erased values. It keeps its original digest for the chain."""
+    try:
+        line = msgspec.json.decode(data, type=Line)
+    except msgspec.DecodeError:
+        return data
+    subject = pattern.sub(rf"\1{ERASED_TEXT}", line.on)
+    if subject == line.on:
+        return data
+    was = line.was or digest_of(data)
+    return msgspec.json.encode(msgspec.structs.replace(line, on=subject, was=was))
+
+
 def _shorten(text: str) -> str:
     return text if len(text) <= _TEXT_MAX else f"{text[:_TEXT_MAX]}…"
 
@@ -115,6 +143,7 @@ class Verifier:
         self._faults: list[str] = []
         self._gaps: list[tuple[int, int]] = []
         self._deleted = 0
+        self._redacted: dict[str, int] = {}  # by digest, until a later line confirms them
         self._published = published
 
     def add(self, data: bytes) -> None:
@@ -137,7 +166,11 @@ class Verifier:
             self._faults.append(f"line {self.head.seq} was changed")
         if line.did == DELETED and line.on.isdecimal():
             self._deleted = int(line.on)
-        self.head = Head(seq=line.seq, digest=digest_of(data))
+        if line.was:
+            self._redacted[digest_of(data)] = line.seq
+        elif line.did == REDACTED:
+            self._redacted.pop(line.on, None)
+        self.head = Head(seq=line.seq, digest=line.was or digest_of(data))
         if self._published is not None and line.seq == self._published.seq:
             if self.head != self._published:
                 self._faults.append(f"line {line.seq} isn't the one that the node published")
@@ -154,4 +187,4 @@ class Verifier:
             for first, last in self._gaps
             if first <= last and last > self._deleted
         ]
-        return missing + self._faults
+        return missing + self._faults + [f"line {n} was changed" for n in self._redacted.values()]

@@ -13,6 +13,9 @@ from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 
+import msgspec
+from msgspec.structs import replace
+
 from perdure.core.limits import (
     AUDIT_FILE_BYTES_MAX,
     AUDIT_FILES_MAX,
@@ -20,7 +23,19 @@ from perdure.core.limits import (
     KIB,
     MIB,
 )
-from perdure.node.access.audit import DELETED, AuditedRequest, Event, Head, Sealed, digest_of, seal
+from perdure.node.access.audit import (
+    DELETED,
+    REDACTED,
+    SHOWN_VALUE_MAX,
+    AuditedRequest,
+    Event,
+    Head,
+    Sealed,
+    digest_of,
+    erased_pattern,
+    redact,
+    seal,
+)
 from perdure.storage.disk import DiskFullError, OsDisk, OsFile, make_durable_folder, sync_path
 
 _NODE_ITSELF = "node"
@@ -77,6 +92,35 @@ class AuditFiles:
             self.close()  # the next call reads what the disk has
             raise
         return lines
+
+    def redact(self, values: Sequence[str], now_ms: int) -> int:
+        """Removes erased values from all lines, and returns the number of changed lines.
+
+        A new line confirms each change before it is made, so the chain verifies after a crash.
+
+        Raises:
+            OSError: the disk is full, or failed.
+        """
+        pattern, count = erased_pattern(values), 0
+        needles = [msgspec.json.encode(value[:SHOWN_VALUE_MAX])[1:-1] for value in values]
+
+        def changes(path: Path) -> dict[bytes, bytes]:
+            with path.open("rb") as file:
+                found = (line[:-1] for line in file if any(map(line.__contains__, needles)))
+                return {old: new for old in found if (new := redact(old, pattern)) != old}
+
+        for path in list_files(self.folder):
+            if not path.exists() or not (changed := changes(path)):
+                continue
+            audited = AuditedRequest(caller=_NODE_ITSELF, source="", operation=REDACTED)
+            confirmations = (replace(audited, subject=digest_of(new)) for new in changed.values())
+            self.append([Event(at_ms=now_ms, audited=each) for each in confirmations])
+            self.close()
+            with suppress(FileNotFoundError):  # the new lines have pushed out the oldest file
+                lines = (changed.get(line, line) for line in path.read_bytes().split(b"\n"))
+                OsDisk(self.folder).replace(path.name, b"\n".join(lines))
+            count += len(changed)
+        return count
 
     def close(self) -> None:
         if self._file is not None:

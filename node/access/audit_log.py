@@ -6,7 +6,7 @@ event. So lines that are cut off while the node is down are missed.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -121,6 +121,21 @@ class AuditLog:
             (audited.caller, audited.operation, audited.subject), event, event.at_ms
         ):
             self._append(event)
+
+    async def redact(self, values: Sequence[str]) -> int:
+        """Removes object keys and label values from the log. Returns the number of changed lines.
+
+        Raises:
+            AuditUnwritable: some lines may still have them.
+        """
+        if not (values := [value for value in values if value]):
+            return 0
+        await self._is_idle.wait()
+        job = partial(self._files.redact, values, self._clock.now_ms())
+        try:
+            return await run_in_executor(self._writer, job)
+        except OSError as error:
+            raise AuditUnwritable(f"the audit log can't be redacted: {error}") from error
 
     # --- Reading --------------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from perdure.engine.actions import (
     StartAttempt,
 )
 from perdure.engine.commands import Announce, Command, Complete, FireTimers
+from perdure.engine.erasure_commands import ScheduleScrub
 from perdure.engine.tables.invocations import (
     Completed,
     Failure,
@@ -69,8 +70,10 @@ class Activity:
                     self.gathered_calls[handler] += action.count
         if self.hints.is_invocation_due:
             self._add_hints(store, command, actions)
-        if isinstance(command, Announce):
+        if (kind := type(command)) is Announce:
             self.hints.add(CLUSTER)
+        elif kind is ScheduleScrub:
+            self.history.forget_examples()
 
     def _add_to_history(self, store: PartitionStore, action: InvocationEnded) -> None:
         ended = _ended(store, action)

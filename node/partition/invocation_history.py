@@ -175,6 +175,12 @@ class InvocationHistory:
         found.add(ended)
         return found
 
+    def forget_examples(self) -> None:
+        """Drops everything but the numbers, because step names may contain erased data."""
+        for handler in self.handlers.values():
+            handler.steps.clear()
+            handler.slowest.clear()
+
 
 def duration_class(duration_ms: int) -> int:
     """Returns the class that a duration is counted in."""

@@ -34,11 +34,12 @@ from perdure.cluster.protocol.unsafe_close import is_lost_for_good
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import PartitionUnavailable
 from perdure.core.ids import PartitionId
-from perdure.core.limits import HAND_OVER_MS, OWN_DISK_LAG_MS_MAX
+from perdure.core.limits import HAND_OVER_MS, OWN_DISK_LAG_MS_MAX, SCRUB_URGENT_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.apply_version import version_of_release
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.scrubs import SCRUB_KEY
 from perdure.engine.tables.timers import Outgoing
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.rpc_messages import Deliver, Delivered, LeaderStarted, MessagesDropped
@@ -187,7 +188,7 @@ class ClusterRuntime:
         await self.plane.start()
         self.plane.gossiper.on_tick(self._raise_apply_version)
         self.plane.gossiper.on_tick(self._measure_load)
-        cluster.supervisor.start("trim", self._trimmer.run(self._recycle))
+        cluster.supervisor.start("trim", self._trimmer.run(self.recycle))
         cluster.supervisor.start("comparison", self.table_comparer.run())
 
     def _make_replica_ports(self) -> ReplicaPorts:
@@ -227,8 +228,13 @@ class ClusterRuntime:
                 archived_lsn=cluster.archived_lsn,
                 log_bytes=lambda: self._wal.statistics().disk_bytes,
                 is_disk_full=lambda: self.is_disk_full,
+                is_urgent=self._is_trim_urgent,
             )
         )
+
+    def _is_trim_urgent(self, partition: int) -> bool:
+        scrub = self._stores[partition].scrubs.get(SCRUB_KEY)
+        return scrub is not None and self.clock.now_ms() < scrub.forced_ms + SCRUB_URGENT_MS
 
     def _open_log(self) -> None:
         ports = self._ports
@@ -465,7 +471,8 @@ class ClusterRuntime:
         """Only checks the free space: gossip reports durable LSNs, and the leader trims the log."""
         self.disk_space.measure()
 
-    def _recycle(self) -> None:
+    def recycle(self) -> None:
+        """Frees the log files that are no longer needed, in the background."""
         if self._wal.statistics().files > 1:
             self.writer.recycle(self._is_dead)
 

@@ -5,7 +5,7 @@ it delays flushes for as long as it takes to add the rows that changed during th
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import TypeVar
 
@@ -55,6 +55,7 @@ class _Run(msgspec.Struct):
     partition: PartitionId
     before: Usage
     began_ms: float
+    is_rewrite: bool
     compaction: Compaction | None = None
     file_bytes: int = 0  # after the switch
 
@@ -80,6 +81,7 @@ class Compactor:
         self._loop = asyncio.get_running_loop()
         self._schedules: dict[PartitionId, CompactionSchedule] = {}
         self._requested: set[PartitionId] = set()
+        self.rewrites: set[PartitionId] = set()  # requested, and not finished
         self._failing: dict[int, str] = {}
         self._run: _Run | None = None
         self._completed = self._reclaimed_bytes = 0
@@ -88,9 +90,14 @@ class Compactor:
     def request(self) -> None:
         """Makes every partition due that has any space to reclaim."""
         self._failing.clear()
-        self._requested = {
+        self._requested = self.rewrites | {
             partition for partition, store in self._tables.items() if store.usage.reclaimable_bytes
         }
+
+    def request_rewrite(self, partitions: Iterable[PartitionId]) -> None:
+        """Makes partitions due for a compaction that leaves no trace of deleted rows."""
+        self.rewrites.update(each for each in partitions if each in self._tables)
+        self._requested |= self.rewrites
 
     def check(self, free_bytes: int, *, is_space_short: bool) -> bool:
         """Starts the compaction that reclaims the most, among those that are due and have room.
@@ -147,12 +154,13 @@ class Compactor:
     # --- Steps of one compaction ----------------------------------------------------------------
 
     def _begin(self, partition: PartitionId, usage: Usage) -> None:
-        run = self._run = _Run(partition, usage, self._now_ms())
+        run = self._run = _Run(partition, usage, self._now_ms(), partition in self.rewrites)
         self._step(run, self._storage, self._tables[partition].begin_compaction, self._on_begun)
 
     def _on_begun(self, run: _Run, compaction: Compaction) -> None:
         run.compaction = compaction
-        self._step(run, self._thread, compaction.copy, self._on_copied)
+        copy = compaction.rewrite if run.is_rewrite else compaction.copy
+        self._step(run, self._thread, copy, self._on_copied)
 
     def _on_copied(self, run: _Run, _: None) -> None:
         assert run.compaction is not None
@@ -196,6 +204,8 @@ class Compactor:
             self._loop.call_later(DISK_CHECK_INTERVAL_MS / 1000, self._clean_up, run)
             return
         self._schedules[run.partition].on_compacted(run.file_bytes, self._now_ms())
+        if run.is_rewrite and run.file_bytes:
+            self.rewrites.discard(run.partition)
         self._run = None
         self._on_ended()
 

@@ -57,12 +57,12 @@ class DiskSpace:
         is_cluster_full: Callable[[], bool] = lambda: False,
     ) -> None:
         self._is_cluster_full = is_cluster_full
-        self._ports = ports
+        self.ports = ports
         compaction = ports.compaction or CompactionPorts({}, ports.storage_thread)
         self._tables = compaction.tables
         self._writer: WalWriter
         self._partitions = partitions
-        self._compactor = Compactor(compaction, ports.storage_thread, self._check, ports.on_failure)
+        self.compactor = Compactor(compaction, ports.storage_thread, self._check, ports.on_failure)
         self._free_bytes = self._reserve_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
         self.is_short = self._is_refusing = False
@@ -74,16 +74,16 @@ class DiskSpace:
 
     def compact(self) -> None:
         """Compacts all partitions, one after the other, without waiting until they are due."""
-        self._compactor.request()
+        self.compactor.request()
         self._check()
 
     def measure(self) -> None:
         """Reads the free space, and starts or stops refusing new work."""
         if not self._tables:
             return
-        self._free_bytes = self._ports.disk.free_bytes()
+        self._free_bytes = self.ports.disk.free_bytes()
         # The reserve includes room for a compaction's copy.
-        available = self._free_bytes + self._compactor.borrowed_bytes()
+        available = self._free_bytes + self.compactor.borrowed_bytes()
         is_short = available < self._reserve_bytes + (DISK_RESUME_BYTES if self.is_short else 0)
         is_refusing = is_short or self._is_cluster_full()
         if is_refusing != self._is_refusing:
@@ -123,16 +123,16 @@ class DiskSpace:
             self._reserve_bytes,
             self.is_short,
             tables,
-            self._compactor.statistics(),
+            self.compactor.statistics(),
         )
 
     def close(self) -> None:
         """Stops checking and compacting. Call it before the tables are closed."""
         if self._timer is not None:
             self._timer.cancel()
-        self._compactor.close()
-        if self._ports.compaction is not None:
-            self._ports.compaction.thread.close()  # waits until a cancelled copy has ended
+        self.compactor.close()
+        if self.ports.compaction is not None:
+            self.ports.compaction.thread.close()  # waits until a cancelled copy has ended
 
     def _check(self) -> None:
         if not self._tables:
@@ -144,7 +144,7 @@ class DiskSpace:
         self._reserve_bytes = reserve_bytes(store.usage for store in self._tables.values())
         self._writer.wal.keep_free_bytes = self._reserve_bytes
         self.measure()
-        has_room = self._compactor.check(self._free_bytes, is_space_short=self.is_short)
+        has_room = self.compactor.check(self._free_bytes, is_space_short=self.is_short)
         if not has_room or self._free_bytes < DISK_CLEANUP_BYTES:
             self._writer.release_space()
 

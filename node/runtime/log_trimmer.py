@@ -49,6 +49,7 @@ class TrimmerPorts(msgspec.Struct, frozen=True, kw_only=True):
 
     ``archived_lsn``: up to where snapshots have a partition, None if they can't be relied on.
     ``log_bytes``: size of this node's log. ``is_disk_full``: True if the log has no space left.
+    ``is_urgent``: True if an erasure waits for a partition's log, which shortens the trim delay.
     """
 
     plane: ControlPlane
@@ -58,6 +59,7 @@ class TrimmerPorts(msgspec.Struct, frozen=True, kw_only=True):
     archived_lsn: Callable[[int], int | None]
     log_bytes: Callable[[], int]
     is_disk_full: Callable[[], bool]
+    is_urgent: Callable[[int], bool] = lambda _partition: False
 
 
 class LogTrimmer:
@@ -106,6 +108,10 @@ class LogTrimmer:
         core = self._cores.get((partition, epoch))
         if core is None:
             core = self._cores[partition, epoch] = TrimCore(self._policy(), meta.trim_lsn - 1)
+        delay_ms = self._ports.policy.delay_ms
+        if self._ports.is_urgent(partition):
+            delay_ms = min(delay_ms, TRIM_NEW_REPLICA_MS)
+        core.policy = replace(core.policy, delay_ms=delay_ms)
         replica = self._ports.replicas[partition]
         domains = failure_domains(self._plane.membership.nodes)
         replicas = [self._durability(n, partition, domains.get(n)) for n in meta.replicas.all_nodes]

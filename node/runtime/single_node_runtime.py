@@ -144,7 +144,7 @@ class SingleNodeRuntime:
         self._replay()
         self.disk_space.start(self.writer)
         await self._lead(recovery.takeovers)
-        self._recycle()
+        self.recycle()
 
     def _replay(self) -> None:
         replayed = 0
@@ -263,9 +263,10 @@ class SingleNodeRuntime:
         opened = self._recovery.chains[partition].chain[-1]
         if lsn >= opened.base_lsn:
             self.log_server.trim((partition, opened.index), lsn + 1 - opened.base_lsn)
-        self._recycle()
+        self.recycle()
 
-    def _recycle(self) -> None:
+    def recycle(self) -> None:
+        """Frees the log files that are no longer needed, in the background."""
         recovery = self._recovery
         if recovery.wal is not None and recovery.wal.statistics().files > 1:
             self.writer.recycle(recovery.is_dead)

@@ -6,6 +6,7 @@ complete or an incomplete snapshot. Both are deleted later, unless the complete 
 """
 
 import asyncio
+import sys
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -26,6 +27,8 @@ from perdure.core.failpoint import failpoint
 from perdure.core.limits import PUBLISH_RETRY_INITIAL_MS, SNAPSHOT_TRANSFERS_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.apply_version import INCREMENTAL_SNAPSHOTS
+from perdure.engine.tables.scrubs import SCRUB_KEY, Scrub
+from perdure.engine.tables.table_rows import TableId
 from perdure.node.snapshots.pack_pruning import find_unused_packs
 from perdure.node.snapshots.policy import (
     GaveUp,
@@ -70,7 +73,10 @@ from perdure.node.snapshots.snapshot_format import (
     pack_key,
     pack_name,
     packs_prefix,
+    parse_pack_key,
+    parse_snapshot_key,
     set_key,
+    snapshots_prefix,
 )
 from perdure.node.snapshots.store_self_test import StoreSelfTest
 from perdure.node.snapshots.table_backup import TableImage
@@ -219,6 +225,28 @@ class SnapshotRepository:
         await self.prune_packs(partition)
         return len(orphans)
 
+    async def delete_before(self, partition: int, lsn: int) -> bool:
+        """Deletes replaced snapshots without a grace period, while any object predates ``lsn``.
+
+        Returns True once there is no such object.
+        """
+        store = self._ports.store
+
+        def has_older() -> bool:
+            prefixes = (snapshots_prefix(partition), packs_prefix(partition))
+            return any(_lsn_of(item.key) < lsn for each in prefixes for item in store.list(each))
+
+        if not await self._retry(has_older):
+            return True
+        listed = await self._retry(partial(list_snapshot_objects, store, partition))
+        latest = await self.latest(partition)
+        sets = await self.sets()
+        pinned = frozenset(member.snapshot.id for each in sets for member in each.members)
+        for orphan in find_orphans(listed, latest, sys.maxsize, pinned):
+            await self._retry(partial(delete_snapshot, store, partition, *orphan))
+        await self.prune_packs(partition)
+        return not await self._retry(has_older)
+
     async def prune_packs(self, partition: int) -> None:
         """Deletes the packs that no snapshot needs. An unreadable manifest postpones that.
 
@@ -269,6 +297,9 @@ class SnapshotRepository:
         ports, partition = self._ports, image.meta.partition
         base = await self._find_base(partition)
         reusable = await self._find_reusable(base) if base is not None else []
+        if reusable and (erased_lsn := await self._run(partial(_read_erased_lsn, image))):
+            # Older packs may hold erased rows next to those that are still in use.
+            reusable = [p for p in reusable if _lsn_of(pack_key(partition, p.name)) >= erased_lsn]
         chunk_bytes = ports.sizes.chunk_bytes(image.size, base.row_chunk_bytes if base else 0)
         packer = Packer(reusable, chunk_bytes, ports.sizes.pack_bytes)
         written = 0
@@ -373,3 +404,19 @@ class SnapshotRepository:
 def _read_rows(image: TableImage, lower: bytes, packer: Packer) -> bytes | None:
     with closing(image.rows(lower)) as rows:
         return packer.read(rows)
+
+
+def _read_erased_lsn(image: TableImage) -> int:
+    """Returns the LSN of the last erasure whose scrub is due, or 0."""
+    wanted = bytes([TableId.SCRUBS]) + SCRUB_KEY
+    with closing(image.rows(wanted)) as rows:
+        key, value = next(rows, (b"", b""))
+    if key != wanted:
+        return 0
+    return msgspec.msgpack.decode(value, type=Scrub).due_lsn(image.meta.time_ms)
+
+
+def _lsn_of(key: str) -> int:
+    """Returns the LSN that an object was uploaded for. Unknown objects sort last."""
+    parsed = parse_snapshot_key(key) or parse_pack_key(key)
+    return parsed[0] if parsed is not None else sys.maxsize

@@ -164,6 +164,19 @@ class SnapshotScheduler:
         task.add_done_callback(self._on_created)
         return await asyncio.shield(task)
 
+    @property
+    def retain(self) -> int:
+        """The number of sets that are kept."""
+        return self._repository.retain
+
+    async def delete_before(self, lsns: Mapping[int, int]) -> bool:
+        """Deletes replaced snapshots now. Returns True if none predates its partition's LSN.
+
+        Raises:
+            PerdureError: the object store can't be used.
+        """
+        return all([await self._repository.delete_before(*each) for each in lsns.items()])
+
     def _on_created(self, task: "asyncio.Task[SnapshotSet]") -> None:
         self._requests.discard(task)
         if not task.cancelled():

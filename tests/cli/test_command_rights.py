@@ -22,6 +22,7 @@ ID = "inv_1"
 USES = {
     "check": ("{folder}/probed_program.py",),
     "reload": ("",),
+    "erase": ("--label a=b --yes", "--status"),
     "deployments register": ("http://127.0.0.1:1",),
     "deployments list": ("",),
     "deployments describe": ("dp_1",),

@@ -33,6 +33,8 @@ from perdure.engine.attempt_effects import (
     Suspend,
 )
 from perdure.engine.commands import Cancel, Effects, Kill, Pause, Purge, PurgeJournal, Resume
+from perdure.engine.erasure import object_selector
+from perdure.engine.erasure_commands import Erase
 from perdure.engine.tables.invocations import (
     Completed,
     Failure,
@@ -40,6 +42,7 @@ from perdure.engine.tables.invocations import (
     Invoked,
     Scheduled,
     Target,
+    object_of,
 )
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore
@@ -156,6 +159,10 @@ def play(harness: EngineHarness, steps: list[Step], ids: list[InvocationId] | No
                         effects.insert(0, SetLabels((("a", "x" * (choices[0][0] % 3)),)))
                     session = harness.session(id)
                     harness.propose(Effects(id, session, PIN, effects), harness.partition_for(id))
+            case Operate((_, b, c)) if c > 7:
+                if (row := harness.row(id := ids[b % 8])) is not None:
+                    erase = Erase(id, object_selector(object_of(row.spec)), "")
+                    harness.propose(erase, harness.partition_for(id))
             case Operate((a, b, _)):
                 harness.operate(OPERATIONS[a % 6], ids[b % 8])
             case Wait(duration_ms):

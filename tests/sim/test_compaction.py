@@ -43,6 +43,8 @@ class _Compaction:
     def cancel(self, reason: str) -> None:
         pass  # a simulated copy is a single step
 
+    rewrite = copy
+
     def switch(self) -> None:
         tables = self._store.tables
         for commit in self.missed.commits(tables.committed.get):

@@ -317,3 +317,20 @@ def test_file_sizes_are_whole_sectors() -> None:
     with pytest.raises(InvariantViolation):
         WalSizes(first_file=1000)
     assert SIZES.file % 512 == 0
+
+
+def test_discarded_files_are_not_reused() -> None:
+    disk = new_disk()
+    wal = open_log(disk).wal
+    offset = 0
+    for _ in range(3):  # then the current file and the spare have both been used before
+        offset = _roll(wal, offset)
+        write(wal, [checkpoint()])
+        wal.recycle(lambda segment, end: True)
+    last = wal.discard_files()
+    write(wal, [store(offset, b"kept")])
+    write(wal, [checkpoint()])
+    wal.recycle(lambda segment, end: True)
+    assert wal.oldest_seq() == last + 1
+    assert not any(b"x" * 400 in disk.read_file(f"wal/{name}") for name in disk.list_folder("wal"))
+    assert b"kept" in open_log(disk).bodies

@@ -188,3 +188,34 @@ def test_changes_are_recorded_while_the_disk_is_full(
     assert verify(tmp_path) == (count + 1, [])
     assert reserve.stat().st_size == AUDIT_RESERVE_BYTES
     assert os.stat(path).st_mode & 0o077 == 0
+
+
+def subjects(*texts: str) -> list[Event]:
+    return [
+        Event(at_ms=0, audited=AuditedRequest(caller="a", source="", operation="x", subject=text))
+        for text in texts
+    ]
+
+
+def test_redacted_log_verifies(tmp_path: Path) -> None:
+    files = AuditFiles(tmp_path, "n", Head(), file_bytes_max=500)
+    erased = ("Cart/c1", "Flow/c1/approved", "Cart object_key=c1", "key=c1 label=customer=c2")
+    files.append(subjects(*erased, "Cart/c10", "name=c1"))
+    published = files.head
+    assert [files.redact([value], 0) for value in ("c1", "c2", "c1")] == [4, 1, 0]
+    files.append(events("later"))
+    files.close()
+    assert verify(tmp_path, published)[1] == []
+    assert len(read_newest(tmp_path, 10, "(erased)")) == 4
+    assert read_newest(tmp_path, 10, "=c2") == []
+    assert len(read_newest(tmp_path, 10, "Cart/c1")) == len(read_newest(tmp_path, 10, "=c1")) == 1
+
+
+def test_redaction_without_a_confirming_line_is_a_change(tmp_path: Path) -> None:
+    files = AuditFiles(tmp_path, "n", Head())
+    files.append(subjects("Cart/c1", "Cart/c2"))
+    files.redact(["c1"], 0)
+    files.close()
+    (path,) = list_files(tmp_path)
+    path.write_bytes(path.read_bytes().replace(b"Cart/(erased)", b"Else/(erased)"))
+    assert verify(tmp_path)[1] == ["line 1 was changed"]

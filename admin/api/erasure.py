@@ -1,0 +1,316 @@
+"""/perdure/erasure: erases everything with a label value or an object key.
+
+An erasure keeps no state of its own, which would contain the erased value. It repeats idempotent
+steps until they find nothing, so a request that was interrupted can simply be sent again.
+"""
+
+import asyncio
+from typing import Annotated
+from urllib.parse import unquote
+
+import msgspec
+from msgspec.structs import replace
+
+from perdure.admin.api.context import Context, Routes
+from perdure.admin.api.erasure_status import ERASURE_AT, ErasureStatus, read_status
+from perdure.admin.api.invocation_listing import read_by_id
+from perdure.admin.api.json_types import Count
+from perdure.admin.api.leader_forwarding import ForwardRequest
+from perdure.admin.api.requests import Request, parse_invocation
+from perdure.core.errors import BadRequest, OutcomeUnknown, PartitionUnavailable, PerdureError
+from perdure.core.hashing import key_partition_key
+from perdure.core.ids import (
+    INVOCATION_ID_BYTES,
+    InvocationId,
+    PartitionId,
+    format_invocation_id,
+    partition_key_of,
+    partition_of,
+)
+from perdure.core.limits import (
+    ERASURE_LISTED_MAX,
+    ERASURE_PAGE_ROWS,
+    ERASURE_RETRY_MS,
+    ERASURE_ROUNDS_MAX,
+    SCRUB_DELAY_MS,
+)
+from perdure.engine.apply_version import ERASURE
+from perdure.engine.erasure import caller_of, is_selected, object_selector
+from perdure.engine.erasure_commands import Erase, EraseState
+from perdure.engine.tables.invocations import (
+    TIME_AND_ID_BYTES,
+    Flow,
+    HandlerKind,
+    filed_service,
+    object_of,
+)
+from perdure.engine.tables.keys import after_prefix, object_group, outbox_key
+from perdure.engine.tables.labels import label_prefix
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.timers import outbox_counter
+from perdure.node.access.audit import ERASED_TEXT
+from perdure.node.access.rights import Right
+from perdure.node.runtime.scrubber import schedule_scrub
+
+_STEP_AT, _REDACT_AT = f"{ERASURE_AT}/step", f"{ERASURE_AT}/redact"
+_POLL_S = 0.05
+ROUTES = Routes("invocations")
+
+
+class ErasedObject(msgspec.Struct, frozen=True, order=True):
+    """An object or workflow. `scope` is empty outside of scopes."""
+
+    service: str
+    key: str
+    scope: str = ""
+
+
+class ErasureRequest(msgspec.Struct, kw_only=True):
+    """What to erase: all invocations with `label` (`name=value`), and all of `objects`.
+
+    `compact`: remove the bytes from all files now. `dry_run`: only report what matches.
+    """
+
+    label: str | None = None
+    objects: Annotated[list[ErasedObject], msgspec.Meta(max_length=ERASURE_LISTED_MAX)] = []
+    compact: bool = False
+    dry_run: bool = False
+
+
+class Erasure(msgspec.Struct, kw_only=True):
+    """What was erased, and what may still hold related data.
+
+    `invocations` counts the matches, without their descendants. `kept_objects` have state that
+    labelled invocations could write. `kept_callers` called an erased invocation, so their journals
+    have its input. Both lists end after 1,000 entries. `failures` require another request.
+    """
+
+    invocations: Count
+    kept_objects: list[ErasedObject]
+    kept_callers: list[str]
+    warnings: list[str]
+    failures: list[str]
+    files: ErasureStatus
+
+
+class ErasureStep(msgspec.Struct, kw_only=True):
+    """One page of a partition's invocations with `label`, or else of `object`."""
+
+    partition: Count
+    label: tuple[str, str] | None = None
+    object: ErasedObject | None = None
+    cursor: str = ""
+    dry_run: bool = False
+
+
+class ErasedPage(msgspec.Struct, kw_only=True):
+    """The matches of a page, their callers, and their objects that have state."""
+
+    count: Count = 0
+    callers: set[str] = set()
+    objects: set[ErasedObject] = set()
+    cursor: str = ""
+
+
+class Redaction(msgspec.Struct):
+    """Object keys and label values to remove from a node's audit log and jobs."""
+
+    values: list[str]
+
+
+class Redacted(msgspec.Struct):
+    """The number of audit log lines that were redacted."""
+
+    lines: Count
+
+
+@ROUTES.add("POST", ERASURE_AT, right=Right.OWN, body=ErasureRequest, errors=(400, 415, 422, 501))
+async def erase(context: Context, request: Request) -> Erasure:
+    """Erase everything with a label value or an object key. It is safe to repeat."""
+    body = request.json(ErasureRequest)
+    steps = _first_steps(body, context.gateway.partition_count)
+    context.gateway.check_version(ERASURE, "erasures")
+    found = await _run(context, steps, dry_run=True)
+    callers, warnings, failures = list[str](), list[str](), list[str]()
+    if not body.dry_run:
+        # Calls may be on their way between partitions, so only an empty round proves the end.
+        for number in range(ERASURE_ROUNDS_MAX):
+            if not (await _run(context, steps, dry_run=False)).count and number:
+                break
+        else:
+            failures.append("matching invocations keep arriving: stop their source")
+        await schedule_scrub(context.gateway, 0 if body.compact else SCRUB_DELAY_MS)
+        values = {step.label[1] for step in steps if step.label} | {o.key for o in body.objects}
+        failures += await _redact_everywhere(context, Redaction(sorted(values)))
+        rows, missing = await read_by_id(context, [*map(parse_invocation, found.callers)], None)
+        callers = sorted(rows)
+        warnings += [f"callers in partition {each} could not be checked" for each in missing]
+    if body.objects and any(p.processor.store.ruleset.hooks for p in context.runtime.partitions):
+        warnings.append("earlier hook events about these objects stay until their retention ends")
+    return Erasure(
+        invocations=found.count,
+        kept_objects=sorted(found.objects - {*body.objects})[:ERASURE_LISTED_MAX],
+        kept_callers=callers[:ERASURE_LISTED_MAX],
+        warnings=warnings,
+        failures=failures,
+        files=await read_status(context),
+    )
+
+
+@ROUTES.add("POST", _STEP_AT, right=Right.OWN, body=ErasureStep, errors=(400, 415, 422))
+async def erase_page(context: Context, request: Request) -> ErasedPage:
+    """Erase one page of a partition that this node leads. Nodes send this to each other."""
+    step = request.json(ErasureStep)
+    if step.partition >= context.gateway.partition_count:
+        raise BadRequest(f"there is no partition {step.partition}")
+    await context.gateway.confirm(PartitionId(step.partition))
+    store = context.runtime.partitions[step.partition].processor.store
+    page, commands = _read_page(store, step)
+    if step.dry_run:
+        return page
+    await asyncio.gather(*(context.propose(each, partition_key_of(each.id)) for each in commands))
+    if page.cursor:
+        return page
+    if (named := step.object) is not None:
+        service = filed_service(named.service, Flow(named.scope))
+        group = object_group(service, named.key)
+        if not (store.state.is_empty(group) and store.promises.is_empty(group)):
+            await context.propose(EraseState(service, named.key), _partition_key(named))
+    await _wait_until_delivered(store, context.gateway.partition_count)
+    return page
+
+
+@ROUTES.add("POST", _REDACT_AT, right=Right.OWN, body=Redaction, errors=(400, 415, 422))
+async def redact_node(context: Context, request: Request) -> Redacted:
+    """Remove erased values from this node's audit log and jobs. Nodes send this to each other."""
+    return Redacted(await _redact(context, request.json(Redaction).values))
+
+
+def _first_steps(body: ErasureRequest, count: int) -> list[ErasureStep]:
+    steps = list[ErasureStep]()
+    if body.label is not None:
+        name, _, value = body.label.partition("=")
+        if not (name and value):
+            raise BadRequest("label must have the form name=value")
+        steps += [ErasureStep(partition=each, label=(name, value)) for each in range(count)]
+    for named in dict.fromkeys(body.objects):
+        steps.append(
+            ErasureStep(partition=partition_of(_partition_key(named), count), object=named)
+        )
+    if not steps:
+        raise BadRequest("select what to erase with `label` or `objects`")
+    return steps
+
+
+def _partition_key(named: ErasedObject) -> int:
+    return key_partition_key(named.scope or named.key)
+
+
+async def _run(context: Context, steps: list[ErasureStep], *, dry_run: bool) -> ErasedPage:
+    """Runs all pages of the steps, one at a time, so that other calls get their turn."""
+    total = ErasedPage()
+    for first in steps:
+        step = replace(first, dry_run=dry_run)
+        while True:
+            page = await _ask_leader(context, step)
+            total.count += page.count
+            total.callers |= page.callers
+            total.objects |= page.objects
+            if not page.cursor:
+                break
+            step = replace(step, cursor=page.cursor)
+    return total
+
+
+async def _ask_leader(context: Context, step: ErasureStep) -> ErasedPage:
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + ERASURE_RETRY_MS / 1000
+    request = _post(step.partition, _STEP_AT, step)
+    while True:
+        await asyncio.sleep(0)
+        try:
+            found = await context.forwarder.ask(request, is_patient=True)
+            return msgspec.convert(found, ErasedPage)
+        except (PartitionUnavailable, OutcomeUnknown):
+            if loop.time() >= deadline:
+                raise
+        await asyncio.sleep(10 * _POLL_S)
+
+
+def _read_page(store: PartitionStore, step: ErasureStep) -> tuple[ErasedPage, list[Erase]]:
+    """Reads the newest matches first, so that erasing a lock's holder starts none of them."""
+    if step.label is not None:
+        index, label = store.labels, step.label[0]
+        prefix = selector = label_prefix(*step.label)
+    elif (named := step.object) is not None:
+        index, label, prefix = store.targets, "", object_group(named.service, named.key)
+        filed = filed_service(named.service, Flow(named.scope))
+        selector = object_selector(object_group(filed, named.key))
+    else:
+        raise BadRequest("a step needs `label` or `object`")
+    try:
+        upper = prefix + bytes.fromhex(step.cursor) if step.cursor else after_prefix(prefix)
+    except ValueError as error:
+        raise BadRequest("the cursor is not valid") from error
+    page, commands = ErasedPage(), list[Erase]()
+    for number, key in enumerate(index.keys_back(prefix, upper), 1):
+        id = InvocationId(key[-INVOCATION_ID_BYTES:])
+        row = store.invocations.get(id)
+        if row is not None and is_selected(spec := row.spec, selector, label):
+            commands.append(Erase(id, selector, label))
+            if (caller := caller_of(spec)) is not None:
+                page.callers.add(format_invocation_id(caller))
+            target = spec.target
+            if target.kind == HandlerKind.EXCLUSIVE and not store.state.is_empty(object_of(spec)):
+                scope = spec.flow.scope if spec.flow is not None else ""
+                page.objects.add(ErasedObject(target.service, target.key or "", scope))
+        if number == ERASURE_PAGE_ROWS:
+            page.cursor = key[-TIME_AND_ID_BYTES:].hex()
+            break
+    page.count = len(commands)
+    return page, commands
+
+
+async def _wait_until_delivered(store: PartitionStore, partition_count: int) -> None:
+    """Waits until the messages that are now in the outbox have left it."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + ERASURE_RETRY_MS / 1000 / 6
+    last = {each: store.sequences.get(outbox_counter(each)) or 0 for each in range(partition_count)}
+    for partition, sequence in last.items():
+        while store.outbox.get(outbox_key(partition, sequence)) is not None:
+            if loop.time() >= deadline:
+                raise PartitionUnavailable(f"partition {partition} doesn't accept messages now")
+            await asyncio.sleep(_POLL_S)
+
+
+async def _redact_everywhere(context: Context, redaction: Redaction) -> list[str]:
+    """Redacts on all nodes, and returns what has failed."""
+    await _redact(context, redaction.values)
+    plane, failures = context.cluster.control_plane, list[str]()
+    if plane is None:
+        return failures
+    request = replace(_post(0, _REDACT_AT, redaction), is_of_node=True)
+    for node in {*plane.membership.members()} - {context.runtime.identity.node_id}:
+        try:
+            await context.forwarder.ask_node(node, request)
+        except PerdureError as error:
+            name = plane.membership.nodes[node].name
+            failures.append(f"the audit log of node {name} was not redacted: {error.message}")
+    return sorted(failures)
+
+
+async def _redact(context: Context, values: list[str]) -> int:
+    endings = tuple(f"={value}" for value in values)
+    for job in context.jobs.jobs.values():
+        job.status.filter = {
+            name: ERASED_TEXT
+            if any(each in f"={text} ={unquote(text)}" for each in endings)
+            else text
+            for name, text in job.status.filter.items()
+        }
+    return await context.audit.redact(values) if context.audit is not None else 0
+
+
+def _post(partition: int, path: str, body: msgspec.Struct) -> ForwardRequest:
+    content = msgspec.json.encode(body)
+    return ForwardRequest(partition, "POST", path, "application/json", None, content)

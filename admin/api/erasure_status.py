@@ -1,0 +1,127 @@
+"""GET /perdure/erasure: whether erased data has left the files of all nodes, or when it will."""
+
+import asyncio
+
+import msgspec
+
+from perdure.admin.api.context import Context, Routes
+from perdure.admin.api.json_types import Count, Time, format_time
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode
+from perdure.admin.api.requests import Request
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.trim_policy import DurabilityMode
+from perdure.core.errors import PerdureError
+from perdure.core.limits import SCRUB_PAUSE_MS_MAX
+from perdure.engine.tables.scrubs import Scrub
+from perdure.node.access.rights import Right
+from perdure.node.runtime.scrubber import PLACES, Place
+from perdure.node.runtime.snapshot_setup import trim_policy
+
+ERASURE_AT = "/perdure/erasure"
+_FOLLOWER_WAIT_S = 3.0  # followers apply records a moment after their leader
+ROUTES = Routes("invocations")
+
+
+class NodeErasure(msgspec.Struct, kw_only=True):
+    """The places of one node that may still hold erased data.
+
+    `pending` has the estimated time for each place, or null if there is no estimate. `lsns` has the
+    record of the last erasure in each of the node's partitions.
+    """
+
+    node: str
+    pending: dict[str, Time | None]
+    problems: list[str]
+    lsns: dict[str, Count] = {}
+
+
+class ErasureStatus(msgspec.Struct, kw_only=True):
+    """Where the data of all erasures so far may remain: `tables`, `log` or `snapshots`.
+
+    `pending` has the latest estimate of all nodes for each place. Empty: the data is gone.
+    """
+
+    pending: dict[str, Time | None]
+    nodes: list[NodeErasure]
+
+
+@ROUTES.add("GET", ERASURE_AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
+async def get_erasure_status(context: Context, request: Request) -> ErasureStatus:
+    """Whether erased data has left the tables, the log and the snapshots, or when it will."""
+    return await read_status(context, is_local=request.get(ONE_PARTITION) is not None)
+
+
+async def read_status(context: Context, *, is_local: bool = False) -> ErasureStatus:
+    """Returns the status of all nodes, including those that are down, or only of this one."""
+    nodes = [_read_local(context)] if is_local else await _read_nodes(context)
+    pending: dict[str, Time | None] = {}
+    for place in PLACES:
+        if times := [node.pending[place] for node in nodes if place in node.pending]:
+            pending[place] = None if None in times else max(filter(None, times))
+    return ErasureStatus(pending=pending, nodes=nodes)
+
+
+async def _read_nodes(context: Context) -> list[NodeErasure]:
+    if (plane := context.cluster.control_plane) is None:
+        return [_read_local(context)]
+    others = sorted({*plane.membership.members()} - {context.runtime.identity.node_id})
+    names, loop = plane.membership.nodes, asyncio.get_running_loop()
+    deadline = loop.time() + _FOLLOWER_WAIT_S
+    while True:
+        found = await asyncio.gather(*(_read_other(context, n, names[n].name) for n in others))
+        nodes = [_read_local(context), *found]
+        behind = [node for node in nodes if not node.problems and _is_behind(node, nodes)]
+        if not behind or loop.time() >= deadline:
+            break
+        await asyncio.sleep(_FOLLOWER_WAIT_S / 10)
+    for node in behind:
+        node.pending = dict.fromkeys(PLACES)
+        node.problems.append("it hasn't applied the last erasure: it lags, or is no replica")
+    return nodes
+
+
+def _is_behind(node: NodeErasure, nodes: list[NodeErasure]) -> bool:
+    if not node.lsns:  # without tables it can't learn of an erasure, but it may have a log
+        return any(lsn for other in nodes for lsn in other.lsns.values())
+    return any(other.lsns.get(p, 0) > lsn for other in nodes for p, lsn in node.lsns.items())
+
+
+async def _read_other(context: Context, node: NodeId, name: str) -> NodeErasure:
+    try:
+        found = await context.forwarder.get_from(OtherNode(node, None), ERASURE_AT, {})
+    except PerdureError:
+        problem = "it is down or doesn't respond, and scrubs its files when it is back"
+        return NodeErasure(node=name, pending=dict.fromkeys(PLACES), problems=[problem])
+    return msgspec.convert(found, ErasureStatus).nodes[0]
+
+
+def _read_local(context: Context) -> NodeErasure:
+    scrubber, pending = context.scrubber, dict[str, Time | None]()
+    for place in PLACES:
+        if (scrubs := scrubber.pending(place)) and (place != "snapshots" or context.snapshotter):
+            last = max(scrubs, key=lambda scrub: scrub.due_ms)
+            wait_ms = None if place in scrubber.failing else _wait_ms(context, place, last)
+            pending[place] = None if wait_ms is None else format_time(last.due_ms + wait_ms)
+    return NodeErasure(
+        node=context.config.node_name,
+        pending=pending,
+        problems=[f"{place}: {reason}" for place, reason in scrubber.failing.items()],
+        lsns={str(each): scrub.lsn for each, scrub in scrubber.scrubs().items()},
+    )
+
+
+def _wait_ms(context: Context, place: Place, scrub: Scrub) -> int | None:
+    """Returns how long a place waits for snapshots and trimming after a scrub is due."""
+    if place == "tables" or (place == "log" and context.cluster.control_plane is None):
+        return 0
+    policy, snapshots = trim_policy(context.config), context.config.snapshots
+    if place == "log" and policy.mode is DurabilityMode.NONE:
+        return None
+    if scrub.forced_lsn == scrub.lsn:
+        return 0
+    wait_ms = policy.delay_ms if place == "log" else 0
+    if context.snapshotter is None:
+        return wait_ms
+    if snapshots.interval_ms is None:
+        return None
+    return wait_ms + (snapshots.retain + 1) * (snapshots.interval_ms + SCRUB_PAUSE_MS_MAX)

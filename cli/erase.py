@@ -1,0 +1,101 @@
+"""``perdure erase``: erases everything with a label value or an object key."""
+
+import threading
+import time
+from typing import Any
+
+import click
+
+from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, duration
+from perdure.cli.output import emit_facts, print_message, print_warning
+from perdure.core.limits import ERASURE_RESPONSE_MS
+
+_PATH = "/perdure/erasure"
+_POLL_SECONDS = 0.5
+
+
+@click.command()
+@click.option("--label", metavar="NAME=VALUE", multiple=True, help="Invocations with this label.")
+@click.option(
+    "--object",
+    "objects",
+    metavar="SERVICE/KEY",
+    multiple=True,
+    help="An object or workflow, with its state and invocations. May be repeated.",
+)
+@click.option("--scope", default="", help="The scope of the objects.")
+@click.option("--compact", is_flag=True, help="Remove the bytes from all files now, and wait.")
+@click.option(
+    "--timeout",
+    default="15m",
+    callback=duration,
+    show_default=True,
+    help="How long --compact waits. The nodes continue afterwards.",
+)
+@click.option("--dry-run", is_flag=True, help="Only show what matches.")
+@click.option("--status", is_flag=True, help="Only show whether erased data has left the files.")
+@confirm_option
+@admin_options
+def erase(context: CliContext, /, **options: Any) -> None:
+    """Erase everything with a label value or an object key.
+
+    Running invocations are killed. It is safe to repeat the command. The exit code is 1 if the
+    erasure is incomplete, or if data is still in the files after --compact or --status.
+    """
+    labels, objects, client = options["label"], options["objects"], context.client
+    if options["status"] == bool(labels or objects):
+        raise click.UsageError("pass --label or --object, or only --status")
+    if len(labels) > 1 or not all("/" in each for each in objects):
+        raise click.UsageError("pass at most one --label, and objects as SERVICE/KEY")
+    if options["status"]:
+        files = client.get(_PATH)
+        context.emit(files, lambda: _show_files(files))
+        raise click.exceptions.Exit(int(bool(files["pending"])))
+    names = (each.split("/", 1) for each in objects)
+    body: dict[str, Any] = {
+        "label": labels[0] if labels else None,
+        "objects": [
+            {"service": name, "key": key, "scope": options["scope"]} for name, key in names
+        ],
+        "compact": options["compact"],
+        "dry_run": options["dry_run"],
+    }
+    question = f"Permanently erase {', '.join((*labels, *objects))}?"
+    confirm(question, options["yes"] or options["dry_run"])
+    report: Any = client.request("POST", _PATH, body, timeout_s=ERASURE_RESPONSE_MS / 1000).document
+    waits = options["compact"] and not options["dry_run"]
+    if waits and not report["failures"]:
+        print_message("Waiting until the data has left the files...")
+        deadline = time.monotonic() + options["timeout"] / 1000
+        while report["files"]["pending"] and time.monotonic() < deadline:
+            threading.Event().wait(_POLL_SECONDS)
+            report["files"] = client.get(_PATH)
+    context.emit(report, lambda: _show(report, is_dry_run=options["dry_run"]))
+    if report["failures"] or (waits and report["files"]["pending"]):
+        raise click.exceptions.Exit(1)
+
+
+def _show(report: Any, *, is_dry_run: bool) -> None:
+    facts = [("matches" if is_dry_run else "erased", f"{report['invocations']} invocations")]
+    for each in report["kept_objects"]:
+        scope = f" in scope {each['scope']}" if each["scope"] else ""
+        facts.append(("state kept", f"{each['service']}/{each['key']}{scope}"))
+    emit_facts([*facts, *(("caller kept", each) for each in report["kept_callers"])])
+    if not is_dry_run:
+        _show_files(report["files"])
+    for warning in report["warnings"]:
+        print_warning(warning)
+    for failure in report["failures"]:
+        print_warning(f"{failure}. Run this command again later.")
+
+
+def _show_files(files: Any) -> None:
+    pending = files["pending"]
+    times = {place: f"until about {at}" if at else "(no estimate)" for place, at in pending.items()}
+    emit_facts(
+        (place, f"pending {times[place]}" if place in pending else "clean")
+        for place in ("tables", "log", "snapshots")
+    )
+    for node in files["nodes"]:
+        for problem in node["problems"]:
+            print_warning(f"node {node['node']}: {problem}")

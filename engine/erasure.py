@@ -1,0 +1,98 @@
+"""Erases invocations and state without leaving hook events, history or traces behind."""
+
+import hashlib
+
+from perdure.core.ids import InvocationId
+from perdure.engine import lifecycle
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.endings import ERASED
+from perdure.engine.erasure_commands import Erase, EraseState, ErasureCommand, ScheduleScrub
+from perdure.engine.invocation_streams import drop_streams
+from perdure.engine.objects import drop_promises
+from perdure.engine.tables.invocations import (
+    FROM_SERVICES,
+    HandlerKind,
+    Inboxed,
+    Scheduled,
+    Spec,
+    object_of,
+    split_target_key,
+)
+from perdure.engine.tables.keys import after_prefix, object_group
+from perdure.engine.tables.labels import label_prefix
+from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY, Scrub
+
+
+def apply_command(context: ApplyContext, command: ErasureCommand) -> None:
+    """Applies a command of an erasure. Repeating one does no harm."""
+    match command:
+        case Erase():
+            _erase(context, command)
+        case EraseState():
+            _erase_state(context, context.object(command.service, command.key))
+        case ScheduleScrub() if command.delay_ms is not None:
+            _schedule_scrub(context, command.delay_ms)
+
+
+def object_selector(group: bytes) -> bytes:
+    """Returns the selector for the invocations of an object or workflow."""
+    return hashlib.sha256(group).digest()
+
+
+def is_selected(spec: Spec, selector: bytes, label: str) -> bool:
+    """Returns whether an invocation has the label or the object that a selector stands for."""
+    if label:
+        return any(name == label and label_prefix(name, v) == selector for name, v in spec.labels)
+    return spec.target.key is not None and object_selector(object_of(spec)) == selector
+
+
+def caller_of(spec: Spec) -> InvocationId | None:
+    """Returns the invocation whose journal has the input of this one."""
+    return spec.source.invocation if spec.source.kind in FROM_SERVICES else None
+
+
+def _erase(context: ApplyContext, command: Erase) -> None:
+    target, selector, label = command.id, command.selector, command.label
+    row = context.store.invocations.get(target)
+    if row is None:
+        return
+    spec, caller = row.spec, caller_of(row.spec)
+    # A call may have joined someone else's invocation, or carry the label of another customer.
+    is_child = caller is not None and caller == command.parent and label not in dict(spec.labels)
+    if not is_child and not is_selected(spec, selector, label):
+        return
+    if caller is not None and caller != command.parent:
+        # This arrives before the failure, so a selected caller never gets to handle that.
+        context.send(caller, Erase(caller, selector, label))
+    if not isinstance(row, Scheduled | Inboxed):
+        for child in lifecycle.children(context, target, row.progress):
+            context.send(child, Erase(child, selector, label, target))
+    lifecycle.kill(context, target, ERASED)
+    lifecycle.purge(context, target)
+    drop_streams(context, target)
+    if spec.target.kind == HandlerKind.WORKFLOW_RUN:
+        _erase_workflow(context, spec)
+
+
+def _erase_workflow(context: ApplyContext, spec: Spec) -> None:
+    """Erases a workflow's state, and the calls of its other handlers."""
+    group = context.object_of(spec)
+    _erase_state(context, group)
+    prefix = object_group(spec.target.service, spec.target.key or "")
+    for key in list(context.store.targets.keys_back(prefix, after_prefix(prefix))):
+        other = split_target_key(key)[2]
+        context.send(other, Erase(other, object_selector(group), ""))
+
+
+def _erase_state(context: ApplyContext, group: bytes) -> None:
+    context.store.state.clear(group)
+    drop_promises(context.store, group)
+
+
+def _schedule_scrub(context: ApplyContext, delay_ms: int) -> None:
+    before, now_ms = context.store.scrubs.get(SCRUB_KEY) or NO_SCRUB, context.now_ms
+    due_ms = now_ms + delay_ms
+    if before.due_ms > now_ms:  # erasures share a scrub, and never postpone it
+        due_ms = min(due_ms, before.due_ms)
+    forced = (before.forced_lsn, before.forced_ms) if delay_ms else (context.lsn, now_ms)
+    context.store.scrubs.put(SCRUB_KEY, Scrub(context.lsn, due_ms, before.due_lsn(now_ms), *forced))

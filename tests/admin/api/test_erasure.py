@@ -1,0 +1,126 @@
+"""Erasure on a single node: planted text leaves the data directory and the snapshots."""
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+from tests.admin.api.running_node import RunningNode, wait_for
+from tests.cli.terminal import Terminal
+from tests.planted_text import files_with
+
+from perdure.node.config.model import Config
+
+STREET, CUSTOMER = "17 Example Street", "cust-4711"
+LABEL = {"x-perdure-labels": f"customer={CUSTOMER}"}
+AT = "/perdure/erasure"
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[RunningNode]:
+    def configure(config: Config) -> Config:
+        destination = (tmp_path / "snapshots").as_uri()
+        return replace(config, snapshots=replace(config.snapshots, destination=destination))
+
+    server = RunningNode(tmp_path / "data", configure=configure)
+    server.start()
+    try:
+        assert server.admin("POST", "/deployments", {"uri": server.service}).status == 201
+        yield server
+    finally:
+        server.stop()
+
+
+@pytest.mark.slow
+def test_erased_text_leaves_every_file(
+    node: RunningNode,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def perdure(*arguments: str):
+        return Terminal(capsys, monkeypatch).type(*arguments, "--admin-url", node.admin_url)
+
+    # Unchanged rows of others keep an incremental snapshot's pack in use.
+    others = [node.send(f"/Keyed/k{n}/put/send", os.urandom(20_000).hex()) for n in range(12)]
+    for id in (
+        *others,
+        node.send("/Probe/ask/send", STREET, **LABEL),
+        node.send(f"/Keyed/{CUSTOMER}/put/send", STREET),
+        node.send("/Keyed/shared/put/send", "stock", **LABEL),
+    ):
+        node.wait_status(id, "completed")
+    node.wait_status(node.send(f"/Keyed/{CUSTOMER}/hold/send"), "running")
+    node.send(f"/Keyed/{CUSTOMER}/put/send", STREET)
+    for _ in range(650):  # more than a page in some partition
+        node.send("/Probe/echo/send?delay=1h", STREET, **LABEL)
+    job = {"verb": "start", "filter": {"service": "Keyed", "key": CUSTOMER}}
+    assert node.admin("POST", "/perdure/jobs", job).status == 201
+    assert node.admin("POST", "/perdure/snapshots").status == 200
+    before = " ".join(files_with(CUSTOMER, tmp_path))
+    assert all(place in before for place in ("/wal/", "/partitions/", "/audit/", "/packs/"))
+
+    erase = ("erase", "--label", f"customer={CUSTOMER}", "--object", f"Keyed/{CUSTOMER}", "--yes")
+    matches = perdure(*erase, "--dry-run", "--json").json["invocations"]
+    report = perdure(*erase, "--json").json
+    assert report["invocations"] == matches >= 655
+    assert report["kept_objects"] == [{"service": "Keyed", "key": "shared", "scope": ""}]
+    assert (report["kept_callers"], report["failures"]) == ([], [])
+    pending = report["files"]["pending"]
+    assert pending["tables"] == pending["log"] < pending["snapshots"]
+    status = perdure("erase", "--status")
+    assert (status.code, status.out.count("pending until about")) == (1, 3)
+    assert CUSTOMER not in node.admin("GET", "/perdure/jobs").body.decode()
+
+    done = perdure(*erase, "--compact", "--timeout", "60s")
+    assert (done.code, done.out.count("clean")) == (0, 3), done
+    assert files_with(STREET, tmp_path) == files_with(CUSTOMER, tmp_path) == []
+    assert perdure("audit", "verify").code == 0
+    assert perdure("erase", "--status").code == 0
+    listed = node.admin("GET", "/perdure/invocations").json()["invocations"]
+    assert sorted(row["id"] for row in listed) == sorted(others)
+    assert node.call("/Keyed/shared/peek").json() == "stock"
+    destination = (tmp_path / "snapshots").as_uri()
+    verified = Terminal(capsys, monkeypatch).type(
+        "snapshots", "verify", "--destination", destination
+    )
+    assert verified.code == 0, verified
+
+
+@pytest.mark.slow
+def test_unlabelled_caller_is_reported(node: RunningNode) -> None:
+    caller = node.send("/Probe/relay/send", CUSTOMER)
+    node.wait_status(caller, "completed")
+    other_scope = {"objects": [{"service": "Keyed", "key": CUSTOMER, "scope": "other"}]}
+    assert node.admin("POST", AT, other_scope).json()["invocations"] == 0
+    report = node.admin("POST", AT, {"objects": [{"service": "Keyed", "key": CUSTOMER}]}).json()
+    assert (report["invocations"], report["kept_callers"]) == (1, [caller])
+    assert node.call(f"/Keyed/{CUSTOMER}/peek").body in (b"", b"null")
+
+
+@pytest.mark.slow
+def test_scrub_continues_after_a_crash(tmp_path: Path) -> None:
+    first = RunningNode(tmp_path)
+    first.start()
+    try:
+        first.admin("POST", "/deployments", {"uri": first.service})
+        first.wait_status(first.send("/Probe/echo/send", STREET, **LABEL), "completed")
+        body = {"label": f"customer={CUSTOMER}", "compact": True}
+        assert first.admin("POST", AT, body).json()["files"]["pending"]
+    finally:
+        first.stop()
+    for is_scrubbed in (False, True):
+        node = RunningNode(tmp_path)
+        node.start()
+        try:
+            assert not (is_scrubbed and node.admin("GET", AT).json()["pending"])
+            wait_for(lambda n=node: n.admin("GET", AT).json(), lambda found: not found["pending"])
+            assert files_with(STREET, tmp_path) == files_with(CUSTOMER, tmp_path) == []
+        finally:
+            node.stop()
+
+
+@pytest.mark.parametrize("body", [{}, {"label": "customer"}, {"label": "customer="}])
+def test_erasure_needs_a_selection(empty_node: RunningNode, body: object) -> None:
+    assert empty_node.admin("POST", AT, body).status == 400

@@ -1,0 +1,94 @@
+"""Erasure in a cluster of three nodes, one of which is killed."""
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.planted_text import files_with
+from tests.process.calls import request
+from tests.process.cluster import ClusterNode, ClusterServers
+from tests.process.processes import InterpreterProcess, wait_listening, watch
+from tests.process.programs import CELL
+
+_STREET, _CUSTOMER = "17 Example Street", "cust-4711"
+_JSON = {"content-type": "application/json"}
+_AT = "/perdure/erasure"
+
+
+async def admin(node: ClusterNode, method: str, path: str, body: object = None) -> Any:
+    content = json.dumps(body).encode() if body is not None else b""
+    response = await request(node.admin_port, method, path, content, _JSON)
+    assert response.status in (200, 201), response
+    return response.json()
+
+
+async def send(node: ClusterNode, key: str, customer: str, text: str) -> None:
+    headers = {**_JSON, "x-perdure-labels": f"customer={customer}"}
+    path, body = f"/{CELL}/{key}/run/send?delay=1h", json.dumps({"text": text}).encode()
+    response = await request(node.ingress_port, "POST", path, body, headers)
+    assert response.status == 202, response
+
+
+async def play(cluster: ClusterServers, folders: list[Path], has_snapshots: bool) -> None:
+    first, _, third = cluster.nodes
+    for number in range(24):
+        await send(first, f"a{number}", _CUSTOMER, _STREET)
+        await send(first, f"b{number}", "other", "1 Other Road")
+    await admin(
+        third,
+        "POST",
+        "/perdure/jobs",
+        {"verb": "purge", "filter": {"service": CELL, "key": _CUSTOMER}},
+    )
+    if has_snapshots:
+        await admin(first, "POST", "/perdure/snapshots")
+    assert all(files_with(_STREET, folder) for folder in folders)
+
+    third.kill()
+    body = {"label": f"customer={_CUSTOMER}", "compact": True}
+    report = await admin(first, "POST", _AT, body)
+    assert report["invocations"] == 24
+    assert ["node n3" in failure for failure in report["failures"]] == [True]
+    assert [node["node"] for node in report["files"]["nodes"] if node["problems"]] == ["n3"]
+    assert report["files"]["pending"]["tables"] is None
+
+    third.start()
+    await cluster.wait_healthy()
+    await watch(
+        lambda: admin(first, "GET", _AT),
+        lambda found: not found["pending"],
+        180,
+        lambda found: f"{found}" + "".join(node.log_tail(15) for node in cluster.nodes),
+    )
+    assert files_with(_STREET, *folders) == []
+    # Only the audit log of the node that was down needs the request again.
+    assert [Path(each).parent for each in files_with(_CUSTOMER, *folders)] == [third.data / "audit"]
+    again = await admin(first, "POST", _AT, {"label": body["label"]})
+    assert (again["invocations"], again["failures"]) == (0, [])
+    assert files_with(_CUSTOMER, *folders) == []
+    listed = await admin(third, "GET", "/perdure/invocations?limit=100")
+    assert len(listed["invocations"]) == 24
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_snapshots", [True, False])
+def test_erased_text_leaves_all_nodes(tmp_path: Path, has_snapshots: bool) -> None:
+    async def run() -> None:
+        store = tmp_path / "snapshots"
+        settings = {"PERDURE_SNAPSHOTS__DESTINATION": store.as_uri()} if has_snapshots else {}
+        cluster, service = ClusterServers(tmp_path, settings), InterpreterProcess(tmp_path)
+        try:
+            service.start()
+            await wait_listening(service, service.port)
+            cluster.start()
+            await cluster.wait_healthy()
+            await cluster.nodes[0].register(service.port)
+            folders = [node.data for node in cluster.nodes] + [store] * has_snapshots
+            await play(cluster, folders, has_snapshots)
+        finally:
+            cluster.close()
+            service.close()
+
+    asyncio.run(run())
