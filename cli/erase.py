@@ -1,13 +1,13 @@
 """``perdure erase``: erases everything with a label value or an object key."""
 
 import threading
-import time
 from typing import Any
 
 import click
 
 from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, duration
 from perdure.cli.output import emit_facts, print_message, print_warning
+from perdure.core.clock import SystemClock
 from perdure.core.limits import ERASURE_RESPONSE_MS
 
 _PATH = "/perdure/erasure"
@@ -66,8 +66,9 @@ def erase(context: CliContext, /, **options: Any) -> None:
     waits = options["compact"] and not options["dry_run"]
     if waits and not report["failures"]:
         print_message("Waiting until the data has left the files...")
-        deadline = time.monotonic() + options["timeout"] / 1000
-        while report["files"]["pending"] and time.monotonic() < deadline:
+        clock = SystemClock()
+        deadline = clock.monotonic() + options["timeout"] / 1000
+        while report["files"]["pending"] and clock.monotonic() < deadline:
             threading.Event().wait(_POLL_SECONDS)
             report["files"] = client.get(_PATH)
     context.emit(report, lambda: _show(report, is_dry_run=options["dry_run"]))

@@ -27,7 +27,7 @@ _GROUPS = {
     "step_table prune_step_table",
     "In handlers": "awakeable resolve reject signal now sleep_until rng uuid4 changed invocation "
     "running stream logger Saga",
-    "Calls of handlers": "Handler Call Sent Started Rewind Selection Listed BulkResult",
+    "Calls of handlers": "Handler Call Sent Started Rewind Selection Listed BulkResult Erasure",
     "Middleware": "handler_middleware step_middleware Attempt propagate",
     "Errors": "TerminalError StepFailed RetryLater PauseForPeople Unreachable AccessRefused "
     "InvocationPaused OutsideStep OutsideHandler",
@@ -47,7 +47,7 @@ _PLACES = {
 # Made by perdure, not by users.
 _WITHOUT_SIGNATURE = (
     "Object Workflow State Handler Call Sent Started Pending Durable AsyncDurable Run Stub Stuck "
-    "ReplayDiffers Attempt CurrentStep Selection Listed BulkResult"
+    "ReplayDiffers Attempt CurrentStep Selection Listed BulkResult Erasure"
 )
 # Public for other modules of perdure only.
 _INTERNAL = {

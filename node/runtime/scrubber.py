@@ -57,6 +57,7 @@ class Scrubber:
         self._runtime = runtime
         self._snapshots = snapshots
         self._ports = runtime.disk_space.ports
+        self._discarded: tuple[_Lsns, int] = {}, 0  # the scrub, and its last log file
         self._scrubbed: dict[Place, _Lsns] = {place: {} for place in PLACES}
         if self._ports.disk.exists(_PROGRESS_FILE):
             with suppress(msgspec.DecodeError):  # scrubbing again is always safe
@@ -114,13 +115,16 @@ class Scrubber:
 
     async def _log(self, due: _Lsns) -> None:
         runtime, wal = self._runtime, self._runtime.writer.wal
-        last = await run_in_executor(self._ports.housekeeping_thread, wal.discard_files)
+        thread = self._ports.housekeeping_thread
+        if self._discarded[0] != due:  # a new file for each retry would fill the disk
+            self._discarded = due, await run_in_executor(thread, wal.discard_files)
 
         async def is_gone() -> bool:
-            runtime.writer.stage(wal.mark_frame(), None)  # begins a file, then adds a checkpoint
+            if wal.must_roll(0) or wal.wants_checkpoint:  # an idle log does neither by itself
+                runtime.writer.stage(wal.mark_frame(), None)
             runtime.recycle()
             await asyncio.sleep(_CHECK_S)
-            return await run_in_executor(self._ports.housekeeping_thread, wal.oldest_seq) > last
+            return await run_in_executor(thread, wal.oldest_seq) > self._discarded[1]
 
         # Only a cluster keeps its log until snapshots have the records.
         if self._snapshots is not None and not runtime.statistics().is_single_node:

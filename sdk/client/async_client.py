@@ -3,7 +3,7 @@
 import asyncio
 import ssl
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from functools import partial
 from types import TracebackType
@@ -42,6 +42,8 @@ from perdure.web.request_stream import Origin, StreamFailure
 from perdure.web.whole_response import Timeout, WholeResponse, fetch
 
 if TYPE_CHECKING:
+    from perdure.sdk.api.handlers import Object
+    from perdure.sdk.client.erasure import Erasure
     from perdure.sdk.client.selection import Filters, Selection
 
 P = ParamSpec("P")
@@ -239,6 +241,43 @@ class Client:
         from perdure.sdk.client.selection import Selection  # rarely needed
 
         return Selection(self, filters)
+
+    async def erase(
+        self,
+        *,
+        labels: Mapping[str, str] | None = None,
+        objects: "Iterable[Object | str]" = (),
+        scope: str = "",
+        compact: bool = False,
+        dry_run: bool = False,
+    ) -> "Erasure":
+        """Permanently erases everything with a label value, and everything of some objects.
+
+            report = await client.erase(labels={"customer": "c1"}, objects=[Cart("c1")])
+
+        Unfinished invocations are killed. It requires the ``own`` permission, and is safe to
+        repeat. Check the report's ``failures``.
+
+        Args:
+            labels: Exactly one label. All invocations with this value are erased.
+            objects: Objects or workflows to erase with their state, also as ``"Service/key"``.
+            scope: The scope of the objects, if they have one.
+            compact: Starts to remove the bytes from all files now instead of within a day. This
+                replaces all retained snapshots.
+            dry_run: Only reports what matches.
+        """
+        from perdure.sdk.client.erasure import erase  # rarely needed
+
+        return await erase(self._admin(), labels, objects, scope, compact=compact, dry_run=dry_run)
+
+    async def pending_erasure(self) -> dict[str, datetime | None]:
+        """Returns the places that may still hold erased data, each with an estimated end or None.
+
+        The places are ``"tables"``, ``"log"`` and ``"snapshots"``.
+        """
+        from perdure.sdk.client.erasure import read_pending  # rarely needed
+
+        return await read_pending(self._admin())
 
     async def resolve(self, awakeable_id: str, value: Any = None) -> None:
         """Gives a value to a handler that waits for an awakeable."""

@@ -2,7 +2,7 @@
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
+from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
 from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
@@ -27,6 +27,8 @@ from perdure.web.request_stream import StreamFailure
 from perdure.web.whole_response import WholeResponse
 
 if TYPE_CHECKING:
+    from perdure.sdk.api.handlers import Object
+    from perdure.sdk.client.erasure import Erasure
     from perdure.sdk.client.selection import Filters
     from perdure.sdk.client.sync_selection import SyncSelection
 
@@ -262,6 +264,25 @@ class SyncClient:
         from perdure.sdk.client.sync_selection import SyncSelection  # rarely needed
 
         return SyncSelection(self._client.list(**filters), self._runner, _bind_listed)
+
+    def erase(
+        self,
+        *,
+        labels: Mapping[str, str] | None = None,
+        objects: "Iterable[Object | str]" = (),
+        scope: str = "",
+        compact: bool = False,
+        dry_run: bool = False,
+    ) -> "Erasure":
+        """Permanently erases a label value and objects: see ``Client.erase``."""
+        erasing = self._client.erase(
+            labels=labels, objects=objects, scope=scope, compact=compact, dry_run=dry_run
+        )
+        return self._runner.run(erasing)
+
+    def pending_erasure(self) -> dict[str, datetime | None]:
+        """Returns the places that may still hold erased data: see ``Client.pending_erasure``."""
+        return self._runner.run(self._client.pending_erasure())
 
     def resolve(self, awakeable_id: str, value: Any = None) -> None:
         """Gives a value to a handler that waits for an awakeable."""

@@ -72,6 +72,16 @@ def test_unfinished_invocation_leaves_no_hook_event_or_history(status: str) -> N
     assert [each.spec for each in ended] == [None]
 
 
+def test_earlier_hook_events_are_found_by_the_label() -> None:
+    harness = with_hooks(all=hook(*EVENTS, include=("input",)))
+    id = start(harness, "c1")
+    harness.end(id, output())
+    erase(harness, id)
+    assert has_secret(harness)
+    erase(harness, *calls(harness))
+    assert not has_secret(harness)
+
+
 def test_other_customers_are_spared() -> None:
     harness = with_hooks()
     other, unlabelled = start(harness, "c2"), start(harness, None)

@@ -34,6 +34,7 @@ from perdure.engine.commands import (
     decode_command,
 )
 from perdure.engine.data_loss_recovery import partitions_to_query
+from perdure.engine.erasure_commands import ScheduleScrub
 from perdure.engine.notifications import input_entry
 from perdure.engine.split_messages import deliver_messages
 from perdure.engine.split_rows import DIVISIONS, Split, divide_rows
@@ -95,6 +96,7 @@ class Program:
             latest = RaiseApplyVersion(APPLY_VERSION, VERSIONS[APPLY_VERSION])
             self.harness.propose(latest, partition)
             self.harness.propose(AdoptRules(1, _RULES, ()), partition)
+            self.harness.propose(ScheduleScrub(0), partition)
 
     def run(self, *, delivers: bool) -> None:
         """Starts each kind of work once or twice, in random order."""

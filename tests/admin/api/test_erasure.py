@@ -10,7 +10,9 @@ from tests.admin.api.running_node import RunningNode, wait_for
 from tests.cli.terminal import Terminal
 from tests.planted_text import files_with
 
+from perdure.admin.api import erasure
 from perdure.node.config.model import Config
+from perdure.node.runtime import scrubber
 
 STREET, CUSTOMER = "17 Example Street", "cust-4711"
 LABEL = {"x-perdure-labels": f"customer={CUSTOMER}"}
@@ -119,6 +121,30 @@ def test_scrub_continues_after_a_crash(tmp_path: Path) -> None:
             assert files_with(STREET, tmp_path) == files_with(CUSTOMER, tmp_path) == []
         finally:
             node.stop()
+
+
+@pytest.mark.slow
+def test_idle_node_scrubs_without_being_forced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def configure(config: Config) -> Config:
+        destination = (tmp_path / "snapshots").as_uri()
+        often = replace(config.snapshots, destination=destination, interval_ms=1000)
+        return replace(config, snapshots=often)
+
+    monkeypatch.setattr(erasure, "SCRUB_DELAY_MS", 500)
+    monkeypatch.setattr(scrubber, "SCRUB_PAUSE_MS_MAX", 1000)
+    node = RunningNode(tmp_path / "data", configure=configure)
+    node.start()
+    try:
+        node.admin("POST", "/deployments", {"uri": node.service})
+        node.wait_status(node.send("/Probe/echo/send", STREET, **LABEL), "completed")
+        wait_for(lambda: files_with(STREET, tmp_path / "snapshots"), bool)
+        assert node.admin("POST", AT, {"label": f"customer={CUSTOMER}"}).status == 200
+        wait_for(lambda: node.admin("GET", AT).json(), lambda found: not found["pending"])
+        assert files_with(STREET, tmp_path) == []
+    finally:
+        node.stop()
 
 
 @pytest.mark.parametrize("body", [{}, {"label": "customer"}, {"label": "customer="}])

@@ -1,0 +1,74 @@
+"""Erases a label value or an object through the admin API."""
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from perdure.sdk.api.handlers import Object
+
+if TYPE_CHECKING:
+    from perdure.sdk.client.async_client import Client
+
+_PATH = "/perdure/erasure"
+_JSON = {"content-type": "application/json"}
+
+
+class Erasure(msgspec.Struct, frozen=True, kw_only=True):
+    """The report of ``Client.erase``.
+
+    Attributes:
+        invocations: The number of matching invocations, without their descendants.
+        kept_objects: Service, key and scope of objects whose state the erased invocations could
+            write. It is kept, because other customers may share it.
+        kept_callers: IDs of remaining invocations whose journals contain an erased call.
+        warnings: Other data that may remain.
+        failures: Why the erasure is incomplete. Unless this is empty, repeat it later.
+        pending: The places that may still hold the bytes, as ``Client.pending_erasure`` has them.
+    """
+
+    invocations: int
+    kept_objects: list[tuple[str, str, str]]
+    kept_callers: list[str]
+    warnings: list[str]
+    failures: list[str]
+    pending: dict[str, datetime | None]
+
+
+class _Files(msgspec.Struct):
+    pending: dict[str, datetime | None]
+
+
+async def erase(
+    admin: "Client",
+    labels: Mapping[str, str] | None,
+    objects: Iterable[Object | str],
+    scope: str,
+    **options: bool,
+) -> Erasure:
+    """Does what ``Client.erase`` describes."""
+    label = None
+    if labels is not None:
+        if len(labels) != 1 or not all(isinstance(value, str) for value in labels.values()):
+            raise ValueError(f"erase() takes exactly one label with a str value, not {labels!r}")
+        label = "=".join(*labels.items())
+    named = [{**_name_of(each), "scope": scope} for each in objects]
+    body = msgspec.json.encode({"label": label, "objects": named, **options})
+    found = msgspec.json.decode(await admin.request("POST", _PATH, body, _JSON, wait_s=None))
+    found["kept_objects"] = [(o["service"], o["key"], o["scope"]) for o in found["kept_objects"]]
+    return msgspec.convert({**found, **found["files"]}, Erasure)
+
+
+async def read_pending(admin: "Client") -> dict[str, datetime | None]:
+    """Does what ``Client.pending_erasure`` describes."""
+    return msgspec.json.decode(await admin.request("GET", _PATH, b"", {}), type=_Files).pending
+
+
+def _name_of(named: Object | str) -> dict[str, str]:
+    if isinstance(named, Object):
+        return {"service": named.service_name, "key": named.key}
+    service, slash, key = named.partition("/")
+    if not slash:
+        raise ValueError("objects must be a list of objects, such as [Cart('c1')] or ['Cart/c1']")
+    return {"service": service, "key": key}
