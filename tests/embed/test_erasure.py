@@ -1,6 +1,7 @@
 """``erase`` of the clients, in the fixture and in an embedded engine."""
 
 import asyncio
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -69,3 +70,12 @@ def test_embedded_engine_scrubs_its_folder(tmp_path: Path) -> None:
             assert files_with(STREET, tmp_path) == files_with("cust-4711", tmp_path) == []
 
     asyncio.run(work())
+
+
+def test_scrub_is_due_after_a_day(durable: Durable) -> None:
+    durable.client.call(Resident("c1").move, STREET)
+    due = durable.client.erase(objects=[Resident("c1")]).pending["tables"]
+    assert due is not None
+    assert round((due - durable.now) / timedelta(hours=1)) == 24
+    durable.advance(days=365)
+    assert durable.client.call(Resident("c1").where) == ""

@@ -18,6 +18,7 @@ from hypothesis import is_hypothesis_test
 from tests.engine import (
     test_chunked_state,
     test_deadlines,
+    test_erasure,
     test_gathering,
     test_hooks,
     test_labels,
@@ -48,6 +49,7 @@ _SEEDS = 3
 _MODULES = (
     test_chunked_state,
     test_deadlines,
+    test_erasure,
     test_gathering,
     test_hooks,
     test_labels,
