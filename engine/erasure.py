@@ -58,8 +58,11 @@ def _erase(context: ApplyContext, command: Erase) -> None:
         return
     spec, caller = row.spec, caller_of(row.spec)
     # A call may have joined someone else's invocation, or carry the label of another customer.
-    is_child = caller is not None and caller == command.parent and label not in dict(spec.labels)
-    if not is_child and not is_selected(spec, selector, label):
+    callers = {caller}
+    if command.is_joined:
+        callers = {sink.caller for _, sink in context.store.attachers.scan(target)}
+    is_child = command.parent is not None and callers == {command.parent}
+    if not (is_child and label not in dict(spec.labels)) and not is_selected(spec, selector, label):
         return
     if caller is not None and caller != command.parent:
         # This arrives before the failure, so a selected caller never gets to handle that.
@@ -67,6 +70,8 @@ def _erase(context: ApplyContext, command: Erase) -> None:
     if not isinstance(row, Scheduled | Inboxed):
         for child in lifecycle.children(context, target, row.progress):
             context.send(child, Erase(child, selector, label, target))
+        for run in lifecycle.joined_runs(context, target):
+            context.send(run, Erase(run, selector, label, target, is_joined=True))
     lifecycle.kill(context, target, ERASED)
     lifecycle.purge(context, target)
     drop_streams(context, target)

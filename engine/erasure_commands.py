@@ -9,13 +9,15 @@ class Erase(msgspec.Struct, frozen=True, array_like=True, tag=61, gc=False):
     """Kills and deletes an invocation if it matches ``selector``, or if ``parent`` has called it.
 
     ``selector`` is a hash of a label or an object, so the erased value isn't in the record.
-    ``label`` is the label's name, or empty for an object.
+    ``label`` is the label's name, or empty for an object. ``is_joined``: ``parent`` has
+    joined a gathered run, which is erased only if it has no other callers.
     """
 
     id: InvocationId
     selector: bytes
     label: str
     parent: InvocationId | None = None
+    is_joined: bool = False
 
 
 class EraseState(msgspec.Struct, frozen=True, array_like=True, tag=62, gc=False):

@@ -238,7 +238,7 @@ def kill(context: ApplyContext, target: InvocationId, ending: Failure = KILLED) 
             if row.progress.pin is not None:
                 for child in () if ending is ERASED else children(context, target, row.progress):
                     context.send(child, Kill(child))
-                for run in _joined_runs(context, target):
+                for run in joined_runs(context, target):
                     context.send(run, LeaveRun(run, target, 0))
             # The attempt must be aborted before the next invocation with this key starts.
             context.actions.append(AbortAttempt(target, row.progress.steps, lock_of(row.spec)))
@@ -447,7 +447,7 @@ def _refusal_for(row: Completed | None) -> OperatorResult:
     return OperatorResult.NOT_FOUND if row is None else OperatorResult.COMPLETED
 
 
-def _joined_runs(context: ApplyContext, target: InvocationId) -> list[InvocationId]:
+def joined_runs(context: ApplyContext, target: InvocationId) -> list[InvocationId]:
     """Returns the gathered runs that have calls of an invocation."""
     found = context.store.notifications.scan(target)
     return [run for suffix, _ in found if (run := run_of_suffix(suffix)) is not None]

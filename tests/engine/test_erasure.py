@@ -3,6 +3,7 @@
 import pytest
 from tests.engine.engine_harness import EngineHarness, replayed
 from tests.engine.entries import DAY_MS, SERVICE, call, output, resolve_promise, send, set_state
+from tests.engine.test_gathering import BATCH, join, joining
 from tests.engine.test_hooks import calls, hook, with_hooks
 
 from perdure.core.ids import InvocationId
@@ -131,6 +132,20 @@ def test_labelled_caller_is_erased_before_it_sees_the_failure() -> None:
     assert harness.row(parent) is None
     assert not has_secret(harness)
     assert not calls(harness)
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_batch_is_erased_only_with_its_last_caller(is_shared: bool) -> None:
+    harness = with_hooks(all=hook(*EVENTS, include=("input",)))
+    parent, run = start(harness, "c1"), harness.new_id()
+    harness.effects(parent, joining(call(2, run, SERVICE, b'"%s"' % SECRET), BATCH))
+    if is_shared:
+        join(harness, b"1", BATCH)
+    erase(harness, parent)
+    assert (harness.row(run) is not None) is is_shared
+    assert not calls(harness)
+    harness.advance(BATCH.wait_ms)  # until a batch starts, its journal has the first call's input
+    assert not has_secret(harness)
 
 
 def test_workflow_takes_its_state_promises_and_other_calls_along() -> None:
