@@ -56,12 +56,16 @@ def choose_version(accept: str) -> int:
 
 
 def _service(service: ServiceLike, version: int) -> dict[str, Any]:
-    found = {
+    found: dict[str, Any] = {
         "name": service.service_name,
         "ty": service.service_kind,
         "handlers": [_handler(handler, version) for handler in service.handlers.values()],
     }
     options = _options(service.service_options, service.documentation, version)
+    if (retention := options.get("idempotencyRetention")) is not None:
+        for each in found["handlers"]:
+            if each.get("ty") == "WORKFLOW":  # the manifest has no such field for services
+                each.setdefault("workflowCompletionRetention", retention)
     if version >= 2 and (keys := _eager_state_keys(service)) is not None:
         declared = {_EAGER_STATE: msgspec.json.encode(keys).decode()}
         options["metadata"] = {**options.get("metadata", {}), **declared}

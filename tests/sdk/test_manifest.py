@@ -4,8 +4,9 @@ from datetime import timedelta
 from typing import Any
 
 import msgspec
+import pytest
 
-from perdure import Object, Retry, Service, handler
+from perdure import Object, Retry, Service, Workflow, handler
 from perdure.sdk.serving.manifest import make_manifest
 
 
@@ -49,6 +50,20 @@ def test_options_that_the_version_has() -> None:
     assert (cart["idempotencyRetention"], cart["retryPolicyMaxAttempts"]) == (3_600_000, 3)
     assert (cart["handlers"][0]["ty"], cart["handlers"][0]["ingressPrivate"]) == ("SHARED", True)
     assert set(describe(Cart, version=1)) == {"name", "ty", "handlers"}
+
+
+@pytest.mark.parametrize(("own", "expected_ms"), [(None, 60_000), (5, 5_000), (0, 0)])
+def test_run_inherits_the_retention_of_its_workflow(own: int | None, expected_ms: int) -> None:
+    class Review(Workflow, elsewhere=True, retention=60):
+        @handler(retention=own)
+        async def run(self) -> None: ...
+
+        @handler
+        async def approve(self) -> None: ...
+
+    handlers = {each["name"]: each for each in describe(Review)["handlers"]}
+    assert handlers["run"]["workflowCompletionRetention"] == expected_ms
+    assert "workflowCompletionRetention" not in handlers["approve"]
 
 
 def test_shared_pools_are_metadata() -> None:
