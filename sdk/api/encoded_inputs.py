@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from perdure.proto.input_values import HEADER, make_header, parse_json
+from perdure.sdk.api.input_templates import adapt_template
 from perdure.sdk.runtime.payloads import UNCHANGED, Payloads
 from perdure.sdk.serialization.json_text import join_items, split_items
 
@@ -68,7 +69,8 @@ def decode_input(invocation: "Invocation") -> bytes:
 def _find_pointers(handler: "Handler[..., Any]") -> tuple[str, ...]:
     """Returns the pointers in all templates among the options of a handler and its service."""
     options = msgspec.structs.replace(handler.options, schedule=None)
-    texts = _texts_in([options, handler.service.service_options])
+    texts = [adapt_template(text, handler.signature) for text in _texts_in(options)]
+    texts += _texts_in(handler.service.service_options)
     return tuple(sorted({pointer for text in texts for pointer in _POINTER.findall(text)}))
 
 

@@ -9,6 +9,7 @@ from perdure.sdk.api import inputs, schedules, unique
 from perdure.sdk.api.gathering import gather_metadata
 from perdure.sdk.api.handler_options import Options
 from perdure.sdk.api.handlers import Handler, Object, ServiceLike
+from perdure.sdk.api.input_templates import adapt_template
 from perdure.sdk.api.labels import option_metadata
 from perdure.sdk.api.mappings import MappingField
 from perdure.sdk.api.pools import pool_metadata
@@ -98,9 +99,6 @@ def _handler(handler: Handler[..., Any], version: int) -> dict[str, Any]:
     options = _options(handler.options, documentation, version)
     if version >= 2:
         options["metadata"] = {**options.get("metadata", {}), **_declared(handler)}
-    if handler.options.pools and version >= 2:
-        declared = pool_metadata(handler.options.pools)
-        options["metadata"] = {**options.get("metadata", {}), **declared}
     if handler.kind == "WORKFLOW" and "idempotencyRetention" in options:
         options["workflowCompletionRetention"] = options.pop("idempotencyRetention")
     return found | options
@@ -109,8 +107,6 @@ def _handler(handler: Handler[..., Any], version: int) -> dict[str, Any]:
 def _declared(handler: Handler[..., Any]) -> dict[str, str]:
     """Returns the metadata by which the server knows options of its own."""
     found = {inputs.METADATA: inputs.declared_by(handler)}
-    if handler.options.schedule is not None:
-        found[schedules.METADATA] = schedules.schedule_text(handler.options.schedule)
     if handler.options.gather is not None:
         found |= gather_metadata(handler.options.gather)
     if handler.options.unique is not None:
@@ -118,6 +114,11 @@ def _declared(handler: Handler[..., Any]) -> dict[str, str]:
     if handler.options.sticky:
         found[_STICKY] = "true"
     found |= option_metadata(handler.options.labels, handler.options.deadline)
+    if handler.options.pools:
+        found |= pool_metadata(handler.options.pools)
+    found = {name: adapt_template(text, handler.signature) for name, text in found.items()}
+    if handler.options.schedule is not None:  # its input is data, not a template
+        found[schedules.METADATA] = schedules.schedule_text(handler.options.schedule)
     return found
 
 

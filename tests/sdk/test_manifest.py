@@ -78,6 +78,6 @@ def test_shared_pools_are_metadata() -> None:
     declared = [each["metadata"] for each in describe(service)["handlers"]]
     assert all(each.pop("perdure.input") for each in declared)
     assert declared == [
-        {"perdure.pool": "@model/{input:/tenant}"},
+        {"perdure.pool": "@model/{input:}"},
         {"perdure.pool": "@model @all/{service}", "team": "a"},
     ]
