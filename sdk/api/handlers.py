@@ -539,7 +539,7 @@ class Workflow(Object):
             async def approve(self) -> None:
                 await self.approved.resolve(True)
 
-    ``Signup("ada").run`` starts it, or returns the result that it had.
+    ``Signup("ada").run`` starts it. A second call raises ``TerminalError`` with code 409.
     """
 
     service_kind = WORKFLOW

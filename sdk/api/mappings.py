@@ -3,7 +3,13 @@
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
-from perdure.sdk.api.states import decode_state, encode_state, read_state, states_of
+from perdure.sdk.api.states import (
+    advise_on_writing,
+    decode_state,
+    encode_state,
+    read_state,
+    states_of,
+)
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.invocation import Invocation
@@ -69,7 +75,8 @@ class Entries(Generic[T]):
     def _check_writable(self) -> None:
         self._invocation.check_open()
         if not self._is_writable:
-            raise TypeError("a shared handler may only read: remove shared=True")
+            advice = advise_on_writing(self._invocation)
+            raise TypeError(f"a shared handler may only read: {advice}")
 
 
 class MappingField(Generic[T]):

@@ -230,16 +230,16 @@ class States:
                 self._send(field, content)
             else:
                 _log.warning(
-                    "the shared handler %s changes %s.%s, which isn't kept: remove shared=True, or "
-                    "change a copy",
+                    "the shared handler %s changes %s.%s, which isn't kept: %s, or change a copy",
                     *(self.invocation.handler.name, field.owner, field.name),
+                    advise_on_writing(self.invocation),
                 )
 
     def _check_writable(self, field: StateField[Any]) -> None:
         if not self.is_writable:
             raise TypeError(
                 f"{field.owner}.{field.name} is written by a shared handler, which may only read "
-                f"({find_user_code()}): remove shared=True"
+                f"({find_user_code()}): {advise_on_writing(self.invocation)}"
             )
 
 
@@ -343,3 +343,10 @@ def states_of(instance: "Object", name: str) -> States | StatesOfStep:
             "returns it, and call that"
         )
     return instance._states
+
+
+def advise_on_writing(invocation: Invocation) -> str:
+    """Returns the advice for a shared handler that writes state."""
+    if invocation.handler.service.service_kind == "WORKFLOW":
+        return "pass the value to the workflow's `run` with a promise"
+    return "remove shared=True"
