@@ -5,7 +5,7 @@ import re
 
 import pytest
 from tests.ui.conftest import Visitor
-from tests.ui.orders import BAD_CARD
+from tests.ui.orders import BAD_CARD, GOOD_CARD
 from tests.ui.running_shop import RunningShop
 
 pytestmark = pytest.mark.slow
@@ -287,6 +287,24 @@ def test_completed_invocation_runs_again_from_a_step(
     page.get_by_role("dialog").get_by_role("button", name="Run again").click()
     page.get_by_role("link", name=re.compile("open")).click()
     page.get_by_role("heading", level=1).filter(has_text="Succeeded after").wait_for()
+
+
+def test_page_follows_the_rerun_of_a_workflow(visitor: Visitor, running: RunningShop) -> None:
+    items = [{"name": "rerun", "count": 1, "cents": 200_000}]
+    order = {"customer": "anna@example.com", "items": items, "card": GOOD_CARD, "note": ""}
+    page = visitor.open(f"invocations/{running.shop.send('Checkout/9100/run/send', order)}")
+    page.get_by_text("Promise approved").first.wait_for()
+    running.shop.call("Checkout/9100/approve")
+    page.get_by_role("heading", level=1).filter(has_text="Succeeded after").wait_for()
+    charge = page.get_by_role("button", name="Payments/charge")
+    charge.wait_for()
+    page.get_by_role("button", name="Stock/rerun/reserve").click()
+    page.get_by_role("button", name="Run again from here").click()
+    page.get_by_role("dialog").get_by_role("button", name="Run again").click()
+    page.get_by_text("a rerun", exact=True).wait_for()
+    charge.wait_for(state="detached")  # the new run waits for another approval
+    assert not [url for url in page.evaluate("asked") if url.endswith("invocations/lookup")]
+    running.shop.call("Checkout/9100/approve")
 
 
 def test_columns_are_added_and_remembered(visitor: Visitor, running: RunningShop) -> None:

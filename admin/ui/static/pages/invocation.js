@@ -16,7 +16,7 @@ import { address } from "../parts/place.js";
 import { awakeable, promise, Resolve } from "../parts/resolve.js";
 import { linksFor } from "../parts/session.js";
 import { Headline } from "../parts/sentence.js";
-import { NEWEST, Steps, useTimes } from "../parts/steps.js";
+import { NEWEST, runKey, Steps, useTimes } from "../parts/steps.js";
 import { Spent } from "../parts/time-spent.js";
 
 const Streams = lazy(() => import("../parts/stream.js"), "Streams");
@@ -53,7 +53,7 @@ export default function Invocation({ parts }) {
       <div class="column-main">
         <${Chain} why=${why.value} id=${id} onDone=${reload} />
         <${Streams} id=${id} isOver=${isOver} />
-        <${Steps} invocation=${found} times=${times} canRestart=${why.value?.actions.includes("purge-journal")} />
+        <${Steps} key=${runKey(found)} invocation=${found} times=${times} canRestart=${why.value?.actions.includes("purge-journal")} />
       </div>
       <${Facts} of=${found} times=${times} />
     </div>

@@ -15,7 +15,9 @@ export function Callers({ of: { id, invoked_by: source, invoked_by_id: caller, i
     /** @param {string} next */
     async function follow(next) {
       const further = [];
-      for (let wanted = next; wanted && further.length < CALLERS_MAX; ) {
+      const seen = new Set([id]); // a workflow's rerun has its own id as its source
+      for (let wanted = next; wanted && !seen.has(wanted) && further.length < CALLERS_MAX; ) {
+        seen.add(wanted);
         const { invocations: [each] } = await send("POST", "perdure/invocations/lookup", { ids: [wanted] }, abort.signal);
         if (!each) break; // removed meanwhile
         if (each.id !== next) further.push(each);
@@ -26,6 +28,7 @@ export function Callers({ of: { id, invoked_by: source, invoked_by_id: caller, i
     if (caller) follow(caller).catch(() => {}); // the page says itself that the node is silent
     return () => abort.abort();
   }, [id, caller]);
+  if (caller === id) return "a rerun";
   if (!caller) return source === "ingress" ? "a client" : source;
   const all = [{ id: caller, target: target ?? caller }, ...(found.id === id ? found.further : [])];
   return all.map((each, index) => html`${index > 0 && html`<span class="muted">, which was called by </span>`}<a href=${address(["invocations", each.id])}>${each.target}</a>`);

@@ -36,6 +36,10 @@ const ATTEMPTS = "attempts";
  *   phases: Phase[], within: string, open: string, canRestart: boolean }} Timeline
  *   `within`: the open steps of callers, as the address has them, such as "4.". `open`: the open row. */
 
+/** The key for `Steps`. A new run replaces the journal under the same id, so loaded entries must be dropped.
+ * @param {any} invocation */
+export const runKey = ({ id, run_number: run }) => `${id} ${run ?? 1}`;
+
 /** The end of a timeline. While it grows, it moves on by a hundredth at a time, so that little is drawn.
  * @param {any} invocation @returns {number} */
 function useEnd({ created_at: created, completed_at: completed, saved_at: saved }) {
@@ -225,7 +229,7 @@ export function useTimes(invocation) {
 function Called({ id, within }) {
   const data = useData(path`perdure/invocations/${id}` + `?last=${NEWEST}`, { every: POLL_MS, topics: `invocation:${id}` });
   const times = useTimes(data.value);
-  if (data.value) return html`<${Steps} key=${id} invocation=${data.value} times=${times} within=${within} />`;
+  if (data.value) return html`<${Steps} key=${runKey(data.value)} invocation=${data.value} times=${times} within=${within} />`;
   const isGone = data.error instanceof ApiError && data.error.status === 404;
   return isGone ? html`<p class="muted">The called invocation is not stored any more.</p>` : html`<${Missing} data=${data} what="the called invocation" />`;
 }
