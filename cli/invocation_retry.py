@@ -39,9 +39,7 @@ def retry(
     **target: str | None,
 ) -> None:
     """Start failed invocations again on the latest code. None is retried twice."""
-    query = filters(target["service"], target["handler"], target["key"], (), label)
-    if status:
-        query["result"] = ",".join(status)
+    query = filters(target["service"], target["handler"], target["key"], status, label)
     if since is not None:
         query["created_after"] = _time_before(since)
     if bool(ids) == bool(query):

@@ -26,6 +26,8 @@ STATUSES = (
     "inboxed",
     "invoked",
 )
+# How a completed invocation has ended. The admin API has a separate filter for these.
+OUTCOMES = ("succeeded", "failed", "cancelled", "killed")
 _UNFINISHED = ("scheduled", "inboxed", "invoked", "suspended", "paused")
 # The statuses that a command can change. They are the default for --status.
 ELIGIBLE = {
@@ -144,7 +146,12 @@ def filters(
     """
     given = {"service": service, "handler": handler, "key": key, "label": ",".join(label) or None}
     query = {name: value for name, value in given.items() if value is not None}
-    return {**query, "status": ",".join(status)} if status else query
+    if not status:
+        return query
+    outcomes = [each for each in status if each in OUTCOMES]
+    if outcomes and len(outcomes) < len(status):
+        raise click.UsageError(f"--status {outcomes[0]} can only be combined with other outcomes")
+    return {**query, "result" if outcomes else "status": ",".join(status)}
 
 
 def make_selection(

@@ -9,6 +9,7 @@ from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.errors import AdminApiError
 from perdure.cli.invocation_retry import retry
 from perdure.cli.invocation_selection import (
+    OUTCOMES,
     PENDING,
     STATUSES,
     Selection,
@@ -85,9 +86,9 @@ class SelectionOptions(TypedDict):
 @click.option("--key", metavar="KEY", help="Only invocations of the object with this key.")
 @click.option(
     "--status",
-    type=click.Choice(STATUSES, case_sensitive=False),
+    type=click.Choice((*STATUSES, *OUTCOMES), case_sensitive=False),
     multiple=True,
-    help="Only invocations with this status. May be repeated.",
+    help="Only invocations with this status or outcome. May be repeated.",
 )
 @label_option
 @click.option(

@@ -339,6 +339,15 @@ def test_retry_starts_a_failed_invocation_once(shop: Shop) -> None:
     assert shop.type("invocations", "retry", "--since", "soon").code == exit_codes.USAGE
 
 
+def test_list_filters_by_outcome(shop: Shop) -> None:
+    failed = shop.send("/Greeter/refuse")
+    shop.wait_status(failed, "completed")
+    words = ("invocations", "list", "--json", "--status")
+    assert failed in [row["id"] for row in shop.type(*words, "failed").json["invocations"]]
+    assert failed not in [row["id"] for row in shop.type(*words, "succeeded").json["invocations"]]
+    assert shop.type(*words, "failed", "--status", "paused").code == exit_codes.USAGE
+
+
 def test_watch_prints_changes_until_end(shop: Shop) -> None:
     words = ("--json", "--interval", "0.05")
     selling = shop.send("/Greeter/sell", "watched")
