@@ -29,7 +29,7 @@ async def retry(context: Context, target: InvocationId, deployment: str) -> Invo
     if row is not None and row.is_success:
         return "it has succeeded"
     if row is not None and row.rerun_as is None and await _has_failed_caller(context, row):
-        return "its caller has failed too, and calls it again when it is retried"
+        return "its caller has failed too, or has already been rerun"
     fresh = await rerun(context, target, 0, deployment, is_retry=True)
     return "it has been retried before" if fresh is None else fresh
 

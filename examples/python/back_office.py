@@ -1,11 +1,11 @@
 """An editor's back office for episodes.py. Start that first, with the same PAYLOAD_KEY.
 
-    python back_office.py submit ep-1 --customer c1 --show news --title Monday --video monday.mp4
-    python back_office.py list --show news --stage approval
-    python back_office.py rerun ep-1 write_notes    # keeps the encodings and the subtitles
-    python back_office.py approve ep-1              # or: reject ep-1
-    python back_office.py retry                     # the failures of the last 24 hours
-    python back_office.py erase c1
+python back_office.py submit ep-1 --customer c1 --show news --title Monday --video monday.mp4
+python back_office.py list --show news --stage approval
+python back_office.py rerun ep-1 write_notes    # keeps the encodings and the subtitles
+python back_office.py approve ep-1              # or: reject ep-1
+python back_office.py retry                     # the failures of the last 24 hours
+python back_office.py erase c1
 """
 
 from datetime import timedelta
