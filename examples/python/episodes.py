@@ -3,7 +3,7 @@
 Each episode is encoded and transcribed, gets show notes, and then waits for an editor's approval.
 Labels record its customer, show and stage, so there is no database. Payloads are encrypted:
 
-    pip install 'perdure[encryption]'
+    pip install '.[encryption]'
     export PAYLOAD_KEY=$(openssl rand -base64 32)
     perdure up examples/python/episodes.py
 
