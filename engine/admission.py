@@ -195,14 +195,14 @@ def run_first_session(
     run_session(context, target, Invoked(spec, progress, context.lsn), before)
 
 
-def add_early_signal(
+def add_early_notification(
     context: ApplyContext,
     target: InvocationId,
     row: Scheduled | Inboxed,
     entry: tuple[int, bytes],
     key: tuple[bytes, bool],
 ) -> None:
-    """Adds a signal to the entries with which the invocation will start.
+    """Adds a signal or a result to the entries with which the invocation will start.
 
     ``entry`` and ``key`` are those of ``JournalWriter.notify``.
     """

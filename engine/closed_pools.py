@@ -20,6 +20,7 @@ class ClosedPool(NamedTuple):
     pool: str
     pattern: str
     next_at_ms: int
+    is_held: bool = False
 
 
 def find_closed(
@@ -31,7 +32,8 @@ def find_closed(
         name = "/".join(parts[:length])
         found, row = find_rule(rules, name), row_of(name.encode())
         if row is not None and row.held_until_ms:
-            return ClosedPool(name, found[0] if found is not None else "", row.held_until_ms)
+            pattern = found[0] if found is not None else ""
+            return ClosedPool(name, pattern, row.held_until_ms, is_held=True)
         if found is None or row is None:
             continue
         pattern, rule = found

@@ -1,8 +1,10 @@
 """Applies results that arrive later: completions, signals, timers, and requests for results."""
 
+from typing import TypeGuard
+
 from perdure.core.ids import InvocationId
 from perdure.engine import notifications
-from perdure.engine.admission import add_attacher, add_early_signal
+from perdure.engine.admission import add_attacher, add_early_notification
 from perdure.engine.apply_context import ApplyContext, timers_of
 from perdure.engine.apply_version import EARLY_SIGNALS
 from perdure.engine.commands import Attach, Complete, Signal
@@ -18,13 +20,10 @@ from perdure.engine.tables.invocations import (
     Completed,
     Failure,
     Inboxed,
-    Invoked,
-    Paused,
-    Queued,
+    Invocation,
     Scheduled,
     SinkType,
     Started,
-    Suspended,
 )
 from perdure.engine.tables.journal import (
     completion_suffix,
@@ -48,8 +47,8 @@ def complete(context: ApplyContext, command: Complete) -> None:
     if sink.type == SinkType.SUBSCRIPTION:
         end_sample(context, sink)
         return
-    row = find_started(context, sink.caller)
-    if row is None or row.spec.accepted_lsn != sink.accepted_lsn:
+    row = _find_caller(context, sink.caller, sink.accepted_lsn)
+    if row is None:
         return
     entry = (sink.type, command.payload)
     key = (completion_suffix(sink.completion_id), command.failed)
@@ -58,7 +57,7 @@ def complete(context: ApplyContext, command: Complete) -> None:
         and context.store.notifications.get(sink.caller, key[0]) is not None
     ):
         return  # after a loss, calls may run twice; only the first result counts
-    deliver_notification(context, sink.caller, row, entry, key)
+    _notify(context, sink.caller, row, entry, key)
     if sink.type == MessageType.CALL_INVOCATION_ID_COMPLETION:  # only gathered calls wait for it
         note_run(context, command)
 
@@ -78,10 +77,7 @@ def signal(context: ApplyContext, command: Signal) -> None:
     )
     entry = (int(MessageType.SIGNAL_NOTIFICATION), command.payload)
     key = (suffix, command.failed)
-    if not isinstance(row, Scheduled | Inboxed):
-        deliver_notification(context, command.id, row, entry, key)
-    elif context.store.apply_version >= EARLY_SIGNALS:
-        add_early_signal(context, command.id, row, entry, key)
+    _notify(context, command.id, row, entry, key)
 
 
 def attach(context: ApplyContext, command: Attach) -> None:
@@ -131,17 +127,38 @@ def fire_timers(context: ApplyContext, keys: list[bytes]) -> None:
                 expire(context, target, kind, accepted_lsn)
 
 
-def find_started(context: ApplyContext, target: InvocationId) -> Started | None:
-    """Returns the invocation if it can receive notifications, else None."""
-    row = context.store.invocations.get(target)
-    return row if isinstance(row, Invoked | Suspended | Paused | Queued) else None
+def awaits_results(row: Invocation | None) -> TypeGuard[Started | Inboxed]:
+    """Returns whether an invocation can be waiting for results.
+
+    A rerun waits for those of its retained commands even before it has its lock or its places.
+    """
+    return isinstance(row, Started) or (isinstance(row, Inboxed) and row.spec.run is not None)
 
 
 def _wake(
     context: ApplyContext, target: InvocationId, completion_id: int, accepted_lsn: int
 ) -> None:
-    row = find_started(context, target)
-    if row is None or row.spec.accepted_lsn != accepted_lsn:
-        return
-    entry = (int(MessageType.SLEEP_COMPLETION), notifications.void(completion_id))
-    deliver_notification(context, target, row, entry, (completion_suffix(completion_id), False))
+    if (row := _find_caller(context, target, accepted_lsn)) is not None:
+        entry = (int(MessageType.SLEEP_COMPLETION), notifications.void(completion_id))
+        _notify(context, target, row, entry, (completion_suffix(completion_id), False))
+
+
+def _find_caller(
+    context: ApplyContext, target: InvocationId, accepted_lsn: int
+) -> Started | Inboxed | None:
+    """Returns the run that a result is for, unless it has ended."""
+    row = context.store.invocations.get(target)
+    return row if awaits_results(row) and row.spec.accepted_lsn == accepted_lsn else None
+
+
+def _notify(
+    context: ApplyContext,
+    target: InvocationId,
+    row: Started | Scheduled | Inboxed,
+    entry: tuple[int, bytes],
+    key: tuple[bytes, bool],
+) -> None:
+    if not isinstance(row, Scheduled | Inboxed):
+        deliver_notification(context, target, row, entry, key)
+    elif context.store.apply_version >= EARLY_SIGNALS:
+        add_early_notification(context, target, row, entry, key)

@@ -28,6 +28,7 @@ from perdure.engine.admission import ALREADY_INVOKED, add_attacher
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.command_effects import attach_target, make_child
 from perdure.engine.commands import (
+    Attach,
     Complete,
     DataLoss,
     Invoke,
@@ -36,8 +37,8 @@ from perdure.engine.commands import (
     RequestResults,
     SkipMessages,
 )
-from perdure.engine.completions import find_started
-from perdure.engine.gathered_callers import run_of_call
+from perdure.engine.completions import awaits_results
+from perdure.engine.gathered_callers import reported_callee, run_of_call
 from perdure.engine.lifecycle import encode_completion
 from perdure.engine.schedules import request_run_results
 from perdure.engine.sources import forget_samples
@@ -170,14 +171,12 @@ def request_results(context: ApplyContext, command: RequestResults) -> None:
             context.store.sequences.delete(result_request_key(partition))
 
 
-def _requests_of(context: ApplyContext, caller: InvocationId) -> Iterable[RequestResult]:
+def _requests_of(context: ApplyContext, caller: InvocationId) -> Iterable[RequestResult | Attach]:
     """Returns requests for all results that an invocation or a schedule waits for."""
     if is_schedule_address(caller):
         return request_run_results(context, caller)
-    row = find_started(context, caller)
-    if row is None:
-        return ()
-    return _missing_results(context, caller, row.spec, row.progress.journal_length)
+    row = context.store.invocations.get(caller)
+    return _missing_results(context, caller, row.spec) if awaits_results(row) else ()
 
 
 def answer_result_request(context: ApplyContext, command: RequestResult) -> None:
@@ -224,8 +223,8 @@ def _is_run_of_another(spec: Spec, sink: CallerSink) -> bool:
 
 
 def _missing_results(
-    context: ApplyContext, caller: InvocationId, spec: Spec, length: int
-) -> Iterator[RequestResult]:
+    context: ApplyContext, caller: InvocationId, spec: Spec
+) -> Iterator[RequestResult | Attach]:
     """Yields requests for all results that the invocation waits for."""
     for _, entry in context.store.journal.scan(caller):
         for request in (
@@ -240,16 +239,16 @@ def _missing_results(
 
 def _result_request(
     context: ApplyContext, caller: InvocationId, spec: Spec, entry: Entry
-) -> RequestResult | None:
+) -> RequestResult | Attach | None:
     match entry.type:
-        case MessageType.CALL_COMMAND if entry.call is None:
-            return None  # copied by a restart, together with its result
         case MessageType.CALL_COMMAND:
             call = pb.CallCommandMessage.FromString(entry.payload)
             sink = _sink(caller, spec, call.result_completion_id, MessageType.CALL_COMPLETION)
-            assert entry.call is not None
-            child = make_child(caller, spec, entry.call, call, sink, 0)
             id_completion = call.invocation_id_notification_idx
+            if entry.call is None:  # an earlier run made the call, and this one has attached to it
+                callee = reported_callee(context.store, caller, id_completion)
+                return None if callee is None else Attach(callee, sink, True)
+            child = make_child(caller, spec, entry.call, call, sink, 0)
             run = run_of_call(context.store, caller, entry.call, id_completion) or child.id
             # If this partition has lost records, the call may have ended and been deleted since.
             # Then it must not run again.

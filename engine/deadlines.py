@@ -8,6 +8,7 @@ from perdure.core.ids import InvocationId
 from perdure.engine.admission import first_progress
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.endings import DEADLINE_EXCEEDED
+from perdure.engine.gathering import join_inputs
 from perdure.engine.lifecycle import deliver_cancel, finish, withdraw
 from perdure.engine.pools import leave_queue
 from perdure.engine.tables.invocations import (
@@ -30,6 +31,7 @@ def on_deadline(context: ApplyContext, target: InvocationId) -> None:
         case None | Completed():
             return
         case Scheduled() | Inboxed():
+            join_inputs(context, target)  # a retry of an expired batch needs all of them
             withdraw(context, target, row)
             progress = first_progress(row.spec, row.has_attachers, context.now_ms)
         case Paused() | Queued() if not has_begun(context.store, target, row):

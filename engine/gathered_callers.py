@@ -7,6 +7,7 @@ ends it.
 
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.apply_context import ApplyContext
+from perdure.engine.apply_version import RUNS
 from perdure.engine.commands import Complete, LeaveRun
 from perdure.engine.endings import CANCELED
 from perdure.engine.gathering import take_out
@@ -44,8 +45,13 @@ def run_of_call(
 
     ``id_completion``: the completion with the id.
     """
-    if info.gather is None:
-        return info.child
+    return info.child if info.gather is None else reported_callee(store, caller, id_completion)
+
+
+def reported_callee(
+    store: PartitionStore, caller: InvocationId, id_completion: int
+) -> InvocationId | None:
+    """Returns the invocation id in a completion, or None if that hasn't arrived."""
     known = store.notifications.get(caller, completion_suffix(id_completion))
     if known is None:
         return None
@@ -68,8 +74,11 @@ def leave_run(context: ApplyContext, command: LeaveRun) -> None:
         if sink.type != MessageType.ATTACH_INVOCATION_COMPLETION
     }
     own = {suffix: sink for suffix, sink in calls.items() if sink.caller == command.caller}
-    awaited = {suffix: sink for suffix, sink in own.items() if sink.type == _CALL}
     is_killed = not command.cancel_count
+    if own and not is_killed and store.apply_version >= RUNS:  # earlier runs cancel nothing
+        latest = max(sink.accepted_lsn for sink in own.values())
+        own = {suffix: sink for suffix, sink in own.items() if sink.accepted_lsn == latest}
+    awaited = {suffix: sink for suffix, sink in own.items() if sink.type == _CALL}
     leaving = own if is_killed else awaited or own
     if not leaving or (not is_killed and command.cancel_count < len(leaving)):
         return

@@ -14,7 +14,7 @@ from perdure.engine import notifications
 from perdure.engine.actions import Accepted, Existing, Refused, RunGathered
 from perdure.engine.admission import accept, add_attacher, describe_existing, start_or_queue
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.apply_version import LABELS
+from perdure.engine.apply_version import LABELS, RUNS
 from perdure.engine.commands import Complete, Invoke
 from perdure.engine.journal_writer import relabel
 from perdure.engine.tables.gathering import Gather, GatheredInput, OpenGroup
@@ -50,15 +50,24 @@ def start_gathered(context: ApplyContext, run: InvocationId, row: Scheduled) -> 
     group = store.gathering.get(row.group)
     invariant(group is not None and group.run == run, "a run has its group until it starts", id=run)
     assert group is not None
-    inputs = [row.value for _, row in store.gathered.scan(run)]
-    if inputs:  # an empty list adds nothing
-        body = b"[" + b",".join(filter(None, inputs)) + b"]"
-        _put_input(context, run, _input_of(context, run), body)
+    join_inputs(context, run)
     forget_group(context, run, row)
     context.actions.append(RunGathered(row.spec.target, group.count))
     due_ms = min(row.spec.execute_at_ms, context.now_ms)  # a full batch starts early
     spec = msgspec.structs.replace(row.spec, execute_at_ms=due_ms)
     start_or_queue(context, run, spec, row.has_attachers, Status.SCHEDULED)
+
+
+def join_inputs(context: ApplyContext, run: InvocationId) -> None:
+    """Makes the array of all its calls' inputs the input of a batch. Other runs keep theirs."""
+    inputs = [row.value for _, row in context.store.gathered.scan(run)]
+    if inputs:
+        entry = context.store.journal.get(run, index_suffix(0))
+        assert entry is not None
+        message = pb.InputCommandMessage.FromString(entry.payload)
+        # An empty list adds nothing.
+        message.value.content = b"[" + b",".join(filter(None, inputs)) + b"]"
+        _put_entry(context, run, message.SerializeToString())
 
 
 def forget_group(context: ApplyContext, run: InvocationId, row: Scheduled) -> None:
@@ -186,6 +195,8 @@ def add_caller(context: ApplyContext, run: InvocationId, sink: CallerSink | None
         add_attacher(context, run, row, sink)
     elif sink.type == SinkType.SUBSCRIPTION:
         context.send(sink.caller, Complete(sink, b"", False))
+    elif context.store.apply_version >= RUNS:  # the row may be from the caller's previous run
+        context.store.attachers.put(run, suffix, sink)
     return suffix
 
 
@@ -220,19 +231,6 @@ def _start_now(context: ApplyContext, group: OpenGroup) -> None:
     key = timer_key(row.spec.execute_at_ms, TimerKind.START, group.run, 0)
     context.store.timers.delete(key)
     start_gathered(context, group.run, row)
-
-
-def _input_of(context: ApplyContext, run: InvocationId) -> pb.InputCommandMessage:
-    entry = context.store.journal.get(run, index_suffix(0))
-    assert entry is not None
-    return pb.InputCommandMessage.FromString(entry.payload)
-
-
-def _put_input(
-    context: ApplyContext, run: InvocationId, message: pb.InputCommandMessage, body: bytes
-) -> None:
-    message.value.content = body
-    _put_entry(context, run, message.SerializeToString())
 
 
 def _put_entry(context: ApplyContext, run: InvocationId, payload: bytes) -> None:

@@ -15,8 +15,8 @@ from perdure.core.limits import RESULT_REQUESTS_PER_RECORD_MAX, RESULT_REQUESTS_
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import Outcome
 from perdure.engine.commands import RequestResults
+from perdure.engine.completions import awaits_results
 from perdure.engine.data_loss_recovery import partitions_to_query
-from perdure.engine.tables.invocations import Started
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.schedules import schedule_address, split_schedule_key
 
@@ -60,7 +60,7 @@ class LostCallScan:
         if not found:
             self._step_schedules(b"")
             return
-        started = [key for key, row in found if isinstance(row, Started)]
+        started = [key for key, row in found if awaits_results(row)]
         if len(started) > RESULT_REQUESTS_PER_RECORD_MAX:
             started = started[:RESULT_REQUESTS_PER_RECORD_MAX]
             lower = table.after(started[-1])

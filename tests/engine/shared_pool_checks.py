@@ -56,8 +56,9 @@ def check_shared_pools(harness: EngineHarness) -> None:
                 names = path_of(member.queue.decode().partition("//")[0])
                 limits = [(limit_of(store.ruleset, name), usage[name]) for name in names]
                 has_room = all(limit is None or count < limit for limit, count in limits)
-                has_rate = any(row.arrival_us for row in map(store.pools.get, names) if row)
-                assert not has_room or has_rate, "waits although there is room"
+                rows = filter(None, map(store.pools.get, names))
+                waits_for_time = any(row.arrival_us or row.held_until_ms for row in rows)
+                assert not has_room or waits_for_time, "waits although there is room"
     counted = {key: (usage[key], waiting[key]) for key in {*usage, *waiting}}
     assert found == counted, (found, counted, known, members)
     assert known == members

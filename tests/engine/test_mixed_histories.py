@@ -1,0 +1,352 @@
+"""Random histories that combine all options of a call with everything that can happen to it.
+
+No invariant may fail, nothing may wait for a result that nobody will send, and no row may be left
+once everything has ended and expired.
+"""
+
+import random
+from collections.abc import Iterator
+
+import pytest
+from msgspec.structs import replace
+from tests.engine import entries as e
+from tests.engine.engine_harness import PIN, EngineHarness, check_indexes
+from tests.engine.shared_pool_checks import check_shared_pools
+from tests.engine.test_data_loss_recovery import LossyWorld
+from tests.engine.test_hooks import hook
+from tests.engine.test_runs import continuation
+from tests.engine.test_split import split
+
+from perdure.core.hashing import key_partition_key, workflow_invocation_id
+from perdure.core.ids import (
+    InvocationId,
+    make_invocation_id,
+    parse_invocation_id,
+    partition_key_of,
+    partition_of,
+)
+from perdure.engine.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.attempt_effects import (
+    BackOff,
+    Effect,
+    End,
+    Fail,
+    HoldBack,
+    PauseAttempt,
+    SetLabels,
+    Suspend,
+)
+from perdure.engine.commands import (
+    AdoptRules,
+    Cancel,
+    Command,
+    Effects,
+    Invoke,
+    Kill,
+    Pause,
+    PlannedRun,
+    Purge,
+    PurgeJournal,
+    PutSchedule,
+    RaiseApplyVersion,
+    RemoveSchedule,
+    Rerun,
+    Restart,
+    Resume,
+    StartRuns,
+)
+from perdure.engine.erasure import object_selector
+from perdure.engine.erasure_commands import Erase, EraseState
+from perdure.engine.notifications import CANCEL_SIGNAL, input_entry
+from perdure.engine.restart import completion_ids
+from perdure.engine.tables.futures import Combinator, Future
+from perdure.engine.tables.gathering import Gather
+from perdure.engine.tables.invocations import (
+    CallerSink,
+    Completed,
+    Failure,
+    Flow,
+    HandlerKind,
+    Invocation,
+    Invoked,
+    Source,
+    SourceKind,
+    filed_service,
+    object_of,
+)
+from perdure.engine.tables.journal import AttemptFailure, CallInfo, completion_suffix
+from perdure.engine.tables.keys import split_timer_key
+from perdure.engine.tables.labels import label_prefix
+from perdure.engine.tables.ruleset import Rule, hook_key, rule_key
+from perdure.engine.tables.schedules import Definition, Overlap, RunCause, Times, schedule_key
+from perdure.engine.tables.table_rows import TableId
+from perdure.engine.tables.timers import TimerKind
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType as T
+from perdure.proto.frames import is_command
+
+_ALL = 100_000
+_SCHEDULE = "nightly"
+_TARGETS = (e.SERVICE, e.SERVICE, e.exclusive("a"), e.workflow("w"), e.workflow_shared("w"))
+_SCOPES = ("", "", "acme")
+_RULES = (
+    (rule_key("*"), Rule(2, queue=3)),
+    (rule_key("@p"), Rule(2, rank=1, queue=3)),
+    (rule_key("@q"), Rule(rate=(1, 100), rank=2)),
+    (hook_key("ended"), hook("failed", "canceled", "killed", "paused", retention=(500, 500))),
+)
+_GATHERS = (
+    Gather(b"debounce", 200, 600, 0),
+    Gather(b"batch", 0, 600, 3),
+    *(Gather(b"unique", 0, 0, 0, on_conflict=mode) for mode in (1, 1, 2)),
+)
+_AWAITED = (T.CALL_COMMAND, T.ATTACH_INVOCATION_COMMAND, T.SLEEP_COMMAND)
+
+
+class History:
+    """Acts like clients, handlers, operators and the clock, with the ids that a node would use."""
+
+    def __init__(self, harness: EngineHarness, seed: int) -> None:
+        self.harness = harness
+        self.dice = random.Random(seed)
+        for partition in harness.partitions:
+            harness.propose(RaiseApplyVersion(APPLY_VERSION, VERSIONS[APPLY_VERSION]), partition)
+            harness.propose(AdoptRules(1, _RULES, ()), partition)
+        definition = Definition("S/h", b"", (), Times(every=("1h",)))
+        self._propose(key_partition_key(_SCHEDULE), PutSchedule(_SCHEDULE, definition))
+
+    def rows(self) -> dict[InvocationId, Invocation]:
+        tables = (each.store.invocations for each in self.harness.partitions)
+        return {InvocationId(id): row for table in tables for id, row in table.scan(b"", _ALL)}
+
+    def play(self, count: int, *, checks_waits: bool = True) -> None:
+        steps = (self._submit, self._schedule, self._attempt, self._operate, self._rerun)
+        for step in self.dice.choices((*steps, self._wait), (4, 1, 12, 3, 4, 2), k=count):
+            step()
+            if self.dice.random() < 0.5:  # otherwise messages are still in flight
+                self.harness.deliver_messages()
+                self.check(checks_waits=checks_waits)
+        self.harness.deliver_messages()
+
+    def check(self, *, checks_waits: bool) -> None:
+        harness, rows = self.harness, self.rows()
+        running = {id: row for id, row in rows.items() if not isinstance(row, Completed)}
+        holders = {}
+        for partition in harness.partitions:
+            check_indexes(partition.store)
+            for key, holder in partition.store.unique.scan(b"", _ALL):
+                holders |= dict.fromkeys(filter(None, (holder.run, holder.successor)), key)
+        assert holders == {id: row.spec.unique for id, row in running.items() if row.spec.unique}
+        if checks_waits:
+            check_shared_pools(harness)
+            expected = {*self._expected_results(running)}
+            for id, row in running.items():
+                for number in self._missing_results(id):
+                    assert (id, row.spec.accepted_lsn, number) in expected, harness.journal(id)
+
+    def finish(self) -> None:
+        """Ends everything, and checks that only rules and counters remain."""
+        harness = self.harness
+        self._propose(key_partition_key(_SCHEDULE), RemoveSchedule(_SCHEDULE, False))
+        while rows := self.rows():
+            for id in rows:
+                harness.operate(Kill, id)
+            harness.advance(e.DAY_MS)
+        harness.advance(e.DAY_MS)
+        for scope in _SCOPES:  # an object's state outlives its invocations
+            for target, key in ((e.exclusive("a"), "a"), (e.workflow("w"), "w")):
+                service = filed_service(target.service, Flow(scope))
+                self._propose(key_partition_key(scope or key), EraseState(service, key))
+        left = {TableId(key[0]) for each in harness.partitions for key in each.tables()}
+        assert left <= {TableId.META, TableId.BOOK, TableId.SEQUENCES}
+
+    def _missing_results(self, id: InvocationId) -> Iterator[int]:
+        known = self.harness.partition_for(id).store.notifications
+        for _, entry in self.harness.entries(id):
+            if entry.type in _AWAITED:
+                number = max(completion_ids(entry))
+                if known.get(id, completion_suffix(number)) is None:
+                    yield number
+
+    def _expected_results(self, running: dict[InvocationId, Invocation]) -> Iterator[object]:
+        """Yields the addresses to which a callee or a timer will send a result."""
+        for id, row in running.items():
+            attachers = self.harness.partition_for(id).store.attachers.scan(id)
+            sinks: list[CallerSink | None] = [row.spec.sink, *(sink for _, sink in attachers)]
+            for sink in sinks:
+                if sink is not None and sink.type != T.CALL_INVOCATION_ID_COMPLETION:
+                    yield sink.caller, sink.accepted_lsn, sink.completion_id
+        for partition in self.harness.partitions:
+            for key, lsn in partition.store.timers.scan(b"", _ALL):
+                _, kind, id, number = split_timer_key(key)
+                if kind == TimerKind.SLEEP:
+                    yield id, lsn, number
+
+    def _propose(self, partition_key: int, command: Command) -> None:
+        partition = partition_of(partition_key, self.harness.partition_count)
+        self.harness.propose(command, self.harness.partitions[partition])
+
+    def _choose(self, *kinds: type[Invocation]) -> tuple[InvocationId, Invocation] | None:
+        found = [each for each in self.rows().items() if not kinds or isinstance(each[1], kinds)]
+        return self.dice.choice(found) if found else None
+
+    def _call(self, *, may_gather: bool = True) -> Invoke:
+        dice, now_ms = self.dice, self.harness.now_ms
+        target, scope = dice.choice(_TARGETS), dice.choice(_SCOPES)
+        pools = dice.choice(((), (), (), ("@p/x",), ("@p/y", "@q")))
+        gather, place = None, scope or target.key or str(dice.random())
+        is_workflow = target.kind == HandlerKind.WORKFLOW_RUN
+        if not is_workflow and dice.random() < 0.6:
+            gather = dice.choice(_GATHERS if may_gather and not target.key else _GATHERS[2:])
+            group = gather.group + f"{target.text()}{scope}".encode()
+            gather = replace(gather, group=group, repeatable_ms=dice.choice((0, 1000)))
+            place = scope or target.key or group.hex()
+        is_repeated = gather is not None and gather.on_conflict and gather.repeatable_ms
+        uuid = dice.getrandbits(128)
+        if is_repeated:  # by an idempotency key
+            uuid = key_partition_key(target.text()) + dice.randrange(3)
+        id = make_invocation_id(key_partition_key(place), uuid)
+        may_wait = gather is None or gather.on_conflict
+        return Invoke(
+            workflow_invocation_id(target.service, "w", scope or None) if is_workflow else id,
+            target,
+            Source(SourceKind.INGRESS),
+            None,
+            dice.choice((0, 0, 0, now_ms + 300)) if may_wait else 0,
+            None,
+            *dice.choice(((0, 0), (2000, 500), (5000, 5000), (5000, 5000))),
+            input_entry([], b"1"),
+            Flow(scope, pools=pools) if scope or pools else None,
+            gather,
+            dice.choice(((), (("customer", "a"),), (("customer", "b"), ("stage", "new")))),
+            dice.choice((0, 0, now_ms + dice.randrange(1500))),
+        )
+
+    def _submit(self) -> None:
+        call = self._call()
+        self._propose(partition_key_of(call.id), call)
+
+    def _schedule(self) -> None:
+        home, harness = key_partition_key(_SCHEDULE), self.harness
+        store = harness.partitions[partition_of(home, harness.partition_count)].store
+        row = store.schedules.get(schedule_key(_SCHEDULE))
+        assert row is not None
+        runs = (PlannedRun(harness.now_ms, self._call(may_gather=False)),)
+        overlap = self.dice.choice([*Overlap])
+        self._propose(home, StartRuns(_SCHEDULE, row.created_lsn, runs, RunCause.TRIGGER, overlap))
+
+    def _attempt(self) -> None:
+        if (found := self._choose(Invoked)) is None:
+            return
+        (id, row), dice = found, self.dice
+        assert isinstance(row, Invoked)
+        first = 2 * row.progress.command_count
+        effects = [self._command(id, row, first + 2 * n) for n in range(dice.randrange(4))]
+        endings: list[list[Effect]] = [
+            [],
+            [],
+            [e.output(), End()],
+            [continuation(cancels=dice.randrange(2)), End()],
+            [continuation(), End()],
+            [Fail(Failure(500, "broken"))],
+            [PauseAttempt(AttemptFailure(500, "broken"))],
+            [Suspend(Future(Combinator.UNKNOWN, (first,), (CANCEL_SIGNAL,), (), ()), 0)],
+            [BackOff(self.harness.now_ms + 400, 1, 1)] if row.spec.flow else [],
+        ]
+        if dice.random() < 0.2:
+            effects.insert(0, SetLabels((("stage", dice.choice(("", "late"))),)))
+        if dice.random() < 0.1:
+            effects.insert(0, HoldBack(dice.choice(("@p", "@p/x", "@q")), 300))
+        effects += dice.choice(endings)
+        self._propose(partition_key_of(id), Effects(id, row.session, PIN, effects))
+
+    def _command(self, id: InvocationId, row: Invoked, number: int) -> Effect:
+        dice, kind = self.dice, row.spec.target.kind
+        if dice.random() < 0.4:
+            call = self._call()
+            made = dice.choice((e.call, e.call, e.send))(number, call.id, call.target)
+            retention = call.completion_retention_ms, call.journal_retention_ms
+            options = call.gather, call.flow, call.labels, call.deadline_ms
+            info = CallInfo(call.id, call.target.kind, call.target.key, *retention, None, *options)
+            return replace(made, call=info)
+        callees = [
+            pb.NotificationMessage.FromString(entry.payload).invocation_id
+            for _, entry in self.harness.entries(id)
+            if entry.type == T.CALL_INVOCATION_ID_COMPLETION
+        ]
+        other = dice.choice([*self.rows()])
+        commands = [
+            e.run(number),
+            e.sleep(number, self.harness.now_ms + dice.randrange(500)),
+            e.attach(number, other),
+            e.send_signal(
+                parse_invocation_id(dice.choice(callees)) if callees else other, CANCEL_SIGNAL
+            ),
+            e.send_signal(other, "name", b"v"),
+        ]
+        if kind in (HandlerKind.EXCLUSIVE, HandlerKind.WORKFLOW_RUN):
+            commands += e.set_state(b"k", b"v"), e.get_state(number, b"k")
+        if kind in (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED):
+            commands += e.get_promise(number, "p"), e.resolve_promise(number, "p", b"x")
+        return dice.choice(commands)
+
+    def _operate(self) -> None:
+        if (found := self._choose()) is None:
+            return
+        id, row = found
+        commands: list[Command] = [
+            *(kind(id) for kind in (Cancel, Kill, Pause, Resume, Resume, Purge, PurgeJournal)),
+            Erase(id, label_prefix("customer", "a"), "customer"),
+            Erase(id, object_selector(object_of(row.spec)), ""),
+        ]
+        self._propose(partition_key_of(id), self.dice.choice(commands))
+
+    def _rerun(self) -> None:
+        if (found := self._choose(Completed)) is None:
+            return
+        (id, row), dice = found, self.dice
+        entries = enumerate(self.harness.entries(id))
+        cuts = [index or 1 for index, (_, entry) in entries if is_command(entry.type)] or [1]
+        cut, fresh = dice.choice((cuts[-1], *cuts[-2:], 1)), id
+        if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
+            fresh = make_invocation_id(partition_key_of(id), dice.getrandbits(128))
+        rerun = Rerun(id, row.spec.accepted_lsn, fresh, cut, PIN, 5000, 5000)
+        restart = Restart(id, fresh, cut - 1, None, 5000, 5000)
+        self._propose(partition_key_of(id), dice.choice((rerun, rerun, rerun, restart)))
+
+    def _wait(self) -> None:
+        self.harness.advance(self.dice.randrange(400))
+
+
+def play_and_replay(seed: int) -> None:
+    history = History(EngineHarness(1 + seed % 3), seed)
+    history.play(150)
+    history.finish()
+    history.harness.check()
+
+
+def play_with_split(seed: int) -> None:
+    history = History(EngineHarness(2), seed)
+    history.play(80)
+    split(history.harness, 2)
+    history.play(80)
+    history.finish()
+
+
+def play_with_loss(seed: int) -> None:
+    harness = LossyWorld()
+    history = History(harness, seed)
+    history.play(60)
+    length = len(harness.partitions[seed % 2].log)
+    history.play(20)
+    harness.lose(seed % 2, length)
+    harness.ask()
+    history.play(60, checks_waits=False)
+    history.finish()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("play", [play_and_replay, play_with_split, play_with_loss])
+def test_mixed_histories_leave_nothing_behind(play) -> None:
+    for seed in range(12):
+        play(seed)
