@@ -237,9 +237,16 @@ async def rerun(
     pin = _pin_to_restart_with(context, row, cut - 1, deployment)
     if pin is None and cut > 1:
         pin = row.progress.pin
-    route = context.registry.catalogue.latest(spec.target.service, spec.target.handler)
-    if route is None:
+    catalogue, names = context.registry.catalogue, (spec.target.service, spec.target.handler)
+    if (route := catalogue.latest(*names)) is None:
         raise Conflict(f"no deployment serves {spec.target.handler_name()}: register one")
+    serving = (catalogue.pinned(pin.deployment_id, *names) if pin else None) or route
+    if cut > 1 and serving.ignores_runs:
+        raise Conflict(
+            f"deployment {serving.deployment_id} has an SDK older than 0.6.0, which would reuse "
+            "the old run's idempotency keys and `once` rows. Upgrade and register it again, or "
+            "rerun from the start"
+        )
     declared = spec.run.declared_input if spec.run is not None else None
     fresh = target
     if spec.target.kind != HandlerKind.WORKFLOW_RUN:
@@ -248,7 +255,7 @@ async def rerun(
         *(target, spec.accepted_lsn, fresh, cut, pin),
         *route.effective.retention(spec.target.kind, False),
         declared_input=declared or route.declared_input(spec.created_at_ms),
-        keeps_awakeables=route.takes_stream_frames,
+        keeps_awakeables=serving.takes_stream_frames,
         is_retry=is_retry,
     )
     outcome = await context.propose(command, key)

@@ -45,6 +45,7 @@ ENGINE_ONLY = "perdure.engine-only"
 STICKY = "perdure.sticky"
 """In the metadata of handlers whose invocations stay on one host."""
 _SDK = "perdure-sdk-"
+_SDK_BEFORE_0_6 = "perdure-sdk-python"  # later ones append their version
 _DAY_MS = 24 * 3600 * 1000
 _RETRY = InvocationRetryPolicy(
     initial_interval_ms=500,
@@ -102,6 +103,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
     ``origin``, ``path_prefix`` and ``query`` are unused if ``function`` is set.
     ``takes_stream_frames``: the service has perdure's SDK (proto/stream_frames.py).
+    ``ignores_runs``: that SDK is too old to give each run its own identity (proto/runs.py).
     ``inputs``: as ``accepted_inputs``. ``is_sticky``: each invocation stays on one worker's host.
     """
 
@@ -118,6 +120,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     effective: Effective
     function: Function | None = None
     takes_stream_frames: bool = False
+    ignores_runs: bool = False
     inputs: tuple[FormerInput, ...] = ()
     is_sticky: bool = False
     call_options: DeclaredOptions | None = None
@@ -283,6 +286,7 @@ class Catalogue:
             effective=effective(defaults, service, handler),
             function=deployment.function,
             takes_stream_frames=(deployment.sdk_version or "").startswith(_SDK),
+            ignores_runs=deployment.sdk_version == _SDK_BEFORE_0_6,
             inputs=accepted_inputs(self.registry, service_name, handler_name),
             is_sticky=origin.is_connected and STICKY in handler.metadata,
             call_options=read_declared(handler.metadata),

@@ -7,6 +7,7 @@ from functools import cached_property, lru_cache, partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
+import perdure
 from perdure.core.batcher import Batcher
 from perdure.core.clock import Clock, SystemClock
 from perdure.core.limits import AWAITING_ON_DELAY_MS, FRAME_BYTES_MAX, STREAM_EVENT_PAUSE_MS
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from perdure.web.server import HttpServer
 
 INVOCATION_TYPE = "application/vnd.restate.invocation.v{}"
-SERVER = "perdure-sdk-python"
+SERVER = f"perdure-sdk-python/{perdure.__version__}"
 _DISCOVER, _INVOKE, _HEALTH = "/discover", "/invoke/", "/health"
 CREDENTIALS = "/credentials"
 """The server asks for them again and again over connections that this process has opened."""

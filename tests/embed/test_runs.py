@@ -33,7 +33,9 @@ from perdure import (
 )
 from perdure.core.errors import NotImplementedHere
 from perdure.node.partition.gateway import LocalGateway
+from perdure.node.registry import catalogue
 from perdure.sdk.api import handlers
+from perdure.sdk.serving.endpoint import SERVER
 
 loops = Service("Loops", elsewhere=True)
 plain = sync.Service("Plain", elsewhere=True)
@@ -387,6 +389,16 @@ def test_reruns_and_retries_wait_for_the_last_upgrade(durable, monkeypatch):
         run.restart(from_step="publish")
     with pytest.raises(TerminalError, match="need an upgrade"):
         admin(durable, "POST", "/perdure/jobs", {"verb": "retry", "ids": [run.id]})
+
+
+def test_sdk_before_0_6_only_reruns_from_the_start(durable, monkeypatch):
+    monkeypatch.setattr(catalogue, "_SDK_BEFORE_0_6", SERVER)
+    run = durable.run(Episode("e").run)
+    durable.run(Episode("e").approve)
+    assert run.result
+    with pytest.raises(TerminalError, match="has an SDK older than"):
+        run.restart(from_step="publish")
+    assert not run.restart().has_ended
 
 
 def test_example_in_the_manual(durable, monkeypatch):
