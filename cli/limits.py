@@ -89,6 +89,7 @@ def join(
             member[name] = value
     document = context.client.request("PUT", _MEMBERS, member).document
     context.emit(document, lambda: _emit_members([document]))
+    _warn_about_input(pool, "the pool `none`")
 
 
 @limits.command()
@@ -145,6 +146,11 @@ def show(context: CliContext, pool: str | None) -> None:
     context.emit({"pools": pools, "missing": document.get("missing")}, emit)
     if document.get("missing"):
         print_message("Some partitions have no leader now: their pools are missing.")
+    names = (str(row["pool"]).split("/") for row in pools)
+    lacking = {parts[0] for parts in names if "none" in parts[1:]}
+    for template in sorted({str(row["pool"]) for row in rows_of(document, "members")}):
+        if template.partition("/")[0] in lacking:
+            _warn_about_input(template, "the pool `none`")
 
 
 @limits.command()
@@ -189,6 +195,7 @@ def gather(
         raise click.UsageError("say --quiet, or --within, or --off")
     document = context.client.request("PUT", _gathering_path(handler), given).document
     context.emit(document, lambda: _emit_gatherings([document]))
+    _warn_about_input(by or "", "one group")
 
 
 @limits.command()
@@ -215,6 +222,16 @@ def remove(context: CliContext, pattern: str) -> None:
     """Remove the rule of PATTERN. If code declares a default for it, that applies again."""
     context.client.request("DELETE", _PATH, query={"pattern": pattern})
     context.emit({"removed": pattern}, lambda: click.echo(f"removed {pattern}"))
+
+
+def _warn_about_input(template: str, shared: str) -> None:
+    """The server can't tell whether callers encrypt, so this warns about every input template."""
+    if "{input:" in template:
+        print_message(
+            f"Warning: the server can't read encrypted inputs, so with {template} all encrypted "
+            f"calls share {shared}. If callers encrypt, declare the template in the handler's "
+            "code, or use {header:NAME} or {key}."
+        )
 
 
 def _gathering_path(handler: str) -> str:
@@ -248,9 +265,11 @@ def _describe_gathering(row: Document) -> str:
 
 
 def _reason(row: Document) -> str:
-    """Returns why invocations of a pool wait: a place in a pool, or the next start of a rate."""
+    """Returns why invocations of a pool wait: for a place, a rate, or the end of a hold."""
     if not row.get("waits_for"):
         return "-"
+    if row.get("is_held"):
+        return f"a hold on {row['waits_for']} (RetryLater), until {row.get('next_at')}"
     if row.get("next_at"):
         return f"the rate of {row['waits_for']}, until {row['next_at']}"
     return f"a place in {row['waits_for']}"

@@ -56,7 +56,8 @@ class PoolUse(msgspec.Struct, kw_only=True):
     """A scope, a shared pool, or a key in one: how many invocations run, may run, and wait.
 
     `rule`: the pattern of the rule that counts for it. `waits_for`: the pool without room for those
-    that wait, which may be this one. `next_at`: when its rate lets the next one start.
+    that wait, which may be this one. `next_at`: when its rate lets the next one start, or with
+    `is_held`, when the hold ends that a step has requested with `RetryLater`.
     """
 
     pool: str
@@ -66,6 +67,7 @@ class PoolUse(msgspec.Struct, kw_only=True):
     rule: Given[str] = UNSET
     waits_for: Given[str] = UNSET
     next_at: Given[Time] = UNSET
+    is_held: Given[bool] = UNSET
 
 
 class LimitsInUse(msgspec.Struct, kw_only=True):
@@ -178,4 +180,5 @@ def _use_of(
     if row.waiting and (closed := find_closed(pool, rules, store.pools.get, now_ms)) is not None:
         use.waits_for = closed.pool
         use.next_at = format_time(closed.next_at_ms) if closed.next_at_ms else UNSET
+        use.is_held = closed.is_held or UNSET
     return use

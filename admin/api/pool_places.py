@@ -30,7 +30,7 @@ class PoolPlace(msgspec.Struct, kw_only=True):
     """The place of an invocation in its queue, from 1, and the queue's length.
 
     `pool`: the outermost one without room, with its rule, the invocations that run in it, and its
-    limit. `next_at`: when its rate lets the next one start.
+    limit. `next_at`: when its rate lets the next one start, or with `is_held`, when its hold ends.
     """
 
     place: Count
@@ -40,6 +40,7 @@ class PoolPlace(msgspec.Struct, kw_only=True):
     running: Count
     limit: Count
     next_at: Given[Time] = UNSET
+    is_held: Given[bool] = UNSET
 
 
 @ROUTES.add(
@@ -93,6 +94,7 @@ async def find_pool_wait(context: Context, id: InvocationId, pool: str) -> PoolW
         found.running,
         found.limit,
         next_at_ms=next_at_ms,
+        is_held=found.is_held is True,
     )
 
 
@@ -105,4 +107,5 @@ def _place_in(wait: PoolWait) -> PoolPlace:
         running=wait.usage,
         limit=wait.limit,
         next_at=format_time(wait.next_at_ms) if wait.next_at_ms else UNSET,
+        is_held=wait.is_held or UNSET,
     )

@@ -36,6 +36,7 @@ class PoolWait(msgspec.Struct, frozen=True):
     ``pool``: the first one without room, from the outermost on, with usage, limit and pattern of
     its rule. It is empty if something else is missing. ``lock``: that of the object, if it is held.
     ``next_at_ms``: when the rate of the pool lets the next one start, 0 if a place is missing.
+    ``is_held``: that time is the end of a hold instead.
     ``since_ms``: since when it has waited, if that isn't the time of the invocation's last change.
     """
 
@@ -48,6 +49,7 @@ class PoolWait(msgspec.Struct, frozen=True):
     lock: Lock | None = None
     next_at_ms: int = 0
     since_ms: int = 0
+    is_held: bool = False
 
 
 def pool_wait_of(
@@ -125,6 +127,7 @@ def _closed(store: PartitionStore, pool: str, now_ms: int) -> PoolWait:
         row.usage,
         rule.concurrency or 0,
         next_at_ms=closed.next_at_ms,
+        is_held=closed.is_held,
     )
 
 

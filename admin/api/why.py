@@ -228,7 +228,10 @@ def _limited(wait: PoolWait, changed_at_ms: int) -> Reason:
     """Returns the reason of an invocation that waits for a place in a pool, or for its rate."""
     at = format_time(wait.next_at_ms) if wait.next_at_ms else UNSET
     allowed = f"rule {wait.pattern} allows {wait.limit}" if wait.pattern else "it is next"
-    if at:
+    if wait.is_held:
+        short = f"hold on {wait.pool}"
+        text = f"waits for {wait.pool}, which a step has held back with RetryLater until {at}"
+    elif at:
         short = f"rate of {wait.pool}"
         text = f"waits for the rate of {wait.pool}, which lets the next one start at {at}"
         text += f": rule {wait.pattern}" if wait.pattern else ""

@@ -44,10 +44,28 @@ def test_use_of_a_scope_is_shown(terminal: Terminal, admin: FakeAdminServer) -> 
 def test_reason_of_waiting_calls_is_shown(terminal: Terminal, admin: FakeAdminServer) -> None:
     pool = {"pool": "@ai/acme", "running": 2, "waiting": 7, "limit": 2, "waits_for": "@ai"}
     late = {**pool, "next_at": "2026-01-01T00:00:00.000Z"}
-    admin.documents["GET", "/perdure/limits"] = (200, {"rules": [], "pools": [pool, late]})
-    _, one, two = terminal.type("limits", "show", "--admin-url", admin.url).table
+    pools = [pool, late, {**late, "is_held": True}]
+    admin.documents["GET", "/perdure/limits"] = (200, {"rules": [], "pools": pools})
+    _, one, two, three = terminal.type("limits", "show", "--admin-url", admin.url).table
     assert one[-1] == "a place in @ai"
     assert two[-1] == "the rate of @ai, until 2026-01-01T00:00:00.000Z"
+    assert three[-1] == "a hold on @ai (RetryLater), until 2026-01-01T00:00:00.000Z"
+
+
+def test_input_templates_warn_about_encryption(terminal: Terminal, admin: FakeAdminServer) -> None:
+    def warns(*words: str) -> bool:
+        return "encrypted" in terminal.type("limits", *words, "--admin-url", admin.url).err
+
+    member = {"handlers": "A/*", "pool": "@ai/{input:/tenant}"}
+    admin.documents["PUT", "/perdure/limits/members"] = (200, member)
+    admin.documents["PUT", "/perdure/gatherings/A/b"] = (200, {})
+    assert warns("join", "A/*", member["pool"])
+    assert warns("gather", "A/b", "--quiet", "1s", "--by", "{input:/doc}")
+    assert not warns("join", "A/*", "@ai/{key}")
+    for tenant in ("acme", "none"):
+        pools = [{"pool": f"@ai/{tenant}", "running": 1, "waiting": 0}]
+        admin.documents["GET", "/perdure/limits"] = (200, {"members": [member], "pools": pools})
+        assert warns("show") == (tenant == "none")
 
 
 def test_all_fields_of_a_rule_are_sent(terminal: Terminal, admin: FakeAdminServer) -> None:
