@@ -142,11 +142,10 @@ class Handler(Generic[P, R]):
         """Runs the function for an invocation, and returns its encoded result."""
         if propagated or around_handlers:
             invocation.context = make_context(invocation.journal.headers, invocation.context)
-        return self._run_traced(invocation) if tracing.is_used() else self._run(invocation)
-
-    async def _run_traced(self, invocation: Invocation) -> bytes:
-        with tracing.attempt_span(invocation, f"{self.service_name}/{self.name}"):
-            return await self._run(invocation)
+        if tracing.is_used():
+            name = f"{self.service_name}/{self.name}"
+            return tracing.trace_attempt(invocation, name, partial(self._run, invocation))
+        return self._run(invocation)
 
     async def _run(self, invocation: Invocation) -> bytes:
         invocation.handler = self

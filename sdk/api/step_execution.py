@@ -2,7 +2,7 @@
 
 import asyncio
 import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 from functools import cache, partial
@@ -505,9 +505,8 @@ class StepExecution:
         made.__cause__ = error
         return made
 
-    async def _try_traced(self) -> Any:
-        with tracing.step_span(self.name):
-            return await self._try()
+    def _try_traced(self) -> Awaitable[Any]:
+        return tracing.trace_step(self.name, self._try)
 
     async def _try(self) -> Any:
         step, options = self._step, self._step.options

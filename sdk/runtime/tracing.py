@@ -5,16 +5,17 @@ repeats has none, and spans that handlers open meanwhile aren't recorded.
 """
 
 import sys
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from perdure.core.labels import LABEL_METADATA, parse_labels
 from perdure.sdk.errors import AttemptOver, text_of
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.invocation import Invocation
+
+T = TypeVar("T")
 
 API = "opentelemetry.trace"
 """The module that each program with OpenTelemetry imports."""
@@ -35,23 +36,25 @@ def add_current(headers: Mapping[str, str]) -> dict[str, str]:
     return found | {name.lower(): text for name, text in headers.items()}
 
 
-@contextmanager
-def attempt_span(invocation: "Invocation", name: str) -> Iterator[None]:
-    """Makes a span for an attempt, from now to the end of the handler or of the attempt."""
+# These two aren't context managers, because ``contextlib`` assigns to the ``__traceback__`` of an
+# exception that passes through, which fails if the exception is a frozen dataclass.
+
+
+async def trace_attempt(invocation: "Invocation", name: str, run: Callable[[], Awaitable[T]]) -> T:
+    """Runs the handler in a span, which ends when the handler or the attempt does."""
     from opentelemetry import context, trace
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
     if not invocation.runs_steps:  # it is only tried: spans below an unsampled one are not recorded
         unsampled = trace.SpanContext(1, 1, is_remote=True, trace_flags=trace.TraceFlags(0))
         context.attach(trace.set_span_in_context(trace.NonRecordingSpan(unsampled)))
-        yield
-        return
+        return await run()
     parent = TraceContextTextMapPropagator().extract({"traceparent": invocation.traceparent})
     labels = {"perdure.invocation": invocation.start.name}
     span = trace.get_tracer(_NAME).start_span(name, parent, attributes=labels)
     context.attach(trace.set_span_in_context(_parent_class()(span, invocation), parent))
     try:
-        yield
+        return await run()
     except AttemptOver:
         raise
     except BaseException as error:  # bulkhead: it goes on
@@ -64,13 +67,21 @@ def attempt_span(invocation: "Invocation", name: str) -> Iterator[None]:
         span.end()
 
 
-@contextmanager
-def step_span(name: str) -> Iterator[None]:
-    """Makes a span for a try of a step, below that of its attempt."""
-    from opentelemetry import trace
+async def trace_step(name: str, run: Callable[[], Awaitable[T]]) -> T:
+    """Runs one attempt of a step in a span below the handler's."""
+    from opentelemetry import context, trace
 
-    with trace.get_tracer(_NAME).start_as_current_span(f"step {name}"):
-        yield
+    span = trace.get_tracer(_NAME).start_span(f"step {name}")
+    token = context.attach(trace.set_span_in_context(span))
+    try:
+        return await run()
+    except Exception as error:  # bulkhead: it is raised again
+        span.record_exception(error)
+        span.set_status(trace.StatusCode.ERROR, f"{type(error).__name__}: {text_of(error)}")
+        raise
+    finally:
+        context.detach(token)
+        span.end()
 
 
 @cache

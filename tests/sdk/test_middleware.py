@@ -303,6 +303,8 @@ def test_early_signal_does_not_make_the_first_attempt_a_replay():
 
 
 def test_errors_cannot_be_suppressed(durable, seen):
+    import opentelemetry.trace  # noqa: F401  # the frozen error has to pass through spans too
+
     @dataclass(frozen=True)
     class Declined(TerminalError):
         pass
