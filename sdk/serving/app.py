@@ -8,7 +8,7 @@ from typing import Any
 
 from perdure.core.clock import Clock
 from perdure.sdk.api.handlers import Handler, ServiceLike, declared
-from perdure.sdk.own_log import log
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.output import Output
 from perdure.sdk.runtime.invocation import Invocation
 from perdure.sdk.runtime.live_steps import Registry
@@ -96,7 +96,7 @@ class App:
         codec = self.payloads.codec
         if not (codec is None or hasattr(codec, "full_coverage") or self._has_warned_of_codec):
             self._has_warned_of_codec = True
-            log.warning(
+            _log.warning(
                 "the codec %s leaves errors and streams in plain text. Set its attribute "
                 "full_coverage to True to encode them, or to False to silence this warning",
                 type(codec).__name__,

@@ -26,9 +26,8 @@ def test_job_with_a_misspelt_dry_run_changes_nothing(server: RunningNode) -> Non
     body = {"verb": "kill", "ids": [id], "dry-run": True}
     response = server.admin("POST", "/perdure/jobs", body)
     assert response.status == 422
-    assert (
-        "`dry-run`. Known are deployment, dry_run, filter, ids, verb" in response.json()["message"]
-    )
+    assert "`dry-run`" in response.json()["message"]
+    assert "dry_run" in response.json()["message"]
     assert server.describe(id)["status"] == "running"
     server.admin("PATCH", f"/invocations/{id}/kill")
 

@@ -351,13 +351,12 @@ def test_table_numbers_are_stable() -> None:
     ]
     later = {"book": 20, "pools": 22, "pool_turns": 23, "pool_times": 24}
     later |= {"pool_tickets": 25, "pool_members": 26}
+    later |= {"labels": 47, "unique": 49, "scrubs": 50}
     later |= {"streams": 32, "stream_items": 33, "stream_writers": 34}
     later |= {"schedules": 28, "schedule_runs": 29, "schedule_times": 30}
-    later |= {"unique": 49}
     later |= {"sources": 36, "parked": 37}
     later |= {"invoked_order": 38, "invoked_counts": 39}
     later |= {"gathering": 40, "gathered": 41, "joined": 42}
     later |= {"chunks": 44, "chunk_counts": 45, "chunk_roots": 46}
-    later |= {"labels": 47}
     numbers = {name: number for number, name in enumerate(first)} | later
     assert {table.name.lower(): table.value for table in TableId} == numbers
