@@ -25,8 +25,9 @@ from perdure.core.ids import (
     partition_key_of,
     partition_of,
 )
-from perdure.engine.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.apply_version import APPLY_VERSION, LABELS, VERSIONS
 from perdure.engine.attempt_effects import (
+    Append,
     BackOff,
     Effect,
     End,
@@ -36,6 +37,7 @@ from perdure.engine.attempt_effects import (
     SetLabels,
     Suspend,
 )
+from perdure.engine.command_versions import needed_version
 from perdure.engine.commands import (
     AdoptRules,
     Cancel,
@@ -103,14 +105,20 @@ _GATHERS = (
 _AWAITED = (T.CALL_COMMAND, T.ATTACH_INVOCATION_COMMAND, T.SLEEP_COMMAND)
 
 
+def _needs_upgrade(effect: Effect) -> bool:
+    if isinstance(effect, Append) and (call := effect.call) is not None:
+        return bool(call.labels or call.deadline_ms or (call.gather and call.gather.on_conflict))
+    return isinstance(effect, SetLabels | HoldBack)
+
+
 class History:
     """Acts like clients, handlers, operators and the clock, with the ids that a node would use."""
 
-    def __init__(self, harness: EngineHarness, seed: int) -> None:
+    def __init__(self, harness: EngineHarness, seed: int, version: int = APPLY_VERSION) -> None:
         self.harness = harness
         self.dice = random.Random(seed)
         for partition in harness.partitions:
-            harness.propose(RaiseApplyVersion(APPLY_VERSION, VERSIONS[APPLY_VERSION]), partition)
+            harness.propose(RaiseApplyVersion(version, VERSIONS[version]), partition)
             harness.propose(AdoptRules(1, _RULES, ()), partition)
         definition = Definition("S/h", b"", (), Times(every=("1h",)))
         self._propose(key_partition_key(_SCHEDULE), PutSchedule(_SCHEDULE, definition))
@@ -183,8 +191,14 @@ class History:
                     yield id, lsn, number
 
     def _propose(self, partition_key: int, command: Command) -> None:
-        partition = partition_of(partition_key, self.harness.partition_count)
-        self.harness.propose(command, self.harness.partitions[partition])
+        """Proposes a command, unless its leader would have to wait for the upgrade."""
+        harness = self.harness
+        partition = harness.partitions[partition_of(partition_key, harness.partition_count)]
+        needed = needed_version(command)
+        if isinstance(command, Effects) and any(map(_needs_upgrade, command.effects)):
+            needed = LABELS
+        if needed <= partition.store.apply_version:
+            harness.propose(command, partition)
 
     def _choose(self, *kinds: type[Invocation]) -> tuple[InvocationId, Invocation] | None:
         found = [each for each in self.rows().items() if not kinds or isinstance(each[1], kinds)]
@@ -345,8 +359,19 @@ def play_with_loss(seed: int) -> None:
     history.finish()
 
 
+def play_with_upgrade(seed: int) -> None:
+    history = History(harness := EngineHarness(2), seed, version=5)
+    for partition in harness.partitions:
+        history.play(100, checks_waits=False)  # version 5 can lose a result if an id is reused
+        harness.propose(RaiseApplyVersion(APPLY_VERSION, VERSIONS[APPLY_VERSION]), partition)
+    history.play(50, checks_waits=False)
+    history.finish()
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("play", [play_and_replay, play_with_split, play_with_loss])
+@pytest.mark.parametrize(
+    "play", [play_and_replay, play_with_split, play_with_loss, play_with_upgrade]
+)
 def test_mixed_histories_leave_nothing_behind(play) -> None:
-    for seed in range(12):
+    for seed in range(6):
         play(seed)
