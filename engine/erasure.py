@@ -8,7 +8,7 @@ from perdure.engine.apply_context import ApplyContext
 from perdure.engine.endings import ERASED
 from perdure.engine.erasure_commands import Erase, EraseState, ErasureCommand, ScheduleScrub
 from perdure.engine.invocation_streams import drop_streams
-from perdure.engine.objects import drop_promises
+from perdure.engine.objects import drop_object
 from perdure.engine.tables.invocations import (
     FROM_SERVICES,
     HandlerKind,
@@ -29,7 +29,7 @@ def apply_command(context: ApplyContext, command: ErasureCommand) -> None:
         case Erase():
             _erase(context, command)
         case EraseState():
-            _erase_state(context, context.object(command.service, command.key))
+            drop_object(context.store, context.object(command.service, command.key))
         case ScheduleScrub() if command.delay_ms is not None:
             _schedule_scrub(context, command.delay_ms)
 
@@ -82,16 +82,11 @@ def _erase(context: ApplyContext, command: Erase) -> None:
 def _erase_workflow(context: ApplyContext, spec: Spec) -> None:
     """Erases a workflow's state, and the calls of its other handlers."""
     group = context.object_of(spec)
-    _erase_state(context, group)
+    drop_object(context.store, group)
     prefix = object_group(spec.target.service, spec.target.key or "")
     for key in list(context.store.targets.keys_back(prefix, after_prefix(prefix))):
         other = split_target_key(key)[2]
         context.send(other, Erase(other, object_selector(group), ""))
-
-
-def _erase_state(context: ApplyContext, group: bytes) -> None:
-    context.store.state.clear(group)
-    drop_promises(context.store, group)
 
 
 def _schedule_scrub(context: ApplyContext, delay_ms: int) -> None:

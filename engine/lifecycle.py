@@ -42,7 +42,7 @@ from perdure.engine.journal_writer import (
     start_session,
     update_indexes,
 )
-from perdure.engine.objects import apply_mutation, drop_promises
+from perdure.engine.objects import apply_mutation, drop_object
 from perdure.engine.pool_commands import AnswerPlace
 from perdure.engine.pool_queue import FREE
 from perdure.engine.pools import leave_queue, retry_now, take_granted
@@ -534,9 +534,7 @@ def _leave_inbox(context: ApplyContext, target: InvocationId, row: Inboxed) -> N
 def _drop_workflow(context: ApplyContext, spec: Spec) -> None:
     """Deletes state and promises of a workflow together with its run."""
     if spec.target.kind == HandlerKind.WORKFLOW_RUN:
-        group = context.object_of(spec)
-        context.store.state.clear(group)
-        drop_promises(context.store, group)
+        drop_object(context.store, context.object_of(spec))
 
 
 def _drop_journal(context: ApplyContext, target: InvocationId) -> None:

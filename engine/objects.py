@@ -145,8 +145,9 @@ def complete_pending_promise(context: ApplyContext, command: CompletePromise) ->
     return OperatorResult.DONE if is_done else OperatorResult.COMPLETED
 
 
-def drop_promises(store: PartitionStore, group: bytes) -> None:
-    """Deletes all promises of a workflow and their listeners."""
+def drop_object(store: PartitionStore, group: bytes) -> None:
+    """Deletes the state of an object or workflow, its promises and their listeners."""
+    store.state.clear(group)
     for suffix, promise in store.promises.scan(group):
         if promise.result is None:
             store.listeners.clear(listeners_group(group, suffix))

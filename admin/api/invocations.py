@@ -60,6 +60,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import index_suffix, timer_key
 from perdure.engine.tables.timers import TimerKind
 from perdure.node.access.rights import Right
+from perdure.node.registry.catalogue import Route
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
 
 log = logger("admin")
@@ -241,12 +242,8 @@ async def rerun(
     if (route := catalogue.latest(*names)) is None:
         raise Conflict(f"no deployment serves {spec.target.handler_name()}: register one")
     serving = (catalogue.pinned(pin.deployment_id, *names) if pin else None) or route
-    if cut > 1 and serving.ignores_runs:
-        raise Conflict(
-            f"deployment {serving.deployment_id} has an SDK older than 0.6.0, which would reuse "
-            "the old run's idempotency keys and `once` rows. Upgrade and register it again, or "
-            "rerun from the start"
-        )
+    if cut > 1:
+        _check_sdk(serving)
     declared = spec.run.declared_input if spec.run is not None else None
     fresh = target
     if spec.target.kind != HandlerKind.WORKFLOW_RUN:
@@ -269,6 +266,15 @@ async def rerun(
         raise _refusal(target, "restart-as-new", outcome)
     log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(fresh))
     return fresh
+
+
+def _check_sdk(route: Route) -> None:
+    if route.ignores_runs:
+        raise Conflict(
+            f"deployment {route.deployment_id} has an SDK older than 0.6.0, which would reuse the "
+            "old run's idempotency keys and `once` rows. Upgrade and register it again, or rerun "
+            "from the start"
+        )
 
 
 # --- Endpoints ----------------------------------------------------------------------------------

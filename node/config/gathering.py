@@ -11,7 +11,7 @@ from perdure.engine.tables.gathering import Gathering
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.config.durations import format_duration, parse_duration
 from perdure.node.registry.gathering import GatherRule
-from perdure.node.registry.model import Handler, Registry, Service
+from perdure.node.registry.model import Handler, Registry, Service, declaring
 from perdure.node.registry.templates import Template
 from perdure.node.ruleset.register import Ruleset
 
@@ -133,20 +133,8 @@ def declared_settings(handler: Handler) -> Gathering | None:
 
 def declaring_handlers(registry: Registry) -> set[str]:
     """Returns the handlers that declare settings in their metadata, as ``Service/handler``."""
-    return declaring(
-        registry.deployments[deployment].services[name]
-        for name, deployment in registry.latest.items()
-    )
-
-
-def declaring(services: Iterable[Service]) -> set[str]:
-    """Returns the handlers of services that declare settings in their metadata."""
-    return {
-        f"{service.name}/{handler.name}"
-        for service in services
-        for handler in service.handlers.values()
-        if any(key.startswith(METADATA) for key in handler.metadata)
-    }
+    services = (registry.deployments[id].services[name] for name, id in registry.latest.items())
+    return declaring(services, METADATA)
 
 
 def check_declared(services: Iterable[Service]) -> None:

@@ -4,6 +4,7 @@ They are encoded as maps, so that releases can add and remove fields. Durations 
 A handler's setting overrides its service's, which overrides the server's; None is not set.
 """
 
+from collections.abc import Iterable
 from enum import Enum
 
 import msgspec
@@ -205,3 +206,13 @@ class Registry(msgspec.Struct, frozen=True):
         """Returns the latest revision of a service."""
         deployment = self.latest.get(name)
         return self.deployments[deployment].services[name] if deployment is not None else None
+
+
+def declaring(services: Iterable[Service], *prefixes: str) -> set[str]:
+    """Returns ``Service/handler`` for each handler whose metadata has a key with such a prefix."""
+    return {
+        f"{service.name}/{handler.name}"
+        for service in services
+        for handler in service.handlers.values()
+        if any(key.startswith(prefixes) for key in handler.metadata)
+    }

@@ -86,16 +86,6 @@ def pools_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, HandlerPo
     return found
 
 
-def declaring(services: Iterable[Service]) -> set[str]:
-    """Returns the handlers that name pools in their metadata, as ``Service/handler``."""
-    return {
-        f"{service.name}/{handler.name}"
-        for service in services
-        for handler in service.handlers.values()
-        if METADATA in handler.metadata
-    }
-
-
 def check_declared(services: Iterable[Service]) -> None:
     """Checks the pools of services that are being registered.
 

@@ -85,16 +85,6 @@ def place_call(
     return id, Gather(group, 0, 0, 0, on_conflict=on_conflict)
 
 
-def declaring(services: Iterable[Service]) -> set[str]:
-    """Returns the handlers that declare a unique key, as ``Service/handler``."""
-    return {
-        f"{service.name}/{handler.name}"
-        for service in services
-        for handler in service.handlers.values()
-        if METADATA in handler.metadata
-    }
-
-
 def check_declared(services: Iterable[Service]) -> None:
     """Checks the unique keys of services that are being registered.
 

@@ -6,7 +6,7 @@ from perdure.node.config import declared_limits, gathering
 from perdure.node.registry import call_options, pool_members, retry_metadata, unique
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.manifest import Discovered
-from perdure.node.registry.model import Service
+from perdure.node.registry.model import Service, declaring
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.schedules.declared import check_declarations
 from perdure.node.webhooks.hooks import forward_events
@@ -30,9 +30,7 @@ def check_discovered(discovered: Discovered) -> None:
 async def prepare_hooks(
     rule_store: RuleStore, catalogue: Catalogue, services: Iterable[Service]
 ) -> None:
-    """Lets hooks call handlers that gather calls, or are in shared pools, from now on."""
-    services = [*services]
-    handlers = gathering.declaring(services) | pool_members.declaring(services)
-    handlers |= unique.declaring(services)
+    """Lets hooks call handlers with gathered calls, shared pools or unique keys from now on."""
+    handlers = declaring(services, gathering.METADATA, pool_members.METADATA, unique.METADATA)
     if forward_events(rule_store.ruleset, handlers, catalogue) != rule_store.ruleset:
         await rule_store.change(lambda ruleset: forward_events(ruleset, handlers, catalogue))

@@ -16,8 +16,9 @@ from perdure.node.registry.model import (
     Registry,
     Service,
     ServiceType,
+    declaring,
 )
-from perdure.node.registry.pool_members import check_declared, declaring, pools_in_effect
+from perdure.node.registry.pool_members import METADATA, check_declared, pools_in_effect
 from perdure.node.registry.templates import TemplateValues
 from perdure.node.ruleset.register import Ruleset
 
@@ -115,5 +116,7 @@ def test_invalid_metadata_is_refused_at_registration(declared: str) -> None:
 
 
 def test_handlers_that_name_pools_are_found() -> None:
-    assert declaring(registry("@a").deployments["dp_1"].services.values()) == {"Agent/run"}
-    assert not declaring(registry().deployments["dp_1"].services.values())
+    assert declaring(registry("@a").deployments["dp_1"].services.values(), METADATA) == {
+        "Agent/run"
+    }
+    assert not declaring(registry().deployments["dp_1"].services.values(), METADATA)
