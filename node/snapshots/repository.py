@@ -228,7 +228,8 @@ class SnapshotRepository:
     async def delete_before(self, partition: int, lsn: int) -> bool:
         """Deletes replaced snapshots without a grace period, while any object predates ``lsn``.
 
-        Returns True once there is no such object.
+        Returns True once there is no such object. Snapshots that are newer than all saved sets are
+        kept, because another node may be about to save a set that names them.
         """
         store = self._ports.store
 
@@ -241,9 +242,11 @@ class SnapshotRepository:
         listed = await self._retry(partial(list_snapshot_objects, store, partition))
         latest = await self.latest(partition)
         sets = await self.sets()
-        pinned = frozenset(member.snapshot.id for each in sets for member in each.members)
-        for orphan in find_orphans(listed, latest, sys.maxsize, pinned):
-            await self._retry(partial(delete_snapshot, store, partition, *orphan))
+        saved = [m.snapshot for each in sets for m in each.members if m.partition == partition]
+        pinned = frozenset(each.id for each in saved)
+        for orphan_lsn, id in find_orphans(listed, latest, sys.maxsize, pinned):
+            if any(orphan_lsn <= each.lsn for each in saved):
+                await self._retry(partial(delete_snapshot, store, partition, orphan_lsn, id))
         await self.prune_packs(partition)
         return not await self._retry(has_older)
 
@@ -269,6 +272,20 @@ class SnapshotRepository:
     async def save_set(self, document: SnapshotSet) -> None:
         """Saves a set. Its snapshots must be published before."""
         await self._retry(partial(put_set, self._ports.store, document))
+
+    async def withdraw_if_overtaken(self, document: SnapshotSet) -> None:
+        """Deletes a set that was just saved, if another node has saved a later state meanwhile.
+
+        ``delete_before`` may then have deleted its snapshots.
+
+        Raises:
+            SnapshotsUnavailable: the set was deleted.
+        """
+        lsns = {member.partition: member.snapshot.lsn for member in document.members}
+        members = (member for each in await self.sets() for member in each.members)
+        if any(member.snapshot.lsn > lsns[member.partition] for member in members):
+            await self.delete_set(document)
+            raise SnapshotsUnavailable("another node has saved a newer set in the meantime")
 
     async def sets(self) -> list[SnapshotSet]:
         """Returns the saved sets, newest first."""

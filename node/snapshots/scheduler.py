@@ -454,6 +454,8 @@ class SnapshotScheduler:
             set=document.name,
         )
         await self._repository.save_set(document)
+        if self._ports.coordinator is not None:
+            await self._repository.withdraw_if_overtaken(document)
         self.sets.insert(0, document)
         self._sets_taken += 1
         self._taken_at = self._ports.clock.monotonic()

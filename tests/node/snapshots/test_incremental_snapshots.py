@@ -398,3 +398,52 @@ def test_node_prunes_packs_after_the_grace_period() -> None:
             verify_set(harness.store, document, lambda _member: None)
 
     play(body)
+
+
+# --- Scrubbing ------------------------------------------------------------------------------------
+
+
+def set_of(member: Retained) -> SnapshotSet:
+    return SnapshotSet(
+        fingerprint=FINGERPRINT,
+        id=member.id[:16],
+        cluster="c",
+        created_ms=member.lsn,
+        software="1",
+        members=(SetMember(0, member),),
+        registry=b"",
+    )
+
+
+def test_scrub_spares_an_upload_that_is_not_published_yet(destination: Destination) -> None:
+    rows = random_rows(1_000)
+    destination.take(random_rows(100, seed=2), 1)
+    snapshot_files.put_set(destination.store, set_of(destination.take(rows, 2)))
+    rows[b"\x01new"] = b"row"
+    upload = destination.upload(rows, 3)
+    assert upload.base is not None
+    assert not destination.call(lambda repository: repository.delete_before(0, 9))
+    assert destination.call(lambda repository: repository.delete_before(0, 2))
+    assert destination.read(destination.publish(upload)) == rows
+
+
+def test_scrub_spares_the_snapshot_of_a_set_that_is_not_saved_yet(destination: Destination) -> None:
+    rows = random_rows(100)
+    member = destination.take(rows, 1)
+    destination.take(random_rows(100, seed=2), 2)  # by another leader, without a set
+    assert not destination.call(lambda repository: repository.delete_before(0, 2))
+    assert destination.read(member) == rows
+
+
+def test_set_that_is_saved_after_its_snapshot_was_scrubbed_is_withdrawn(
+    destination: Destination,
+) -> None:
+    late = set_of(destination.take(random_rows(100), 1))
+    newer = set_of(destination.take(random_rows(100, seed=2), 2))
+    snapshot_files.put_set(destination.store, newer)
+    assert destination.call(lambda repository: repository.delete_before(0, 2))
+    snapshot_files.put_set(destination.store, late)
+    destination.call(lambda repository: repository.withdraw_if_overtaken(newer))
+    with pytest.raises(SnapshotsUnavailable, match="newer set"):
+        destination.call(lambda repository: repository.withdraw_if_overtaken(late))
+    assert destination.call(lambda repository: repository.sets()) == [newer]
