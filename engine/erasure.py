@@ -1,6 +1,7 @@
 """Erases invocations and state without leaving hook events, history or traces behind."""
 
 import hashlib
+from functools import partial
 
 from perdure.core.ids import InvocationId
 from perdure.engine import lifecycle
@@ -62,31 +63,39 @@ def _erase(context: ApplyContext, command: Erase) -> None:
     if command.is_joined:
         callers = {sink.caller for _, sink in context.store.attachers.scan(target)}
     is_child = command.parent is not None and callers == {command.parent}
-    if not (is_child and label not in dict(spec.labels)) and not is_selected(spec, selector, label):
+    is_named = bool(command.object) and is_selected(spec, command.object, "")
+    if not (is_named or is_selected(spec, selector, label) or (is_child and _lacks(spec, label))):
         return
+    erase = partial(Erase, selector=selector, label=label, object=command.object)
     if caller is not None and caller != command.parent:
         # This arrives before the failure, so a selected caller never gets to handle that.
-        context.send(caller, Erase(caller, selector, label))
+        context.send(caller, erase(caller))
     if not isinstance(row, Scheduled | Inboxed):
         for child in lifecycle.children(context, target, row.progress):
-            context.send(child, Erase(child, selector, label, target))
+            context.send(child, erase(child, parent=target))
         for run in lifecycle.joined_runs(context, target):
-            context.send(run, Erase(run, selector, label, target, is_joined=True))
+            context.send(run, erase(run, parent=target, is_joined=True))
     lifecycle.kill(context, target, ERASED)
     lifecycle.purge(context, target)
     drop_streams(context, target)
     if spec.target.kind == HandlerKind.WORKFLOW_RUN:
-        _erase_workflow(context, spec)
+        _erase_workflow(context, spec, command)
 
 
-def _erase_workflow(context: ApplyContext, spec: Spec) -> None:
-    """Erases a workflow's state, and the calls of its other handlers."""
-    group = context.object_of(spec)
+def _lacks(spec: Spec, label: str) -> bool:
+    return all(name != label for name, _ in spec.labels)
+
+
+def _erase_workflow(context: ApplyContext, spec: Spec, command: Erase) -> None:
+    """Erases a workflow's state, and the calls of its other handlers, except other customers'."""
+    group, selector, label = context.object_of(spec), command.selector, command.label
     drop_object(context.store, group)
     prefix = object_group(spec.target.service, spec.target.key or "")
     for key in list(context.store.targets.keys_back(prefix, after_prefix(prefix))):
         other = split_target_key(key)[2]
-        context.send(other, Erase(other, object_selector(group), ""))
+        row = context.store.invocations.get(other)
+        if row is not None and (_lacks(row.spec, label) or is_selected(row.spec, selector, label)):
+            context.send(other, Erase(other, selector, label, object=object_selector(group)))
 
 
 def _schedule_scrub(context: ApplyContext, delay_ms: int) -> None:

@@ -10,7 +10,8 @@ class Erase(msgspec.Struct, frozen=True, array_like=True, tag=61, gc=False):
 
     ``selector`` is a hash of a label or an object, so the erased value isn't in the record.
     ``label`` is the label's name, or empty for an object. ``is_joined``: ``parent`` has
-    joined a gathered run, which is erased only if it has no other callers.
+    joined a gathered run, which is erased only if it has no other callers. ``object`` selects an
+    object's invocations in addition to the label, which still protects their descendants.
     """
 
     id: InvocationId
@@ -18,6 +19,7 @@ class Erase(msgspec.Struct, frozen=True, array_like=True, tag=61, gc=False):
     label: str
     parent: InvocationId | None = None
     is_joined: bool = False
+    object: bytes = b""
 
 
 class EraseState(msgspec.Struct, frozen=True, array_like=True, tag=62, gc=False):

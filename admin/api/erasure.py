@@ -5,6 +5,7 @@ steps until they find nothing, so a request that was interrupted can simply be s
 """
 
 import asyncio
+from functools import partial
 from typing import Annotated
 from urllib.parse import unquote
 
@@ -94,7 +95,7 @@ class Erasure(msgspec.Struct, kw_only=True):
 
 
 class ErasureStep(msgspec.Struct, kw_only=True):
-    """One page of a partition's invocations with `label`, or else of `object`."""
+    """One page of a partition's invocations of `object`, or else with `label`."""
 
     partition: Count
     label: tuple[str, str] | None = None
@@ -187,16 +188,16 @@ async def redact_node(context: Context, request: Request) -> Redacted:
 
 
 def _first_steps(body: ErasureRequest, count: int) -> list[ErasureStep]:
-    steps = list[ErasureStep]()
+    steps, label = list[ErasureStep](), None
     if body.label is not None:
         name, _, value = body.label.partition("=")
         if not (name and value):
             raise BadRequest("label must have the form name=value")
-        steps += [ErasureStep(partition=each, label=(name, value)) for each in range(count)]
+        label = name, value
+        steps += [ErasureStep(partition=each, label=label) for each in range(count)]
     for named in dict.fromkeys(body.objects):
-        steps.append(
-            ErasureStep(partition=partition_of(_partition_key(named), count), object=named)
-        )
+        partition = partition_of(_partition_key(named), count)
+        steps.append(ErasureStep(partition=partition, label=label, object=named))
     if not steps:
         raise BadRequest("select what to erase with `label` or `objects`")
     return steps
@@ -239,25 +240,30 @@ async def _ask_leader(context: Context, step: ErasureStep) -> ErasedPage:
 
 def _read_page(store: PartitionStore, step: ErasureStep) -> tuple[ErasedPage, list[Erase]]:
     """Reads the newest matches first, so that erasing a lock's holder starts none of them."""
-    if step.label is not None:
-        index, label = store.labels, step.label[0]
-        prefix = selector = label_prefix(*step.label)
-    elif (named := step.object) is not None:
+    if (named := step.object) is not None:
         index, label, prefix = store.targets, "", object_group(named.service, named.key)
         filed = filed_service(named.service, Flow(named.scope))
         selector = object_selector(object_group(filed, named.key))
+    elif step.label is not None:
+        index, label = store.labels, step.label[0]
+        prefix = selector = label_prefix(*step.label)
     else:
         raise BadRequest("a step needs `label` or `object`")
     try:
         upper = prefix + bytes.fromhex(step.cursor) if step.cursor else after_prefix(prefix)
     except ValueError as error:
         raise BadRequest("the cursor is not valid") from error
+    erase = partial(Erase, selector=selector, label=label)
+    if named is not None and step.label is not None:  # spares descendants with another value
+        erase = partial(
+            Erase, selector=label_prefix(*step.label), label=step.label[0], object=selector
+        )
     page, commands = ErasedPage(), list[Erase]()
     for number, key in enumerate(index.keys_back(prefix, upper), 1):
         id = InvocationId(key[-INVOCATION_ID_BYTES:])
         row = store.invocations.get(id)
         if row is not None and is_selected(spec := row.spec, selector, label):
-            commands.append(Erase(id, selector, label))
+            commands.append(erase(id))
             if (caller := caller_of(spec)) is not None:
                 page.callers.add(format_invocation_id(caller))
             target = spec.target

@@ -158,6 +158,32 @@ def test_workflow_takes_its_state_promises_and_other_calls_along() -> None:
     assert not has_secret(harness)
 
 
+def test_workflow_spares_the_calls_of_other_customers() -> None:
+    harness = with_hooks()
+    handler = Target("Flow", "join", "w", HandlerKind.WORKFLOW_SHARED)
+    run = start(harness, "c1", Target("Flow", "run", "w", HandlerKind.WORKFLOW_RUN))
+    other, unlabelled = start(harness, "c2", handler), start(harness, None, handler)
+    child = start(harness, "c2", source=Source(SourceKind.SERVICE, unlabelled))
+    harness.effects(unlabelled, send(1, child, SERVICE))
+    erase(harness, run)
+    assert harness.row(run) is harness.row(unlabelled) is None
+    assert isinstance(harness.row(other), Invoked)
+    assert isinstance(harness.row(child), Invoked)
+
+
+def test_label_protects_the_children_of_an_erased_object() -> None:
+    harness = with_hooks()
+    parent, own = start(harness, None, CART), harness.new_id()
+    gift = start(harness, "c2", source=Source(SourceKind.SERVICE, parent))
+    harness.effects(parent, send(1, gift, SERVICE), send(2, own, SERVICE, SECRET))
+    cart = object_selector(object_group("Cart", "c1"))
+    command = Erase(parent, label_prefix("customer", "c1"), "customer", object=cart)
+    harness.propose(command, harness.partition_for(parent))
+    assert harness.row(parent) is None
+    assert not has_secret(harness)
+    assert isinstance(harness.row(gift), Invoked)
+
+
 def test_later_erasures_never_postpone_a_scrub() -> None:
     harness = with_hooks()
     partition = harness.partitions[0]
