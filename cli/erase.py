@@ -12,6 +12,10 @@ from perdure.core.limits import ERASURE_RESPONSE_MS
 
 _PATH = "/perdure/erasure"
 _POLL_SECONDS = 0.5
+_SNAPSHOT_WARNING = (
+    "--compact replaces all snapshots with new ones. You won't be able to restore an earlier "
+    "state, for any customer."
+)
 
 
 @click.command()
@@ -24,7 +28,11 @@ _POLL_SECONDS = 0.5
     help="An object or workflow, with its state and invocations. May be repeated.",
 )
 @click.option("--scope", default="", help="The scope of the objects.")
-@click.option("--compact", is_flag=True, help="Remove the bytes from all files now, and wait.")
+@click.option(
+    "--compact",
+    is_flag=True,
+    help="Remove the bytes from all files now, and wait. This deletes all earlier snapshots.",
+)
 @click.option(
     "--timeout",
     default="15m",
@@ -60,10 +68,12 @@ def erase(context: CliContext, /, **options: Any) -> None:
         "compact": options["compact"],
         "dry_run": options["dry_run"],
     }
+    waits = options["compact"] and not options["dry_run"]
+    if waits:
+        print_warning(_SNAPSHOT_WARNING)
     question = f"Permanently erase {', '.join((*labels, *objects))}?"
     confirm(question, options["yes"] or options["dry_run"])
     report: Any = client.request("POST", _PATH, body, timeout_s=ERASURE_RESPONSE_MS / 1000).document
-    waits = options["compact"] and not options["dry_run"]
     if waits and not report["failures"]:
         print_message("Waiting until the data has left the files...")
         clock = SystemClock()

@@ -1166,8 +1166,10 @@ SCRUB_CHECK_MS = 1_000
 SCRUB_FORCED_ROUNDS_MAX = 3
 # Longest pause between two checks of a scrub that waits for snapshots.
 SCRUB_PAUSE_MS_MAX = 300_000
-# The log's trim delay is skipped for this long after a forced erasure.
+# For this long after a forced erasure, nodes replace snapshots and skip the log's trim delay.
 SCRUB_URGENT_MS = 3_600_000
+# A scrub that takes this much longer than estimated is reported as a problem.
+SCRUB_OVERDUE_MS = 3_600_000
 # Views that users of the web UI share.
 SHARED_VIEWS_MAX = 200
 SHARED_VIEW_CHARACTERS_MAX = 4_096

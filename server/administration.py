@@ -29,7 +29,6 @@ from perdure.admin.metrics.removed_names import without_removed
 from perdure.admin.sql.query_service import QueryLimits, QueryService
 from perdure.node.partition.pool_statistics import read_pools
 from perdure.node.registry.versions import count_processes
-from perdure.node.runtime.scrubber import PLACES, Scrubber
 from perdure.node.webhooks.statistics import WebhookStatistics
 from perdure.server.listeners import HttpListeners
 
@@ -57,14 +56,12 @@ class Administration:
             cluster=self._maintenance.access,
             forwarder=LeaderForwarder(runtime.gateway, leaders),
             admin_url=lambda: listeners.urls.get(Listener.ADMIN, ""),
-            scrubber=Scrubber(runtime, node.snapshotter),
         )
         self.application = AdminApplication(context)
         self._tasks = (
             node.supervisor.start("admin.totals", self.application.follow_totals()),
             node.supervisor.start("admin.versions", version_retirement.follow(context)),
             node.supervisor.start("admin.workers", node.workers.run()),
-            *(node.supervisor.start(f"scrub.{at}", context.scrubber.run(at)) for at in PLACES),
         )
         if node.audit is not None:
             node.supervisor.start("audit", node.audit.follow())

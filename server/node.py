@@ -36,6 +36,7 @@ from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.interfaces import RuntimePorts
 from perdure.node.runtime.options import runtime_options
 from perdure.node.runtime.rule_setup import NodeWebhooks, open_rules
+from perdure.node.runtime.scrubber import Scrubber
 from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 from perdure.node.runtime.stream_setup import NodeStreams
 from perdure.node.tracing.tracer_type import Tracer
@@ -100,6 +101,7 @@ class Node:
         self.worker_group: WorkerGroup | None = None
         """The workers that this node supervises, if it was started with a program."""
         self._administration: Administration | None = None
+        self._scrubber: Scrubber | None = None
         self._audit: AuditLog | None = None
         self._is_stopping = False
         self._snapshots: NodeSnapshots | None = None
@@ -128,6 +130,9 @@ class Node:
             self._supervisor.start("registry", self.registry.follow())
         if self._snapshots is not None:
             self._snapshots.start(runtime, metadata, self._supervisor)
+        scheduler = self._snapshots.scheduler if self._snapshots is not None else None
+        self._scrubber = Scrubber(runtime, scheduler, self._supervisor)
+        self._scrubber.start()
 
         # An embedded node has no metrics thread, and loads the admin API on first use.
         loading_thread = self._metrics_thread
@@ -445,7 +450,7 @@ class Node:
         from perdure.admin.maintenance.worker_watch import WorkerWatch
         from perdure.server.administration import Administration
 
-        assert self._outbound is not None and self._webhooks is not None
+        assert self._outbound is not None and self._webhooks is not None and self._scrubber
 
         def processes() -> "list[Process]":
             return self.programs.processes.all() if "programs" in vars(self) else []
@@ -489,6 +494,7 @@ class Node:
                 ingress=self.ingress,
                 ingress_url=ingress_url,
                 snapshotter=self._snapshots.scheduler if self._snapshots is not None else None,
+                scrubber=self._scrubber,
                 activity=self._activity,
                 check_accepting=partial(self._check_accepting, runtime),
                 audit=self._audit,
@@ -534,6 +540,8 @@ class Node:
             await self._listeners.retire()
             await self.ingress.drain(wait_ms)
             await self._listeners.aclose()
+        if self._scrubber is not None:
+            await self._scrubber.aclose()
         if self._snapshots is not None:
             await self._snapshots.stop()
         if self._engine_process is not None:

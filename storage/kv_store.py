@@ -542,9 +542,12 @@ class LmdbCompaction:
                 for batch in batches:
                     self._check_not_cancelled()
                     with copy.begin(write=True) as txn, txn.cursor() as cursor:
-                        cursor.putmulti(batch, append=True)
+                        _, added = cursor.putmulti(batch, append=True)
+                    if added != len(batch):  # LMDB skips such rows without an error
+                        raise OSError("the tables are damaged: their keys are out of order")
         except lmdb.Error as error:
             raise OSError(str(error)) from error
+        failpoint("compaction.after_copy")  # each commit was synced
 
     def cancel(self, reason: str) -> None:
         with self._cancel_lock:

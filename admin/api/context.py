@@ -19,7 +19,6 @@ from perdure.engine.actions import Outcome
 from perdure.engine.commands import Command
 from perdure.node.ingress.streams import StreamEndpoint
 from perdure.node.partition.gateway import Gateway, propose_and_wait
-from perdure.node.runtime.scrubber import Scrubber
 
 
 class Context(StartedNode, frozen=True, kw_only=True):
@@ -32,7 +31,6 @@ class Context(StartedNode, frozen=True, kw_only=True):
     cluster: ClusterAccess
     forwarder: LeaderForwarder
     admin_url: Callable[[], str]
-    scrubber: Scrubber
     shared: SharedResults = msgspec.field(default_factory=SharedResults)
     totals: TotalsHistory = msgspec.field(default_factory=TotalsHistory)
     jobs: JobBoard = msgspec.field(default_factory=JobBoard)

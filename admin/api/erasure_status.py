@@ -8,14 +8,11 @@ from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Time, format_time
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode
 from perdure.admin.api.requests import Request
+from perdure.admin.maintenance.scrub_progress import estimate_wait_ms, find_stuck_scrubs
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.trim_policy import DurabilityMode
 from perdure.core.errors import PerdureError
-from perdure.core.limits import SCRUB_PAUSE_MS_MAX
-from perdure.engine.tables.scrubs import Scrub
 from perdure.node.access.rights import Right
-from perdure.node.runtime.scrubber import PLACES, Place
-from perdure.node.runtime.snapshot_setup import trim_policy
+from perdure.node.runtime.scrubber import PLACES
 
 ERASURE_AT = "/perdure/erasure"
 _FOLLOWER_WAIT_S = 3.0  # followers apply records a moment after their leader
@@ -97,31 +94,19 @@ async def _read_other(context: Context, node: NodeId, name: str) -> NodeErasure:
 
 def _read_local(context: Context) -> NodeErasure:
     scrubber, pending = context.scrubber, dict[str, Time | None]()
+    stuck = find_stuck_scrubs(context)
     for place in PLACES:
         if (scrubs := scrubber.pending(place)) and (place != "snapshots" or context.snapshotter):
             last = max(scrubs, key=lambda scrub: scrub.due_ms)
-            wait_ms = None if place in scrubber.failing else _wait_ms(context, place, last)
-            pending[place] = None if wait_ms is None else format_time(last.due_ms + wait_ms)
+            is_forced = last.forced_lsn == last.lsn and last.is_urgent(context.clock.now_ms())
+            wait_ms = (
+                None if place in stuck else estimate_wait_ms(context, place, is_forced=is_forced)
+            )
+            due_ms = max(last.due_ms, scrubber.began_ms.get(place, 0))
+            pending[place] = None if wait_ms is None else format_time(due_ms + wait_ms)
     return NodeErasure(
         node=context.config.node_name,
         pending=pending,
-        problems=[f"{place}: {reason}" for place, reason in scrubber.failing.items()],
+        problems=[f"{place}: {reason}" for place, reason in stuck.items()],
         lsns={str(each): scrub.lsn for each, scrub in scrubber.scrubs().items()},
     )
-
-
-def _wait_ms(context: Context, place: Place, scrub: Scrub) -> int | None:
-    """Returns how long a place waits for snapshots and trimming after a scrub is due."""
-    if place == "tables" or (place == "log" and context.cluster.control_plane is None):
-        return 0
-    policy, snapshots = trim_policy(context.config), context.config.snapshots
-    if place == "log" and policy.mode is DurabilityMode.NONE:
-        return None
-    if scrub.forced_lsn == scrub.lsn:
-        return 0
-    wait_ms = policy.delay_ms if place == "log" else 0
-    if context.snapshotter is None:
-        return wait_ms
-    if snapshots.interval_ms is None:
-        return None
-    return wait_ms + (snapshots.retain + 1) * (snapshots.interval_ms + SCRUB_PAUSE_MS_MAX)

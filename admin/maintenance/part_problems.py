@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
+from perdure.admin.maintenance.scrub_progress import find_stuck_scrubs
 from perdure.admin.maintenance.started_node import StartedNode
 from perdure.core.limits import LONG_JOURNAL_ENTRIES, SLOW_QUEUE_MS
 from perdure.node.config.durations import format_duration
@@ -212,6 +213,11 @@ def _compaction(node: StartedNode, running: RuntimeStatistics) -> Failing:
     return {f"{each} on {node.config.node_name}": reason for each, reason in failing.items()}
 
 
+def _scrubs(node: StartedNode, _: RuntimeStatistics) -> Failing:
+    stuck = find_stuck_scrubs(node)
+    return {f"the {place} of {node.config.node_name}": reason for place, reason in stuck.items()}
+
+
 def _read_only(node: StartedNode, running: RuntimeStatistics) -> Failing:
     reason = "its partitions reject calls and run nothing"
     return {node.config.node_name: reason} if node.config.read_only else {}
@@ -315,6 +321,12 @@ PARTS = {
         "partition {} can't be compacted",
         "purge completed invocations, free some space, or check the disk. The node retries by "
         "itself; see `perdure disk status`",
+    ),
+    "scrubs": Part(
+        _scrubs,
+        "erased data is still in {}",
+        "check the free space, the snapshots and worker.durability-mode, and that all nodes are "
+        "up. The node retries by itself; see `perdure erase --status`",
     ),
     "audit head": Part(
         _audit_head,

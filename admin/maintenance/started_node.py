@@ -22,6 +22,7 @@ from perdure.node.partition.activity import Activity
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.rule_setup import NodeWebhooks
+from perdure.node.runtime.scrubber import Scrubber
 from perdure.node.snapshots.scheduler import SnapshotScheduler
 from perdure.web.connection_pool import HttpClient
 
@@ -69,6 +70,7 @@ class StartedNode(msgspec.Struct, frozen=True, kw_only=True):
     ingress: IngressApplication
     ingress_url: str
     snapshotter: SnapshotScheduler | None
+    scrubber: Scrubber
     activity: Activity
     check_accepting: Callable[[], None]
     audit: AuditLog | None

@@ -7,6 +7,8 @@
 
 import msgspec
 
+from perdure.core.limits import SCRUB_URGENT_MS
+
 SCRUB_KEY = b"scrub"
 
 
@@ -26,6 +28,10 @@ class Scrub(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def due_lsn(self, now_ms: int) -> int:
         """Returns the LSN of the last erasure that is due, or 0."""
         return self.lsn if now_ms >= self.due_ms else self.overdue_lsn
+
+    def is_urgent(self, now_ms: int) -> bool:
+        """Returns whether a forced erasure is recent enough to replace snapshots and trim early."""
+        return bool(self.forced_lsn) and now_ms < self.forced_ms + SCRUB_URGENT_MS
 
 
 NO_SCRUB = Scrub()

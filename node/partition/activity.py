@@ -70,9 +70,9 @@ class Activity:
                     self.gathered_calls[handler] += action.count
         if self.hints.is_invocation_due:
             self._add_hints(store, command, actions)
-        if (kind := type(command)) is Announce:
+        if type(command) is Announce:
             self.hints.add(CLUSTER)
-        elif kind is ScheduleScrub:
+        elif type(command) is ScheduleScrub and command.delay_ms is not None:
             self.history.forget_examples()
 
     def _add_to_history(self, store: PartitionStore, action: InvocationEnded) -> None:

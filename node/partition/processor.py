@@ -106,6 +106,7 @@ class Processor:
     ) -> None:
         self.partition = partition
         self.partition_count = partition_count
+        self.on_tables_written: Callable[[], None] = lambda: None  # by a flush or a download
         # Multiplies the delays of flushes, outbox trims and followers, which no caller waits for.
         self.batch_delay_factor = min(
             max(partition_count / PARTITIONS_SINGLE_NODE, 1), BATCH_DELAY_FACTOR_MAX
@@ -449,6 +450,7 @@ class Processor:
         if self._is_comparison_due:
             self._freeze_for_comparison()
         self._on_durable(self.partition, self.store.durable_lsn)
+        self.on_tables_written()
         self._report_flushed()
         on_idle, self._on_flushes_idle = self._on_flushes_idle, None
         if on_idle is not None:

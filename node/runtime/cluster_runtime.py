@@ -34,7 +34,7 @@ from perdure.cluster.protocol.unsafe_close import is_lost_for_good
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import PartitionUnavailable
 from perdure.core.ids import PartitionId
-from perdure.core.limits import HAND_OVER_MS, OWN_DISK_LAG_MS_MAX, SCRUB_URGENT_MS
+from perdure.core.limits import HAND_OVER_MS, OWN_DISK_LAG_MS_MAX
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.apply_version import version_of_release
@@ -234,7 +234,7 @@ class ClusterRuntime:
 
     def _is_trim_urgent(self, partition: int) -> bool:
         scrub = self._stores[partition].scrubs.get(SCRUB_KEY)
-        return scrub is not None and self.clock.now_ms() < scrub.forced_ms + SCRUB_URGENT_MS
+        return scrub is not None and scrub.is_urgent(self.clock.now_ms())
 
     def _open_log(self) -> None:
         ports = self._ports

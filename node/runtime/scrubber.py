@@ -1,7 +1,8 @@
 """Removes erased data from a node's tables and log, and from the snapshots.
 
 The partitions' tables record when that is due, so a node that was down catches up by itself. The
-three places are scrubbed independently, because the log may have to wait for other nodes.
+three places are scrubbed independently, because the log may have to wait for other nodes. Without
+a pending scrub there is no task or timer.
 """
 
 import asyncio
@@ -12,19 +13,22 @@ from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
-from perdure.core.errors import PerdureError
+from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.executor import run_in_executor
 from perdure.core.ids import PartitionId, first_partition_key
 from perdure.core.limits import SCRUB_CHECK_MS, SCRUB_FORCED_ROUNDS_MAX, SCRUB_PAUSE_MS_MAX
 from perdure.core.structured_logging import logger
+from perdure.core.task_supervisor import Supervisor
 from perdure.engine.erasure_commands import ScheduleScrub
 from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY, Scrub
 from perdure.node.partition.gateway import Gateway, propose_and_wait
-from perdure.node.snapshots.scheduler import SnapshotScheduler
+from perdure.node.partition.processor import Processor
+from perdure.storage.data_directory import PARTITIONS_FOLDER
 
 if TYPE_CHECKING:
     from perdure.node.runtime.cluster_runtime import ClusterRuntime
     from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
+    from perdure.node.snapshots.scheduler import SnapshotScheduler
 
 log = logger("node")
 
@@ -48,14 +52,27 @@ async def schedule_scrub(gateway: Gateway, delay_ms: int | None) -> None:
 
 
 class Scrubber:
-    """Scrubs one node's files. ``failing`` has the reason for each place that makes no progress."""
+    """Scrubs one node's files.
+
+    ``failing`` has the reason for each place that makes no progress, and ``began_ms`` the start of
+    each scrub that is running.
+    """
 
     def __init__(
-        self, runtime: "SingleNodeRuntime | ClusterRuntime", snapshots: SnapshotScheduler | None
+        self,
+        runtime: "SingleNodeRuntime | ClusterRuntime",
+        snapshots: "SnapshotScheduler | None",
+        supervisor: Supervisor,
     ) -> None:
         self.failing: dict[Place, str] = {}
+        self.began_ms: dict[Place, int] = {}
         self._runtime = runtime
         self._snapshots = snapshots
+        self._supervisor = supervisor
+        self._tasks: dict[Place, asyncio.Task[None]] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._seen: dict[int, Scrub] = {}  # by the last check
+        self._is_closed = False
         self._ports = runtime.disk_space.ports
         self._discarded: tuple[_Lsns, int] = {}, 0  # the scrub, and its last log file
         self._scrubbed: dict[Place, _Lsns] = {place: {} for place in PLACES}
@@ -63,6 +80,21 @@ class Scrubber:
             with suppress(msgspec.DecodeError):  # scrubbing again is always safe
                 stored = self._ports.disk.read_file(_PROGRESS_FILE)
                 self._scrubbed |= msgspec.json.decode(stored, type=dict[Place, _Lsns])
+
+    def start(self) -> None:
+        """Resumes pending scrubs, and watches the tables for new ones."""
+        for local in self._runtime.partitions:
+            local.processor.on_tables_written = partial(self._on_tables_written, local.processor)
+        self._check()
+
+    async def aclose(self) -> None:
+        """Stops scrubbing. It continues after the next start."""
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+        for task in self._tasks.values():
+            task.cancel()
+        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
 
     def scrubs(self) -> dict[int, Scrub]:
         """Returns the requested scrub of each partition that this node has tables of."""
@@ -77,50 +109,91 @@ class Scrubber:
         done = self._scrubbed[place]
         return [scrub for each, scrub in self.scrubs().items() if scrub.lsn > done.get(each, 0)]
 
-    async def run(self, place: Place) -> None:
-        """Scrubs a place whenever that is due, until cancelled."""
+    def _on_tables_written(self, processor: Processor) -> None:
+        scrub = processor.store.scrubs.get(SCRUB_KEY) or NO_SCRUB
+        if scrub != self._seen.get(processor.partition, NO_SCRUB):
+            self._check()
+
+    def _check(self) -> None:
+        """Starts the scrubs that are due, and sets a timer for the others."""
+        if self._is_closed:
+            return
+        self._seen, now_ms = self.scrubs(), self._runtime.clock.now_ms()
+        for place, done in self._scrubbed.items():
+            # Tables that went back, for example after a loss of records, will reuse these LSNs.
+            for each in [p for p, lsn in done.items() if lsn > self._seen.get(p, NO_SCRUB).lsn]:
+                del done[each]
+            if place not in self._tasks and self._due(place):
+                self.began_ms[place] = now_ms
+                self._tasks[place] = self._supervisor.start(f"scrub.{place}", self._run(place))
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if later := [scrub.due_ms for scrub in self._seen.values() if scrub.due_ms > now_ms]:
+            wait_ms = min(min(later) - now_ms, SCRUB_PAUSE_MS_MAX)  # the clock may jump
+            self._timer = asyncio.get_running_loop().call_later(wait_ms / 1000, self._check)
+
+    def _due(self, place: Place) -> _Lsns:
+        now_ms, done = self._runtime.clock.now_ms(), self._scrubbed[place]
+        lsns = ((each, scrub.due_lsn(now_ms)) for each, scrub in self.scrubs().items())
+        return {each: lsn for each, lsn in lsns if lsn > done.get(each, 0)}
+
+    async def _run(self, place: Place) -> None:
+        """Scrubs a place until nothing is due there."""
         scrub = {"tables": self._tables, "log": self._log, "snapshots": self._old_snapshots}[place]
-        done, ports = self._scrubbed[place], self._ports
-        while True:
-            await asyncio.sleep(_CHECK_S)
-            now_ms = self._runtime.clock.now_ms()
-            lsns = ((each, found.due_lsn(now_ms)) for each, found in self.scrubs().items())
-            if not (due := {each: lsn for each, lsn in lsns if lsn > done.get(each, 0)}):
-                continue
+        ports = self._ports
+        await asyncio.sleep(_CHECK_S)  # the other partitions are about to follow
+        while due := self._due(place):
             try:
                 await scrub(due)
-                done |= due
+                self._scrubbed[place] |= due
                 content = msgspec.json.encode(self._scrubbed)
                 save = partial(ports.disk.replace, _PROGRESS_FILE, content)
                 await run_in_executor(ports.storage_thread, save)
             except (PerdureError, OSError) as error:
-                log.warning("erasure.scrub.failed", place=place, reason=error)
+                if str(error) != self.failing.get(place):
+                    log.warning("erasure.scrub.failed", place=place, reason=error)
                 self.failing[place] = str(error)
                 await asyncio.sleep(_OTHERS_WAIT_S)
             else:
                 self.failing.pop(place, None)
+                self.began_ms[place] = self._runtime.clock.now_ms()
                 log.info("erasure.scrubbed", place=place)
+        self.failing.pop(place, None)
+        del self._tasks[place], self.began_ms[place]
+        self._check()
 
     async def _tables(self, due: _Lsns) -> None:
         partitions, compactor = self._runtime.partitions, self._runtime.disk_space.compactor
         for each, lsn in due.items():
-            while partitions[each].processor.store.durable_lsn < lsn:  # noqa: ASYNC110
+            store = partitions[each].processor.store
+            while store.durable_lsn < lsn:
+                if store.applied_lsn < lsn:
+                    raise PartitionUnavailable(f"the tables of partition {each} are being replaced")
                 await asyncio.sleep(_CHECK_S)
         compactor.request_rewrite(map(PartitionId, due))
+        folders = [f"{PARTITIONS_FOLDER}/{each}" for each in sorted(compactor.rewrites)]
         while compactor.rewrites:
             await asyncio.sleep(_CHECK_S)
             self.failing.pop("tables", None)
-            for reason in compactor.statistics().failing.values():
-                self.failing["tables"] = reason
+            for each, reason in compactor.statistics().failing.items():
+                if each in compactor.rewrites:
+                    self.failing["tables"] = reason
+        for folder in folders:  # or a power loss could bring the old file back
+            sync = partial(self._ports.disk.sync_folder, folder)
+            await run_in_executor(self._ports.storage_thread, sync)
 
     async def _log(self, due: _Lsns) -> None:
         runtime, wal = self._runtime, self._runtime.writer.wal
         thread = self._ports.housekeeping_thread
         if self._discarded[0] != due:  # a new file for each retry would fill the disk
+            runtime.disk_space.check_reserve()  # running invocations need the current file's room
             self._discarded = due, await run_in_executor(thread, wal.discard_files)
+            self.failing.pop("log", None)
 
         async def is_gone() -> bool:
-            if wal.must_roll(0) or wal.wants_checkpoint:  # an idle log does neither by itself
+            # An idle log neither begins a file nor writes a checkpoint by itself.
+            if (wal.must_roll(0) or wal.wants_checkpoint) and not runtime.writer.is_full:
                 runtime.writer.stage(wal.mark_frame(), None)
             runtime.recycle()
             await asyncio.sleep(_CHECK_S)
@@ -144,14 +217,16 @@ class Scrubber:
         """Has the retained snapshots replaced until ``is_gone`` returns True.
 
         An idle partition gets no new snapshots, so each round appends a record. Only a forced
-        scrub takes the snapshots itself, which shortens their retention.
+        scrub takes the snapshots itself, which shortens their retention. It does so only while
+        that is urgent: a node that joins months later finds the same row in its tables.
         """
         snapshots, loop, done = self._snapshots, asyncio.get_running_loop(), self._scrubbed[place]
         assert snapshots is not None
         next_at, forced_lsn, rounds_left = loop.time() + pause_s, 0, 0
         while not await is_gone():
             while True:
-                scrubs = self.scrubs().items()
+                now_ms = self._runtime.clock.now_ms()
+                scrubs = [(each, s) for each, s in self.scrubs().items() if s.is_urgent(now_ms)]
                 lsn = sum(s.forced_lsn for each, s in scrubs if s.forced_lsn > done.get(each, 0))
                 if lsn > forced_lsn:
                     forced_lsn, rounds_left = lsn, SCRUB_FORCED_ROUNDS_MAX
@@ -165,6 +240,7 @@ class Scrubber:
                 await schedule_scrub(self._runtime.gateway, None)
                 if rounds_left:
                     await snapshots.create()
+            self.failing.pop(place, None)
             rounds_left = max(rounds_left - 1, 0)
             pause_s = min(max(2 * pause_s, 2 * _OTHERS_WAIT_S), SCRUB_PAUSE_MS_MAX / 1000)
             next_at = loop.time() + pause_s

@@ -190,6 +190,7 @@ class TableDownload:
             return False
         lsn = self._processor.store.applied_lsn
         log.info("partition.tables.copied", partition=partition, source=source, lsn=lsn)
+        self._processor.on_tables_written()
         return True
 
 

@@ -72,6 +72,20 @@ def test_embedded_engine_scrubs_its_folder(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
+@pytest.mark.slow
+def test_restarted_engine_scrubs_without_an_admin_request(tmp_path: Path) -> None:
+    async def work() -> None:
+        async with Embedded(tmp_path, Resident) as engine:
+            await engine.call(Resident("c1").move, STREET)
+            await engine.erase(objects=[Resident("c1")], compact=True)
+        assert files_with(STREET, tmp_path)
+        async with Embedded(tmp_path, Resident), asyncio.timeout(60):
+            while files_with(STREET, tmp_path):  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
+
+    asyncio.run(work())
+
+
 def test_scrub_is_due_after_a_day(durable: Durable) -> None:
     durable.client.call(Resident("c1").move, STREET)
     due = durable.client.erase(objects=[Resident("c1")]).pending["tables"]

@@ -42,8 +42,8 @@ def store(folder: Path) -> Iterator[LmdbStore]:
     store.close()
 
 
-def _finish(store: LmdbStore, compaction: Compaction) -> bool:
-    compaction.copy()
+def _finish(store: LmdbStore, compaction: Compaction, method: str = "copy") -> bool:
+    getattr(compaction, method)()
     compaction.switch()
     store.refresh()
     return compaction.clean_up()
@@ -184,14 +184,17 @@ def test_folder_is_synced_before_the_new_file_changes(
 
 
 @pytest.mark.parametrize("point", ["after_copy", "before_rename"])
-def test_failure_leaves_the_store_usable(store: LmdbStore, folder: Path, point: str) -> None:
+@pytest.mark.parametrize("method", ["copy", "rewrite"])
+def test_failure_leaves_the_store_usable(
+    store: LmdbStore, folder: Path, point: str, method: str
+) -> None:
     def fail() -> None:
         raise OSError("no space")
 
     failpoint.arm(f"compaction.{point}", fail)
     compaction = store.begin_compaction()
     with pytest.raises(OSError, match="no space"):
-        _finish(store, compaction)
+        _finish(store, compaction, method)
     assert compaction.clean_up()
     assert not list(folder.glob("compacting-*"))
     assert store.grow()
@@ -201,12 +204,13 @@ def test_failure_leaves_the_store_usable(store: LmdbStore, folder: Path, point: 
 
 
 @pytest.mark.parametrize("point", ["after_copy", "before_rename", "after_rename"])
-def test_kill_loses_nothing(store: LmdbStore, tmp_path: Path, point: str) -> None:
+@pytest.mark.parametrize("method", ["copy", "rewrite"])
+def test_kill_loses_nothing(store: LmdbStore, tmp_path: Path, point: str, method: str) -> None:
     killed = tmp_path / "killed"  # the files as a kill at that point leaves them
     failpoint.arm(f"compaction.{point}", partial(shutil.copytree, tmp_path / "node", killed))
     compaction = store.begin_compaction()
     store.commit([], [], [(b"late", b"row")])
-    _finish(store, compaction)
+    _finish(store, compaction, method)
     storage = FolderStorage(killed)
     storage.open()
     reopened = storage.open_tables(PartitionId(0))

@@ -150,3 +150,14 @@ def test_idle_node_scrubs_without_being_forced(
 @pytest.mark.parametrize("body", [{}, {"label": "customer"}, {"label": "customer="}])
 def test_erasure_needs_a_selection(empty_node: RunningNode, body: object) -> None:
     assert empty_node.admin("POST", AT, body).status == 400
+
+
+def test_compact_warns_about_snapshots_before_it_asks(
+    empty_node: RunningNode, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    erase = ("erase", "--label", "customer=c1", "--compact", "--admin-url", empty_node.admin_url)
+    for answer in ("n\n", None):
+        done = Terminal(capsys, monkeypatch).type(*erase, answer=answer)
+        assert done.code != 0
+        assert "replaces all snapshots" in done.err.partition("Permanently erase")[0]
+    assert not empty_node.admin("GET", AT).json()["pending"]

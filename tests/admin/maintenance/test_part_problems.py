@@ -47,7 +47,7 @@ _FOLDERS = {
     "schedules": ("schedules",),
     "streams": ("stream workers",),
     "access": ("issuers", "access file", "audit head", "audit log"),
-    "runtime": ("compaction", "read-only"),
+    "runtime": ("compaction", "scrubs", "read-only"),
     "tracing": ("traces",),
 }
 
@@ -267,6 +267,15 @@ def break_compaction(node: RunningNode, port: int) -> str:
     return "can't be compacted"
 
 
+def break_scrubs(node: RunningNode, port: int) -> str:
+    for folder in node.node.config.base_dir.glob("*/partitions/*"):
+        for number in range(1, 20):  # files where the copies belong
+            (folder / f"compacting-{number}").touch()
+    body = {"label": "customer=c1", "compact": True}
+    assert node.admin("POST", "/perdure/erasure", body).status == 200
+    return "erased data is still in the tables of"
+
+
 def break_long_journals(node: RunningNode, port: int) -> str:
     invocation = node.send("/Probe/nap/send", 3600)
 
@@ -299,6 +308,7 @@ BREAK: dict[str, Callable[[RunningNode, int], str]] = {
     "abandoned steps": break_abandoned_steps,
     "blocked slots": break_blocked_slots,
     "compaction": break_compaction,
+    "scrubs": break_scrubs,
     "read-only": break_read_only,
     "long journals": break_long_journals,
     "slow queues": break_slow_queues,
