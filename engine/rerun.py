@@ -138,6 +138,11 @@ def _retain(
             left_ms = max(sleep.wake_up_time - cut_at_ms, 0)
             sleep.wake_up_time = min(context.now_ms + left_ms, TIME_MS_MAX)
             entries[index] = Entry(T.SLEEP_COMMAND, sleep.SerializeToString(), context.now_ms)
+        elif entries[index].type == T.RUN_COMMAND:
+            step = pb.RunCommandMessage.FromString(entries[index].payload)
+            if step.called_at:  # the total time of its retries starts again
+                step.called_at = context.now_ms
+                entries[index] = Entry(T.RUN_COMMAND, step.SerializeToString(), context.now_ms)
     return entries, [entries[index] for index in pending]
 
 

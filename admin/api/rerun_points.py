@@ -56,14 +56,20 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
     last = journal[commands[-1]]
     ending = output_ending(last.payload) if last.type == T.OUTPUT_COMMAND else None
     for first, compensation in ending.undone if ending is not None else ():
-        before = (_names_of(journal[at]) for at in commands[first:number])
-        undone = next((each[0].removesuffix(" begins") for each in before if each), None)
+        undone = next((at for at in commands[first:number] if _names_of(journal[at])), None)
         if undone is not None and number < compensation:
             raise Unprocessable(
                 f"a saga has undone the steps before this one, so their results are no longer "
-                f"valid: rerun from {undone!r}, where the saga begins"
+                f"valid: rerun from {_select(journal, undone)!r}, where the saga begins"
             )
     return commands[number]
+
+
+def _select(journal: Sequence[Entry], index: int) -> str:
+    """Returns the text with which ``find_step`` finds the step or call that begins at an index."""
+    name = _names_of(journal[index])[0].removesuffix(" begins")
+    found = [at for at, entry in enumerate(journal) if name in _names_of(entry)]
+    return f"{name}#{sum(at < index for at in found) + 1}" if len(found) > 1 else name
 
 
 def _names_of(entry: Entry) -> tuple[str, ...]:
