@@ -8,7 +8,6 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from hashlib import sha256
 from typing import Any, NoReturn
 
 import msgspec
@@ -53,6 +52,8 @@ def make_header(body: bytes, pointers: Iterable[str]) -> str:
     for pointer in pointers:
         text = find_in_input(body, pointer)
         if text is not None and len(text) > INPUT_VALUE_CHARACTERS_MAX:
+            from hashlib import sha256  # rarely needed, and it loads OpenSSL
+
             text = text[:INPUT_VALUE_CHARACTERS_MAX] + sha256(text.encode()).hexdigest()
         if text is not None:
             values[pointer] = text

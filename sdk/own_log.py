@@ -1,6 +1,7 @@
 """The logger for the SDK's own messages, which often quote text from callers."""
 
 import logging
+from functools import cache
 
 from perdure.core.escaping import escape, format_traceback
 
@@ -38,3 +39,13 @@ class _EscapedError:
 
 log = logging.getLogger("perdure.handlers")
 log.addFilter(_escape_record)
+
+
+@cache
+def warn_unsupported(subject: str, options: str) -> None:
+    """Warns, once for each subject, that the server ignores some of its options."""
+    log.warning(
+        "%s uses %s, which this server ignores. Use perdure 0.6.0 or later on every node",
+        subject,
+        options,
+    )

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 
 from perdure.sdk import strict_mode
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
-from perdure.sdk.api.labels import LabelValues, add_option_headers
+from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.propagation import add_context, propagated
-from perdure.sdk.api.unique import Unique, with_unique
+from perdure.sdk.api.server_options import add_option_headers, warn_of_call_options
+from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.awaited import watch_future
 from perdure.sdk.runtime.invocation import Invocation, current, is_in_handler
-from perdure.sdk.runtime.labels import warn_unsupported
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.results import read_declared, read_result
@@ -156,11 +156,8 @@ class CallOptions(Generic[P, R]):
         self._handler = handler
         self._key = key
         self._delay = to_seconds("delay", delay) if delay else 0
-        self._has_options = bool(labels) or deadline is not None
-        if self._has_options:
-            headers = add_option_headers(headers, labels, deadline)
-        if unique is not None:
-            headers, self._has_options = with_unique(headers, unique), True
+        if labels or deadline is not None or unique is not None:
+            headers = add_option_headers(headers, labels, deadline, unique)
         self._headers = headers or {}
         self._idempotency_key = idempotency_key
         self._limits = scope, limit_key
@@ -209,8 +206,8 @@ class CallOptions(Generic[P, R]):
                 f"`{handler.name}.function`"
             )
         invocation = current()
-        if self._has_options and invocation.start.labels is None and invocation.runs_steps:
-            warn_unsupported(f"a call of {handler!r}")
+        if self._headers and invocation.start.labels is None and invocation.runs_steps:
+            warn_of_call_options(handler, self._headers)
         argument, headers = handler.signature.encode(args, kwargs), self._headers
         if invocation.payloads.codec is not None:
             argument, headers = encode_input(handler, invocation.payloads, argument, headers)

@@ -36,7 +36,7 @@ def encode_input(
     """Returns the input of a call as the server gets it, and the call's headers."""
     if not content or payloads_of(handler, payloads).codec is None:
         return content, headers
-    if pointers := _find_pointers(handler):
+    if pointers := find_pointers(handler):
         headers = {**headers, HEADER: make_header(content, pointers)}
     gather = handler.options.gather
     is_batch = gather is not None and (gather.within or gather.count)
@@ -66,7 +66,7 @@ def decode_input(invocation: "Invocation") -> bytes:
 
 
 @lru_cache(maxsize=4096)
-def _find_pointers(handler: "Handler[..., Any]") -> tuple[str, ...]:
+def find_pointers(handler: "Handler[..., Any]") -> tuple[str, ...]:
     """Returns the pointers in all templates among the options of a handler and its service."""
     options = msgspec.structs.replace(handler.options, schedule=None)
     texts = [adapt_template(text, handler.signature) for text in _texts_in(options)]

@@ -31,13 +31,15 @@ from perdure.sdk.api.middleware import around_handlers, enter_handler
 from perdure.sdk.api.promises import check_completed
 from perdure.sdk.api.propagation import make_context, propagated
 from perdure.sdk.api.schedules import check_schedule
+from perdure.sdk.api.server_options import warn_of_declared_options
 from perdure.sdk.api.states import StateField, States, StatesOfStep
-from perdure.sdk.api.unique import Unique, warn_unenforced
+from perdure.sdk.api.unique import Unique
 from perdure.sdk.options import Duration, make_options, to_exceptions
+from perdure.sdk.own_log import warn_unsupported
 from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.causes import find_result, without_results
 from perdure.sdk.runtime.invocation import Invocation, current
-from perdure.sdk.runtime.labels import LabelState, current_labels, warn_unsupported
+from perdure.sdk.runtime.labels import LabelState, current_labels
 from perdure.sdk.runtime.logs import invocation_id
 from perdure.sdk.runtime.runs import find_continuation
 from perdure.sdk.runtime.threads import HandlerThread
@@ -57,6 +59,7 @@ class Handler(Generic[P, R]):
     """A function that can be called durably: its caller and itself continue after any crash."""
 
     has_middleware = True  # False for the test fixture's own handlers
+    _has_checked_options = False  # against a server that ignores some of them
 
     def __init__(
         self,
@@ -154,12 +157,12 @@ class Handler(Generic[P, R]):
         if start.labels:
             invocation.labels = LabelState(start.labels)
             current_labels.set(invocation.labels)
-        elif start.labels is None and invocation.runs_steps:
-            options = self.options
-            if options.labels or options.deadline is not None:
-                warn_unsupported(repr(self))
-        if self.options.unique is not None and not start.is_unique:
-            warn_unenforced(invocation, f"{self.service_name}/{self.name}")
+        if start.labels is None:
+            if invocation.runs_steps and not self._has_checked_options:
+                self._has_checked_options = True
+                warn_of_declared_options(self, has_codec=invocation.payloads.codec is not None)
+        elif self.options.unique is not None and not start.is_unique and invocation.runs_steps:
+            warn_unsupported(repr(self), "unique")  # an older node has accepted this call
         if around_handlers and self.has_middleware:
             enter_handler(invocation)
         arguments = read_input(self, invocation)

@@ -6,18 +6,16 @@ from functools import partial
 from uuid import UUID
 
 from perdure.core.labels import (
-    DEADLINE_HEADER,
     DEADLINE_METADATA,
     LABEL_METADATA,
-    LABELS_HEADER,
     Labels,
     check_label,
     check_label_count,
-    format_labels,
 )
 from perdure.sdk.options import Duration, to_seconds
+from perdure.sdk.own_log import warn_unsupported
 from perdure.sdk.runtime.invocation import current
-from perdure.sdk.runtime.labels import LabelState, current_labels, warn_unsupported
+from perdure.sdk.runtime.labels import LabelState, current_labels
 
 LabelValues = Mapping[str, str | int | UUID | None]
 """Labels by name. None removes a label."""
@@ -38,12 +36,12 @@ def label(labels: LabelValues | None = None, /, **named: str | int | UUID | None
         ValueError: A name is invalid, or a value is too long.
         OutsideHandler: It was called in a step, or outside of a handler.
     """
-    invocation, changes = current(), _to_labels({**(labels or {}), **named})
+    invocation, changes = current(), to_labels({**(labels or {}), **named})
     journal = invocation.journal
     if not invocation.runs_steps:
         return
     if invocation.start.labels is None:
-        warn_unsupported(repr(invocation.handler))
+        warn_unsupported(repr(invocation.handler), "label()")
         return
     state = invocation.labels = invocation.labels or LabelState("")
     if journal.before_new_command is None:
@@ -53,42 +51,38 @@ def label(labels: LabelValues | None = None, /, **named: str | int | UUID | None
     current_labels.set(state)
 
 
-def add_option_headers(
-    headers: Mapping[str, str] | None,
-    labels: LabelValues | None,
-    deadline: Duration | datetime | None,
-) -> dict[str, str]:
-    """Returns the headers of a call with labels or a deadline.
-
-    Raises:
-        TypeError, ValueError: A label or the deadline is invalid.
-    """
-    found = dict(headers or {})
-    if labels:
-        found[LABELS_HEADER] = format_labels(_to_labels(labels))
-    if isinstance(deadline, datetime):
-        if deadline.utcoffset() is None:
-            raise ValueError("the deadline has no time zone: use datetime.now(UTC) or another zone")
-        found[DEADLINE_HEADER] = deadline.astimezone(UTC).isoformat(timespec="milliseconds")
-    elif deadline is not None:
-        found[DEADLINE_HEADER] = _format_duration(deadline)
-    return found
-
-
 def option_metadata(labels: Mapping[str, str] | None, deadline: Duration | None) -> dict[str, str]:
     """Returns the metadata of a handler that declares labels or a deadline."""
     found = {LABEL_METADATA + name: template for name, template in (labels or {}).items()}
     if deadline is not None:
-        found[DEADLINE_METADATA] = _format_duration(deadline)
+        found[DEADLINE_METADATA] = format_deadline(deadline)
     return found
 
 
-def _format_duration(deadline: Duration) -> str:
-    """A negative duration, such as the remainder of a budget, has already passed."""
-    return f"{max(0, round(to_seconds('deadline', deadline) * 1000))}ms"
+def format_deadline(deadline: Duration | datetime) -> str:
+    """Returns a deadline as text. A negative duration has already passed."""
+    if not isinstance(deadline, datetime):
+        return f"{max(0, round(to_seconds('deadline', deadline) * 1000))}ms"
+    if deadline.utcoffset() is None:
+        raise ValueError("the deadline has no time zone: use datetime.now(UTC) or another zone")
+    return deadline.astimezone(UTC).isoformat(timespec="milliseconds")
 
 
-def _to_labels(labels: Mapping[str, object]) -> Labels:
+def to_label_filter(labels: LabelValues) -> dict[str, str]:
+    """Returns the labels to search for. Each needs a value, because empty ones aren't stored."""
+    found = dict(to_labels(labels))
+    for name, value in found.items():
+        if not value:
+            raise ValueError(f"the filter for label {name!r} needs a value, not {labels[name]!r}")
+    return found
+
+
+def to_labels(labels: Mapping[str, object]) -> Labels:
+    """Returns labels with their values as text. None becomes an empty string.
+
+    Raises:
+        TypeError, ValueError: A label is invalid.
+    """
     found: list[tuple[str, str]] = []
     for name, value in labels.items():
         if not isinstance(value, str | int | UUID | None):

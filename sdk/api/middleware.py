@@ -2,21 +2,19 @@
 
 import asyncio
 import inspect
-import sys
 from collections.abc import Awaitable, Callable, Generator, Iterator
-from contextlib import contextmanager
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from perdure.proto.frames import MessageType
-from perdure.sdk.api.once.transactions import Recorded
-from perdure.sdk.api.step_attempt import StepAttempt
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.invocation import Invocation
-from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.source_location import describe_function
+
+if TYPE_CHECKING:
+    from perdure.sdk.api.step_attempt import StepAttempt
 
 Middleware = Callable[["Attempt"], Iterator[None]]
 Outcome = Literal["succeeded", "failed", "cancelled", "suspended", "continued", "checked"]
@@ -96,7 +94,7 @@ def enter_handler(invocation: Invocation) -> None:
     assert context is not None, "the middleware has to finish in the same context"
     invocation.on_end = lambda task: context.run(_exit_handler, stack, invocation, task)
     try:
-        with _outside(invocation.loop):
+        with invocation.loop.hidden():
             stack.enter(around_handlers)
     except TerminalError as error:
         if not _has_recorded_work(invocation):
@@ -108,7 +106,7 @@ def enter_handler(invocation: Invocation) -> None:
 
 
 def wrap_step(
-    invocation: Invocation, step: StepAttempt, function: Callable[[], Any], *, is_async: bool
+    invocation: Invocation, step: "StepAttempt", function: Callable[[], Any], *, is_async: bool
 ) -> Callable[[], Any]:
     """Returns a step's function, wrapped in the step middleware."""
     stack = _Stack(Attempt(invocation, step.name))
@@ -198,28 +196,12 @@ def _exit_handler(stack: _Stack, invocation: Invocation, task: "asyncio.Task[byt
         attempt.outcome, attempt.is_final = _outcome_of(error), True
     else:
         attempt.outcome = "suspended" if error is None else "failed"
-    with _outside(invocation.loop):
+    with invocation.loop.hidden():
         stack.exit(error, is_settled=True)
 
 
-@contextmanager
-def _outside(loop: DurableLoop) -> Iterator[None]:
-    """Hides the durable loop, so that code can't reach the journal and the guard ignores it."""
-    running = asyncio._get_running_loop()
-    is_watched = loop.watch is not None and sys.getprofile() is loop.watch
-    if is_watched:
-        sys.setprofile(None)
-    asyncio._set_running_loop(loop.outer if running is loop else running)
-    try:
-        yield
-    finally:
-        asyncio._set_running_loop(running)
-        if is_watched:
-            sys.setprofile(loop.watch)
-
-
 def _run_sync(
-    stack: _Stack, step: StepAttempt, function: Callable[[], Any], context: Context
+    stack: _Stack, step: "StepAttempt", function: Callable[[], Any], context: Context
 ) -> Any:
     value, error = None, None
     try:
@@ -229,10 +211,10 @@ def _run_sync(
         error = raised
     if inspect.iscoroutine(value):  # from a plain wrapper around an async function
         return _continue_in(context, stack, step, value)
-    return _unwrap(value, stack.exit(step.stop_error or error, is_settled=type(value) is Recorded))
+    return _unwrap(value, stack.exit(step.stop_error or error, is_settled=_has_committed(value)))
 
 
-async def _run_async(stack: _Stack, step: StepAttempt, function: Callable[[], Any]) -> Any:
+async def _run_async(stack: _Stack, step: "StepAttempt", function: Callable[[], Any]) -> Any:
     async def enter_and_call() -> Any:
         stack.enter(around_steps)
         return await function()
@@ -241,13 +223,13 @@ async def _run_async(stack: _Stack, step: StepAttempt, function: Callable[[], An
 
 
 async def _continue_in(
-    context: Context, stack: _Stack, step: StepAttempt, work: Awaitable[Any]
+    context: Context, stack: _Stack, step: "StepAttempt", work: Awaitable[Any]
 ) -> Any:
     return _unwrap(*await asyncio.create_task(_finish(stack, step, work), context=context))
 
 
 async def _finish(
-    stack: _Stack, step: StepAttempt, work: Awaitable[Any]
+    stack: _Stack, step: "StepAttempt", work: Awaitable[Any]
 ) -> tuple[Any, BaseException | None]:
     value, error = None, None
     try:
@@ -255,7 +237,13 @@ async def _finish(
     except BaseException as raised:  # bulkhead: the caller raises it
         is_stopped = isinstance(raised, asyncio.CancelledError)
         error = (step.stop_error if is_stopped else None) or raised
-    return value, stack.exit(error, is_settled=type(value) is Recorded)
+    return value, stack.exit(error, is_settled=_has_committed(value))
+
+
+def _has_committed(value: Any) -> bool:
+    from perdure.sdk.api.once.transactions import Recorded  # clients don't need to load it
+
+    return type(value) is Recorded
 
 
 def _unwrap(value: Any, error: BaseException | None) -> Any:

@@ -14,23 +14,22 @@ import msgspec
 
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
-from perdure.core.labels import APPLIED_HEADER, DEADLINE_HEADER, LABELS_HEADER
+from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import CLIENT_TIMEOUT_MS, CLIENT_UPLOAD_BYTES_PER_SECOND_MIN
 from perdure.proto.automatic_keys import BUCKETS_HEADER, decode_buckets, make_key
 from perdure.sdk.api.calls import handler_of, target_of
 from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
-from perdure.sdk.api.labels import LabelValues, add_option_headers
+from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.propagation import add_context, propagated
-from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
-from perdure.sdk.api.unique import Unique, with_unique
+from perdure.sdk.api.server_options import OPTION_HEADERS, add_option_headers, warn_of_call_options
+from perdure.sdk.api.unique import Unique
 from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
 from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, TerminalError, Unreachable
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime import tracing
-from perdure.sdk.runtime.labels import warn_unsupported
 from perdure.sdk.runtime.payloads import Payloads, payloads_for
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
 from perdure.sdk.serialization.payloads import PayloadCodec
@@ -155,15 +154,13 @@ class Client:
         ``unique``: a key for which only one invocation runs at a time; see ``Unique``.
         """
         found = add_context(headers or {}, is_limited=True) if propagated else dict(headers or {})
-        if labels or deadline is not None:
+        if labels or deadline is not None or unique is not None:
             given = {
                 name: value for name, value in (labels or {}).items() if value not in (None, "")
             }
-            found = add_option_headers(found, given, deadline)
+            found = add_option_headers(found, given, deadline, unique)
         if limit_key is not None:
             found["x-restate-limit-key"] = limit_key
-        if unique is not None:
-            found = with_unique(found, unique)
         return ClientCall(self, idempotency_key, found, delay, scope)
 
     async def call(
@@ -209,11 +206,17 @@ class Client:
 
         Raises:
             TerminalError: there is no such invocation (``code`` 404).
+            TypeError: the idempotency key is missing, or a service's handler has a unique key.
         """
         declared, key = target_of(handler)
         service = declared.service_name
         if declared.kind == "WORKFLOW":
             target = {"target": "workflow", "workflowName": service, "workflowKey": key}
+        elif declared.options.unique is not None and key is None and not scope:
+            raise TypeError(
+                f"{declared!r} has a unique key, so an idempotency key doesn't determine its "
+                "invocation. Find it by a label, or repeat the call with the same keys"
+            )
         elif idempotency_key:
             target = {"target": "idempotentInvocation", "idempotencyKey": idempotency_key}
             target |= {"service": service, "handler": declared.name, "key": key}
@@ -245,7 +248,7 @@ class Client:
     async def erase(
         self,
         *,
-        labels: Mapping[str, str] | None = None,
+        labels: LabelValues | None = None,
         objects: "Iterable[Object | str]" = (),
         scope: str = "",
         compact: bool = False,
@@ -474,11 +477,8 @@ class ClientCall:
         for name, value in response.headers:
             if name == BUCKETS_HEADER:
                 buckets[handler.service_name] = decode_buckets(value)
-        has_options = (
-            LABELS_HEADER in headers or DEADLINE_HEADER in headers or UNIQUE_HEADER in headers
-        )
-        if has_options and APPLIED_HEADER not in dict(response.headers):
-            warn_unsupported(f"a call of {handler!r}")
+        if OPTION_HEADERS.keys() & headers and APPLIED_HEADER not in dict(response.headers):
+            warn_of_call_options(handler, headers)
         return signature.result, response.body
 
 

@@ -1,12 +1,13 @@
 """Erases a label value or an object through the admin API."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from datetime import datetime
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from perdure.sdk.api.handlers import Object
+from perdure.sdk.api.labels import LabelValues, to_label_filter
 
 if TYPE_CHECKING:
     from perdure.sdk.client.async_client import Client
@@ -42,7 +43,7 @@ class _Files(msgspec.Struct):
 
 async def erase(
     admin: "Client",
-    labels: Mapping[str, str] | None,
+    labels: LabelValues | None,
     objects: Iterable[Object | str],
     scope: str,
     **options: bool,
@@ -50,9 +51,9 @@ async def erase(
     """Does what ``Client.erase`` describes."""
     label = None
     if labels is not None:
-        if len(labels) != 1 or not all(isinstance(value, str) for value in labels.values()):
-            raise ValueError(f"erase() takes exactly one label with a str value, not {labels!r}")
-        label = "=".join(*labels.items())
+        if len(labels) != 1:
+            raise ValueError(f"erase() takes exactly one label, not {labels!r}")
+        label = "=".join(*to_label_filter(labels).items())
     named = [{**_name_of(each), "scope": scope} for each in objects]
     body = msgspec.json.encode({"label": label, "objects": named, **options})
     found = msgspec.json.decode(await admin.request("POST", _PATH, body, _JSON, wait_s=None))

@@ -1,14 +1,15 @@
 """Selections of invocations: lists them and changes them in bulk, through the admin API."""
 
-from collections.abc import AsyncIterator, Generator, Iterable, Mapping
+from collections.abc import AsyncIterator, Generator, Iterable
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
 from urllib.parse import urlencode
 
 import msgspec
 
-from perdure.core.labels import check_label, format_labels
+from perdure.core.labels import format_labels
 from perdure.sdk.api.calls import handler_of
+from perdure.sdk.api.labels import LabelValues, to_label_filter
 from perdure.sdk.client.started import Listed
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.options import Duration, to_seconds
@@ -30,7 +31,7 @@ _POLL_S_MIN, _POLL_S_MAX = 0.02, 0.5
 class Filters(TypedDict, total=False):
     """The filters of ``Client.list``. An invocation must match all that are given."""
 
-    labels: Mapping[str, str] | None
+    labels: LabelValues | None
     service: Any
     handler: Any
     key: str | None
@@ -83,7 +84,7 @@ class Selection:
             raise TypeError(f"list() has no filter {min(unknown)!r}. Use {known}")
         self._client = client
         self._filters = filters
-        self._labels = dict(filters.get("labels") or {})
+        self._labels = to_label_filter(filters.get("labels") or {})
         self._query = _to_query(filters, client._now())
         handler = filters.get("handler")
         is_named = handler is None or isinstance(handler, str)
@@ -266,11 +267,7 @@ def _to_query(filters: Filters, now: datetime) -> dict[str, str]:
             query[name] = query[name] if implied is None else implied
         query["handler"] = declared.name
     if labels := filters.get("labels"):
-        for name, value in labels.items():
-            if not isinstance(value, str):
-                raise TypeError(f"the value of label {name!r} must be a string, not {value!r}")
-            check_label(name, value)
-        query["label"] = format_labels(labels.items())
+        query["label"] = format_labels(to_label_filter(labels).items())
     if (status := filters.get("status")) is not None:
         names = {status} if isinstance(status, str) else set(status)
         if not names or not (names <= _ENDINGS or names.isdisjoint(_ENDINGS)):

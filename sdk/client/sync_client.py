@@ -268,7 +268,7 @@ class SyncClient:
     def erase(
         self,
         *,
-        labels: Mapping[str, str] | None = None,
+        labels: LabelValues | None = None,
         objects: "Iterable[Object | str]" = (),
         scope: str = "",
         compact: bool = False,

@@ -7,11 +7,10 @@ those beyond are sent. Notifications wait here until the tasks are ready for the
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from perdure.core.limits import FRAME_BYTES_MAX, HANDLER_UNSENT_BYTES_HIGH
 from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode_frame, is_command
-from perdure.proto.runs import Run, decode_run
 from perdure.proto.stream_frames import STORED
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
 from perdure.sdk.protocol import wire
@@ -19,6 +18,9 @@ from perdure.sdk.protocol.commands import CANCEL_SIGNAL, Command, describe, fits
 from perdure.sdk.protocol.sizes import check_size
 from perdure.sdk.protocol.wire import VOID, InvalidMessage
 from perdure.sdk.source_location import find_user_code
+
+if TYPE_CHECKING:
+    from perdure.proto.runs import Run
 
 _START = int(MessageType.START)
 _INPUT = int(MessageType.INPUT_COMMAND)
@@ -43,7 +45,7 @@ class Start(NamedTuple):
     declared_input: str | None = None  # by the handler, when the server accepted the call
     step_report: bytes | None = None  # the last one. None: the server accepts none
     knows_runs: bool = False  # the server accepts an ``Ending``
-    run: Run | None = None  # None in the first run
+    run: "Run | None" = None  # None in the first run
     labels: str | None = None  # None: the server supports neither labels nor deadlines
     deadline_ms: int = 0
     holdable_pools: bytes = b""
@@ -317,7 +319,11 @@ def _read_start(payload: bytes) -> Start:
             state[content.decode()] = None
         else:
             found[field] = content
-    run = decode_run(found[1010]) if found.get(1010) else None
+    run = None
+    if found.get(1010):
+        from perdure.proto.runs import decode_run  # rarely needed
+
+        run = decode_run(found[1010])
     return Start(
         id=found.get(1, b""),
         name=found.get(2, b"").decode(),

@@ -59,9 +59,7 @@ class Invocation:
 
     # Most attempts keep these values.
     slots: HandlerSlots | None = None  # which limit its steps
-    on_end: Callable[[Any], None] | None = (
-        None  # gets the handler's task, once all tasks have ended
-    )
+    on_end: Callable[[Any], None] | None = None  # gets the handler's task after all have ended
     labels: LabelState | None = None
     _reported = NO_STEPS  # what the server knows about the steps
     _report_timer: asyncio.Handle | None = None

@@ -6,11 +6,9 @@ from the stored labels is sent: before the next new command, or when the handler
 
 from collections.abc import Iterable
 from contextvars import ContextVar
-from functools import cache
 
 from perdure.core.labels import format_labels, parse_labels
 from perdure.proto.frames import SET_LABELS
-from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.journal import Journal
 
 
@@ -44,13 +42,3 @@ class LabelState:
 
 current_labels: ContextVar[LabelState | None] = ContextVar("current_labels", default=None)
 """The labels of the invocation whose handler or step is running, for logs."""
-
-
-@cache
-def warn_unsupported(subject: str) -> None:
-    """Warns, once for each handler, that the server ignores these options."""
-    _log.warning(
-        "%s uses labels, a deadline or a unique key, which this server ignores: they need "
-        "perdure 0.6.0 or later",
-        subject,
-    )

@@ -15,8 +15,9 @@ import asyncio
 import sys
 from asyncio import events
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Executor
+from contextlib import contextmanager
 from contextvars import Context, copy_context
 from functools import partial
 from itertools import count
@@ -219,6 +220,21 @@ class DurableLoop(asyncio.AbstractEventLoop):
         events._set_running_loop(outer)
         if task is not None:
             asyncio._enter_task(outer, task)
+
+    @contextmanager
+    def hidden(self) -> Iterator[None]:
+        """Hides this loop, so that code can't reach the journal and the guard ignores it."""
+        running = events._get_running_loop()
+        is_watched = self.watch is not None and sys.getprofile() is self.watch
+        if is_watched:
+            sys.setprofile(None)
+        events._set_running_loop(self.outer if running is self else running)
+        try:
+            yield
+        finally:
+            events._set_running_loop(running)
+            if is_watched:
+                sys.setprofile(self.watch)
 
     def run_until_idle(self) -> None:
         """Runs everything until all tasks wait for the journal, a thread computes, or ``hold``.

@@ -2,10 +2,9 @@
 
 import asyncio
 import json
-import sys
 from base64 import b64decode
 from collections.abc import Callable
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.core.limits import ENCODED_ERROR_TEXT_BYTES_MAX, ENCODED_EVENT_TEXT_BYTES_MAX
@@ -53,8 +52,10 @@ class Payloads:
         )
         if failure.code == _CONFLICT and failure.message.lower() in _ENDINGS:
             message = failure.message
+        if not failure.metadata:
+            return Failure(failure.code, message, {})
         fields = make_token("fields", self.encode(json.dumps(failure.metadata).encode()))
-        return Failure(failure.code, message, {_METADATA: fields} if failure.metadata else {})
+        return Failure(failure.code, message, {_METADATA: fields})
 
     def decode_error(self, failure: Failure) -> TerminalError:
         if self.codec is not None:
@@ -154,14 +155,5 @@ def _call_unwatched(function: Callable[[bytes], bytes], content: bytes) -> bytes
     loop = asyncio._get_running_loop() if strict_mode.is_enabled else None
     if not isinstance(loop, DurableLoop):
         return function(content)
-    watch: Any = sys.getprofile()
-    is_watched = watch is not None and watch is DurableLoop.watch
-    if is_watched:
-        sys.setprofile(None)
-    asyncio._set_running_loop(None)
-    try:
+    with loop.hidden():
         return function(content)
-    finally:
-        asyncio._set_running_loop(loop)
-        if is_watched:
-            sys.setprofile(watch)

@@ -7,7 +7,6 @@ random numbers and awakeable ids of the run that recorded it. After that it gets
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from perdure.proto import runs
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
 
 if TYPE_CHECKING:
@@ -45,6 +44,8 @@ def enter_part(invocation: "Invocation") -> None:
 
 def encode_ending(invocation: "Invocation", received: Counter[int | str]) -> bytes:
     """Returns what the server needs to know beyond the result. ``received`` counts signals."""
+    from perdure.proto import runs  # rarely needed
+
     continuation = None
     if invocation.next_declaration is not None:
         continuation = runs.Continuation(

@@ -62,8 +62,9 @@ class AesGcmCodec:
             raise ImportError(
                 "AesGcmCodec needs the package cryptography: pip install 'perdure[encryption]'"
             ) from None
-        if not keys:
-            raise ValueError("AesGcmCodec needs at least one key")
+        given: object = keys
+        if not isinstance(given, Mapping) or not given:
+            raise ValueError('AesGcmCodec needs at least one key with an id, as in {"1": key}')
         if not encrypt and not accept_plaintext and previous is None:
             raise ValueError("encrypt=False writes plaintext, which accept_plaintext=False rejects")
         self._cipher, self._invalid_tag = AESGCM, InvalidTag
@@ -130,7 +131,7 @@ def _read_key(id: str, key: bytes | str) -> bytes:
         found = b64decode(key.strip(), validate=True) if isinstance(key, str) else key
     except ValueError:
         found = b""
-    if len(found) != _KEY_BYTES:
+    if not found or len(found) != _KEY_BYTES:  # None: an environment variable isn't set
         raise ValueError(
             f"the key {id!r} must be {_KEY_BYTES} random bytes, or their base64. Generate one with "
             "`openssl rand -base64 32`"

@@ -54,7 +54,7 @@ def test_state_is_kept_until_its_object_is_erased(durable: Durable) -> None:
     [{"labels": {}}, {"labels": {"a": "1", "b": "2"}}, {"labels": {"a": None}}, {"objects": "A/k"}],
 )
 def test_unclear_selection_is_refused(durable: Durable, selection: dict[str, Any]) -> None:
-    with pytest.raises(ValueError, match=r"one label|list of objects"):
+    with pytest.raises(ValueError, match=r"one label|needs a value|list of objects"):
         durable.client.erase(**selection)
 
 

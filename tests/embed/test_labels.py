@@ -272,7 +272,7 @@ def test_server_without_labels_gets_no_frame_and_causes_a_warning(caplog) -> Non
         label(stage="done")
 
     SimulatedServer(on_older_server.run, 1).run()
-    assert caplog.text.count("this server ignores") == 1
+    assert caplog.text.count("label(), which this server ignores") == 1
 
 
 def test_invalid_options_are_errors_where_they_are_written() -> None:

@@ -77,3 +77,10 @@ def test_server_can_still_recognize_a_cancellation_that_a_caller_passes_on() -> 
     for message in ("canceled", "cancelled", "killed"):
         failure = payloads_for(CODEC).encode_error(TerminalError(message, code=409))
         assert ending_of(failure.code, failure.message) != "failed"
+
+
+@pytest.mark.parametrize("keys", ["a-bare-key", {"unset": None}])
+def test_misplaced_or_missing_key_is_explained(keys) -> None:
+    with pytest.raises(ValueError, match="key") as raised:
+        AesGcmCodec(keys)
+    assert "a-bare-key" not in str(raised.value)

@@ -1,0 +1,65 @@
+"""Options that only perdure 0.6.0 and later applies: their headers, and warnings if it doesn't."""
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+from perdure.core.labels import DEADLINE_HEADER, LABELS_HEADER, format_labels
+from perdure.sdk.api.encoded_inputs import find_pointers
+from perdure.sdk.api.labels import LabelValues, format_deadline, to_labels
+from perdure.sdk.api.pools import LIMITS, pool_metadata
+from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
+from perdure.sdk.api.unique import Unique, unique_text
+from perdure.sdk.options import Duration
+from perdure.sdk.own_log import warn_unsupported
+
+if TYPE_CHECKING:
+    from perdure.sdk.api.handlers import Handler
+
+OPTION_HEADERS = {LABELS_HEADER: "labels", DEADLINE_HEADER: "deadline", UNIQUE_HEADER: "unique"}
+"""The names of the options in ``using``, by header."""
+
+
+def add_option_headers(
+    headers: Mapping[str, str] | None,
+    labels: LabelValues | None,
+    deadline: Duration | datetime | None,
+    unique: Unique | str | None,
+) -> dict[str, str]:
+    """Returns the headers of a call, with those for its options.
+
+    Raises:
+        TypeError, ValueError: An option is invalid.
+    """
+    found = dict(headers or {})
+    if labels:
+        found[LABELS_HEADER] = format_labels(to_labels(labels))
+    if deadline is not None:
+        found[DEADLINE_HEADER] = format_deadline(deadline)
+    if unique is not None:
+        found[UNIQUE_HEADER] = quote(unique_text(unique), safe=":")
+    return found
+
+
+def warn_of_call_options(handler: "Handler[..., Any]", headers: Mapping[str, str]) -> None:
+    """Warns that the server ignores the options of a call, if it has any."""
+    if names := [name for header, name in OPTION_HEADERS.items() if header in headers]:
+        warn_unsupported(f"a call of {handler!r}", ", ".join(names))
+
+
+def warn_of_declared_options(handler: "Handler[..., Any]", *, has_codec: bool) -> None:
+    """Warns that the server ignores the options of a handler, if it declares any."""
+    options = handler.options
+    retry = options.retry or handler.service.service_options.retry
+    used = {
+        "labels": bool(options.labels),
+        "deadline": options.deadline is not None,
+        "unique": options.unique is not None,
+        "the limits of a Pool": LIMITS in pool_metadata(options.pools),
+        "Retry(total=...)": retry is not None and retry.total is not None,
+        "Retry(jitter=...)": retry is not None and retry.jitter is not None,
+        "{input:...} templates with a codec": has_codec and bool(find_pointers(handler)),
+    }
+    if names := [name for name, is_used in used.items() if is_used]:
+        warn_unsupported(repr(handler), ", ".join(names))
