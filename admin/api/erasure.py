@@ -5,6 +5,7 @@ steps until they find nothing, so a request that was interrupted can simply be s
 """
 
 import asyncio
+from collections.abc import Iterator
 from functools import partial
 from typing import Annotated
 from urllib.parse import unquote
@@ -29,6 +30,7 @@ from perdure.core.ids import (
     partition_of,
 )
 from perdure.core.limits import (
+    ADMIN_BODY_BYTES_MAX,
     ERASURE_LISTED_MAX,
     ERASURE_PAGE_ROWS,
     ERASURE_RETRY_MS,
@@ -105,11 +107,12 @@ class ErasureStep(msgspec.Struct, kw_only=True):
 
 
 class ErasedPage(msgspec.Struct, kw_only=True):
-    """The matches of a page, their callers, and their objects that have state."""
+    """The matches of a page, their callers, their objects with state, and their workflow keys."""
 
     count: Count = 0
     callers: set[str] = set()
     objects: set[ErasedObject] = set()
+    workflow_keys: set[str] = set()
     cursor: str = ""
 
 
@@ -134,15 +137,19 @@ async def erase(context: Context, request: Request) -> Erasure:
     found = await _run(context, steps, dry_run=True)
     callers, warnings, failures = list[str](), list[str](), list[str]()
     if not body.dry_run:
+        # This comes first, because a repeated request can't find the keys of erased workflows.
+        failures += await _redact_everywhere(context, found.workflow_keys)
+        values = {step.label[1] for step in steps if step.label} | {o.key for o in body.objects}
         # Calls may be on their way between partitions, so only an empty round proves the end.
         for number in range(ERASURE_ROUNDS_MAX):
-            if not (await _run(context, steps, dry_run=False)).count and number:
+            erased = await _run(context, steps, dry_run=False)
+            values |= erased.workflow_keys - found.workflow_keys
+            if not erased.count and number:
                 break
         else:
             failures.append("matching invocations keep arriving: stop their source")
         await schedule_scrub(context.gateway, 0 if body.compact else SCRUB_DELAY_MS)
-        values = {step.label[1] for step in steps if step.label} | {o.key for o in body.objects}
-        failures += await _redact_everywhere(context, Redaction(sorted(values)))
+        failures += await _redact_everywhere(context, values)
         rows, missing = await read_by_id(context, [*map(parse_invocation, found.callers)], None)
         callers = sorted(rows)
         warnings += [f"callers in partition {each} could not be checked" for each in missing]
@@ -153,7 +160,7 @@ async def erase(context: Context, request: Request) -> Erasure:
         kept_objects=sorted(found.objects - {*body.objects})[:ERASURE_LISTED_MAX],
         kept_callers=callers[:ERASURE_LISTED_MAX],
         warnings=warnings,
-        failures=failures,
+        failures=[*dict.fromkeys(failures)],
         files=await read_status(context),
     )
 
@@ -217,6 +224,7 @@ async def _run(context: Context, steps: list[ErasureStep], *, dry_run: bool) -> 
             total.count += page.count
             total.callers |= page.callers
             total.objects |= page.objects
+            total.workflow_keys |= page.workflow_keys
             if not page.cursor:
                 break
             step = replace(step, cursor=page.cursor)
@@ -267,6 +275,8 @@ def _read_page(store: PartitionStore, step: ErasureStep) -> tuple[ErasedPage, li
             if (caller := caller_of(spec)) is not None:
                 page.callers.add(format_invocation_id(caller))
             target = spec.target
+            if target.kind == HandlerKind.WORKFLOW_RUN and target.key:
+                page.workflow_keys.add(target.key)
             if target.kind == HandlerKind.EXCLUSIVE and not store.state.is_empty(object_of(spec)):
                 scope = spec.flow.scope if spec.flow is not None else ""
                 page.objects.add(ErasedObject(target.service, target.key or "", scope))
@@ -289,29 +299,47 @@ async def _wait_until_delivered(store: PartitionStore, partition_count: int) -> 
             await asyncio.sleep(_POLL_S)
 
 
-async def _redact_everywhere(context: Context, redaction: Redaction) -> list[str]:
+async def _redact_everywhere(context: Context, values: set[str]) -> list[str]:
     """Redacts on all nodes, and returns what has failed."""
-    await _redact(context, redaction.values)
+    if not values:
+        return []
+    await _redact(context, [*values])
     plane, failures = context.cluster.control_plane, list[str]()
     if plane is None:
         return failures
-    request = replace(_post(0, _REDACT_AT, redaction), is_of_node=True)
+    requests = [replace(_post(0, _REDACT_AT, each), is_of_node=True) for each in _split(values)]
     for node in {*plane.membership.members()} - {context.runtime.identity.node_id}:
         try:
-            await context.forwarder.ask_node(node, request)
+            for request in requests:
+                await context.forwarder.ask_node(node, request)
         except PerdureError as error:
             name = plane.membership.nodes[node].name
             failures.append(f"the audit log of node {name} was not redacted: {error.message}")
     return sorted(failures)
 
 
+def _split(values: set[str]) -> Iterator[Redaction]:
+    """Yields the values in parts that fit into a request."""
+    part, size = list[str](), 0
+    for value in sorted(values):
+        if size > ADMIN_BODY_BYTES_MAX // 2:
+            yield Redaction(part)
+            part, size = [], 0
+        part.append(value)
+        size += len(msgspec.json.encode(value)) + 1
+    yield Redaction(part)
+
+
 async def _redact(context: Context, values: list[str]) -> int:
-    endings = tuple(f"={value}" for value in values)
+    erased = {*values} - {""}
+
+    def is_erased(text: str) -> bool:
+        label_values = (unquote(pair.partition("=")[2]) for pair in text.split(","))
+        return text in erased or not erased.isdisjoint(label_values)
+
     for job in context.jobs.jobs.values():
         job.status.filter = {
-            name: ERASED_TEXT
-            if any(each in f"={text} ={unquote(text)}" for each in endings)
-            else text
+            name: ERASED_TEXT if is_erased(text) else text
             for name, text in job.status.filter.items()
         }
     return await context.audit.redact(values) if context.audit is not None else 0

@@ -12,6 +12,9 @@ from hashlib import sha256
 import msgspec
 
 _TEXT_MAX = 1024
+_BEFORE_KEY = re.compile(r"^[^\s/]+/|key=")
+_LABELS = re.compile(r"label=(\S*)")
+_AFTER_VALUE = re.compile(r"[\s/,]|$")
 # Lines that record the deletion of old ones. Their subject is the number of the last deleted line.
 DELETED = "delete_audit_lines"
 # Lines that record a redaction. Their subject is the digest of the redacted line.
@@ -108,24 +111,40 @@ def digest_of(line: bytes) -> str:
     return sha256(line).hexdigest()
 
 
-def erased_pattern(values: Sequence[str]) -> re.Pattern[str]:
-    """Returns a pattern for object keys and label values in subjects. Group 1 precedes them."""
-    forms = {*values, *(f"{value[:SHOWN_VALUE_MAX]}…" for value in values)}
-    texts = "|".join(map(re.escape, sorted(forms, key=len, reverse=True)))
-    return re.compile(rf"(^[^\s/]+/|key=|label=\S*?=)(?:{texts})(?=$|[\s/,])")
+def shown_forms(values: Sequence[str]) -> frozenset[str]:
+    """Returns object keys and label values in all the forms that they can have in a subject."""
+    long = (value for value in values if len(value) > SHOWN_VALUE_MAX)
+    return frozenset({*values, *(f"{value[:SHOWN_VALUE_MAX]}…" for value in long)})
 
 
-def redact(data: bytes, pattern: re.Pattern[str]) -> bytes:
+def redact(data: bytes, erased: frozenset[str]) -> bytes:
     """Returns a line without erased values. It keeps its original digest for the chain."""
     try:
         line = msgspec.json.decode(data, type=Line)
     except msgspec.DecodeError:
         return data
-    subject = pattern.sub(rf"\1{ERASED_TEXT}", line.on)
+    subject = _without(line.on, erased)
     if subject == line.on:
         return data
     was = line.was or digest_of(data)
     return msgspec.json.encode(msgspec.structs.replace(line, on=subject, was=was))
+
+
+def _without(subject: str, erased: frozenset[str]) -> str:
+    """Replaces erased values. A value may contain separators, so the longest match wins."""
+    starts = {found.end() for found in _BEFORE_KEY.finditer(subject)}
+    for labels in _LABELS.finditer(subject):
+        starts.update(at + 1 for at in range(*labels.span(1)) if subject[at] == "=")
+    if not starts:
+        return subject
+    ends = [found.start() for found in _AFTER_VALUE.finditer(subject)]
+    kept, position = list[str](), 0
+    for start in sorted(starts):
+        matches = [end for end in ends if end > start >= position and subject[start:end] in erased]
+        if matches:
+            kept.append(subject[position:start])
+            position = matches[-1]
+    return ERASED_TEXT.join([*kept, subject[position:]])
 
 
 def _shorten(text: str) -> str:

@@ -13,7 +13,6 @@ from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 
-import msgspec
 from msgspec.structs import replace
 
 from perdure.core.limits import (
@@ -26,15 +25,14 @@ from perdure.core.limits import (
 from perdure.node.access.audit import (
     DELETED,
     REDACTED,
-    SHOWN_VALUE_MAX,
     AuditedRequest,
     Event,
     Head,
     Sealed,
     digest_of,
-    erased_pattern,
     redact,
     seal,
+    shown_forms,
 )
 from perdure.storage.disk import DiskFullError, OsDisk, OsFile, make_durable_folder, sync_path
 
@@ -101,13 +99,12 @@ class AuditFiles:
         Raises:
             OSError: the disk is full, or failed.
         """
-        pattern, count = erased_pattern(values), 0
-        needles = [msgspec.json.encode(value[:SHOWN_VALUE_MAX])[1:-1] for value in values]
+        erased, count = shown_forms(values), 0
 
         def changes(path: Path) -> dict[bytes, bytes]:
             with path.open("rb") as file:
-                found = (line[:-1] for line in file if any(map(line.__contains__, needles)))
-                return {old: new for old in found if (new := redact(old, pattern)) != old}
+                found = (line[:-1] for line in file if b"/" in line or b"=" in line)
+                return {old: new for old in found if (new := redact(old, erased)) != old}
 
         for path in list_files(self.folder):
             if not path.exists() or not (changed := changes(path)):

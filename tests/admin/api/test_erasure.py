@@ -4,6 +4,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode, wait_for
@@ -11,6 +12,7 @@ from tests.cli.terminal import Terminal
 from tests.planted_text import files_with
 
 from perdure.admin.api import erasure
+from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.node.config.model import Config
 from perdure.node.runtime import scrubber
 
@@ -88,6 +90,28 @@ def test_erased_text_leaves_every_file(
         "snapshots", "verify", "--destination", destination
     )
     assert verified.code == 0, verified
+
+
+@pytest.mark.slow
+def test_keys_of_labelled_workflows_are_redacted(node: RunningNode, tmp_path: Path) -> None:
+    node.send("/Flow/ep-erased/run/send", **LABEL)
+    node.send("/Flow/ep-kept/run/send")
+    for selected in ({"key": "ep-erased"}, {"key": "ep-kept"}, {"label": f"customer={CUSTOMER}"}):
+        job = {"verb": "start", "filter": {"service": "Flow", **selected}}
+        assert node.admin("POST", "/perdure/jobs", job).status == 201
+    assert node.admin("POST", AT, {"label": f"customer={CUSTOMER}", "compact": True}).status == 200
+    wait_for(lambda: node.admin("GET", AT).json(), lambda found: not found["pending"])
+    assert files_with("ep-erased", tmp_path) == []
+    assert "/audit/" in " ".join(files_with("ep-kept", tmp_path))
+    jobs = node.admin("GET", "/perdure/jobs").body.decode()
+    assert [text in jobs for text in ("ep-erased", CUSTOMER, "ep-kept")] == [False, False, True]
+
+
+def test_many_keys_are_sent_in_requests_that_fit() -> None:
+    keys = {f"episode-{number:030}" for number in range(100_000)}
+    parts = [*erasure._split(keys)]
+    assert {key for part in parts for key in part.values} == keys
+    assert max(len(msgspec.json.encode(part)) for part in parts) < ADMIN_BODY_BYTES_MAX
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from perdure.core.limits import AUDIT_RESERVE_BYTES
@@ -209,6 +210,16 @@ def test_redacted_log_verifies(tmp_path: Path) -> None:
     assert len(read_newest(tmp_path, 10, "(erased)")) == 4
     assert read_newest(tmp_path, 10, "=c2") == []
     assert len(read_newest(tmp_path, 10, "Cart/c1")) == len(read_newest(tmp_path, 10, "=c1")) == 1
+
+
+def test_redaction_of_many_keys(tmp_path: Path) -> None:
+    files, long = AuditFiles(tmp_path, "n", Head()), "x" * 300
+    files.append(subjects("Flow/ep-7/done", "Flow/ep-7 b/c", f"key={long[:200]}…", "Flow/ep-x"))
+    assert files.redact([*(f"ep-{n}" for n in range(100_000)), "ep-7 b/c", long], 0) == 3
+    files.close()
+    (path,) = list_files(tmp_path)
+    shown = [msgspec.json.decode(line)["on"] for line in path.read_bytes().splitlines()[:4]]
+    assert shown == ["Flow/(erased)/done", "Flow/(erased)", "key=(erased)", "Flow/ep-x"]
 
 
 def test_redaction_without_a_confirming_line_is_a_change(tmp_path: Path) -> None:
