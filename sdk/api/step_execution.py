@@ -117,7 +117,6 @@ class StepExecution:
     # Most executions keep these values.
     started_at_ms = slot_taken_at_ms = 0
     give_up_at_ms = 0  # if its retry has a total time
-    is_overdue = False  # that time had passed when this attempt came to the step
     awaited_limit: Limit | None = None
     progress: bytes | None = None
     failure: StepFailure | None = None
@@ -383,9 +382,6 @@ class StepExecution:
             tries += crash.attempts
             if self._fails_by_crashing and retry.tries is not None and tries >= retry.tries:
                 return self._give_up(tries, f"its process {crash.cause}")
-        if self.is_overdue and not self._step.is_once:  # a `once` step may have committed
-            text = f"step {self.name} exceeded the total time of its retry"
-            return self._invocation.payloads.encode_error(StepFailed(text))
         while True:
             tries += 1
             raised: BaseException | None = None

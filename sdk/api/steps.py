@@ -189,7 +189,6 @@ class Step(Generic[P, R]):
         work = StepExecution(invocation, result, self, call, self._codec, has_copies)
         if give_up_at_ms:
             work.give_up_at_ms = give_up_at_ms
-            work.is_overdue = invocation.clock.now_ms() > give_up_at_ms
         if self.is_once:
             invocation.steps.hold(work, invocation)
         else:

@@ -127,13 +127,33 @@ def test_total_time_of_a_handler_counts_from_its_last_progress(durable: Durable)
     assert isinstance(run.outcome, TerminalError)
 
 
-def test_step_is_not_retried_after_an_outage_beyond_its_total_time(durable: Durable) -> None:
+def test_step_gets_one_attempt_after_an_outage_beyond_its_total_time(durable: Durable) -> None:
     run = durable.start(wait_for_room)
     durable.set_limit("@api", concurrency=0)  # keeps the next attempt from starting
     durable.advance(hours=1)
     durable.set_limit("@api")
-    assert "exceeded the total time" in str(run.outcome)
-    assert attempts["flaky"] == 1
+    assert "OSError: down" in str(run.outcome)
+    assert attempts["flaky"] == 2
+
+
+def test_resumed_step_runs_after_its_total_time(durable: Durable) -> None:
+    prices, shop = dict[str, int](), Service("ResumedShop", elsewhere=True)
+
+    @step(retry=Retry(on=OSError, total=600))
+    async def look_up() -> int:
+        return prices["tea"]
+
+    @shop.handler
+    async def quote() -> int:
+        return await look_up()
+
+    durable.serve(shop)
+    run = durable.client.send(quote)
+    durable.advance(hours=2)
+    assert run.describe().status == "paused"
+    prices["tea"] = 3
+    run.resume()
+    assert run.result() == 3
 
 
 @pytest.mark.slow
