@@ -25,7 +25,7 @@ from perdure.node.config.durations import parse_duration
     multiple=True,
     help="Select invocations that ended like this. May be repeated. The default is failed.",
 )
-@click.option("--since", metavar="DURATION", help="Select invocations created in the last 1d, 2h….")
+@click.option("--since", metavar="DURATION", help="Select those that ended in the last 1d, 2h….")
 @label_option
 @confirm_option
 @admin_options
@@ -41,7 +41,7 @@ def retry(
     """Start failed invocations again on the latest code. None is retried twice."""
     query = filters(target["service"], target["handler"], target["key"], status, label)
     if since is not None:
-        query["created_after"] = _time_before(since)
+        query["completed_after"] = _time_before(since)
     if bool(ids) == bool(query):
         raise click.UsageError("select invocations either by id or with options such as --since")
     chosen = [*ids]

@@ -55,6 +55,8 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     error: str | None = None
     created_after_ms: int | None = None
     created_before_ms: int | None = None
+    completed_after_ms: int | None = None
+    completed_before_ms: int | None = None
     attention_before_ms: int | None = None
     viewer: Caller | None = None
 
@@ -78,10 +80,22 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             and (self.error is None or _may_have_failed(row))
             and (self.created_after_ms is None or created_at_ms >= self.created_after_ms)
             and (self.created_before_ms is None or created_at_ms < self.created_before_ms)
+            and self._admits_completion(row.completed_at_ms if isinstance(row, Completed) else None)
             and is_visible(self.viewer, target)
             and (self.service is not None or not is_timer(row))
             and (self.service is not None or self.caller is not None or not has_published(row))
         )
+
+    @property
+    def needs_completion(self) -> bool:
+        """True if the filter depends on the time of completion."""
+        return self.completed_after_ms is not None or self.completed_before_ms is not None
+
+    def _admits_completion(self, at_ms: int | None) -> bool:
+        if at_ms is None:
+            return not self.needs_completion
+        before_ms = self.completed_before_ms
+        return (self.completed_after_ms or 0) <= at_ms and (before_ms is None or at_ms < before_ms)
 
     def _may_end_so(self, row: invocations.Invocation) -> bool:
         if not isinstance(row, Completed) or self.endings is None:
@@ -96,6 +110,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             and (self.deployment is None or found.deployment == self.deployment)
             and (self.error is None or _contains(_error_text(found), self.error))
             and (self.caller is None or found.invoked_by_id == format_invocation_id(self.caller))
+            and (not self.needs_completion or self._admits_completion(_completed_at_ms(found)))
             and self.labels.issubset((found.labels or {}).items())
             and found.service not in self.not_services
             and found.handler not in self.not_handlers
@@ -152,6 +167,10 @@ def _contains(message: str, wanted: str) -> bool:
     if wanted in message.lower():
         return True
     return "#" in wanted and wanted in mask_numbers(" ".join(message.split())).lower()
+
+
+def _completed_at_ms(found: Invocation) -> int | None:
+    return parse_time(found.completed_at) if isinstance(found.completed_at, str) else None
 
 
 def _ending(found: Invocation) -> str | None:
@@ -249,6 +268,8 @@ DEPLOYMENT = parameters.text("deployment", "The deployment that an invocation is
 ERROR = parameters.text("error", "Part of the message of the last failure, in any letter case.")
 CREATED_AFTER = parameters.time("created_after", "Created at this time or later.")
 CREATED_BEFORE = parameters.time("created_before", "Created before this time.")
+COMPLETED_AFTER = parameters.time("completed_after", "Completed at this time or later.")
+COMPLETED_BEFORE = parameters.time("completed_before", "Completed before this time.")
 
 ATTENTION = parameters.flag(
     "attention",
@@ -257,7 +278,7 @@ ATTENTION = parameters.flag(
 
 FILTERS = (
     *(STATUS, RESULT, SERVICE, HANDLER, KEY, NOT_SERVICE, NOT_HANDLER, DEPLOYMENT, CALLER, ERROR),
-    *(CREATED_AFTER, CREATED_BEFORE, ATTENTION, LABEL),
+    *(CREATED_AFTER, CREATED_BEFORE, COMPLETED_AFTER, COMPLETED_BEFORE, ATTENTION, LABEL),
 )
 
 
@@ -285,6 +306,8 @@ def filter_of(request: Request, now_ms: int) -> Filter:
         error=error.lower() if error is not None else None,
         created_after_ms=request.get(CREATED_AFTER),
         created_before_ms=request.get(CREATED_BEFORE),
+        completed_after_ms=request.get(COMPLETED_AFTER),
+        completed_before_ms=request.get(COMPLETED_BEFORE),
         attention_before_ms=now_ms - _WAIT_MS if needs_attention else None,
         viewer=limited_viewer(request.caller),
     )

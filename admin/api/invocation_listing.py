@@ -236,7 +236,7 @@ def _places(context: Context, wanted: Filter, partition: int, before: bytes) -> 
     store = store_of(context, partition)
     oldest = place_of_time(wanted.created_after_ms or 0)
     names = STATUSES if wanted.statuses is None else wanted.statuses
-    if wanted.endings is not None:
+    if wanted.endings is not None or wanted.needs_completion:
         names = ("completed",)
 
     def of_targets(before: bytes) -> Iterator[bytes]:

@@ -122,6 +122,8 @@ class Selection:
             found = msgspec.json.decode(content, type=_Rows)
             if any(not self._labels.items() <= row.labels.items() for row in found.invocations):
                 raise TerminalError("label filters require perdure 0.6 or later", code=501)
+            if not all(map(self._has_completed_in_range, found.invocations)):
+                raise TerminalError("completion filters require perdure 0.6 or later", code=501)
             items += (_to_listed(row, self._client, self._codec) for row in found.invocations)
             cursor = found.cursor
             if cursor is None or len(items) >= limit:
@@ -148,13 +150,26 @@ class Selection:
         return await self._run_job("purge")
 
     async def retry(self) -> BulkResult:
-        """Reruns the failed invocations, except those that have already been retried."""
-        return await self._run_job("retry")
+        """Reruns the failed invocations, except those that have already been retried.
+
+        ``since`` and ``until`` refer to the time of the failure.
+        """
+        query = {name.replace("created_", "completed_"): text for name, text in self._query.items()}
+        return await self._run_job("retry", filter=query)
 
     async def signal(self, name: str, value: Any = None) -> BulkResult:
         """Sends a value to ``signal(name, type)`` in each unfinished invocation."""
         content = self._client.payloads.encode(encode_untyped(value))
         return await self._run_job("signal", signal={"name": name, "value": content})
+
+    def _has_completed_in_range(self, row: "_Row") -> bool:
+        """Checks a filter that older servers ignore."""
+        after, before = self._query.get("completed_after"), self._query.get("completed_before")
+        at = row.completed_at
+        return at is None or (
+            (after is None or at >= datetime.fromisoformat(after))
+            and (before is None or at < datetime.fromisoformat(before))
+        )
 
     async def _run_job(self, verb: str, **fields: object) -> BulkResult:
         """Starts a job on the server, and waits until it has ended."""
@@ -276,8 +291,9 @@ def _to_query(filters: Filters, now: datetime) -> dict[str, str]:
                 f"{', '.join(sorted(_ENDINGS))} with other statuses: got {sorted(names)}"
             )
         query["result" if names <= _ENDINGS else "status"] = ",".join(sorted(names))
-    query["created_after"] = _to_time("since", filters.get("since"), now)
-    query["created_before"] = _to_time("until", filters.get("until"), now)
+    event = "completed" if "result" in query else "created"
+    query[f"{event}_after"] = _to_time("since", filters.get("since"), now)
+    query[f"{event}_before"] = _to_time("until", filters.get("until"), now)
     for name, text in query.items():
         if not isinstance(text, str | None):
             raise TypeError(f"{name} must be a string, not {text!r}")
@@ -291,4 +307,4 @@ def _to_time(name: str, moment: datetime | Duration | None, now: datetime) -> st
         moment = now - timedelta(seconds=to_seconds(name, moment))
     elif moment.tzinfo is None:
         raise ValueError(f"{name} needs a time zone, as in datetime.now(UTC)")
-    return moment.astimezone(UTC).isoformat()
+    return moment.astimezone(UTC).isoformat(timespec="milliseconds")
