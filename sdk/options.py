@@ -1,6 +1,6 @@
 """Reads options as programs write them. Mistakes are errors where they are declared."""
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from difflib import get_close_matches
 from functools import cache
 from types import NoneType, UnionType
@@ -25,6 +25,19 @@ def to_seconds(name: str, duration: object) -> float:
     if isinstance(duration, int | float) and not isinstance(duration, bool):
         return duration
     raise TypeError(f"{name} is a number of seconds or a timedelta, not {duration!r}")
+
+
+def check_delay(delay: Duration | datetime) -> float | datetime:
+    """Returns the delay of a send in seconds, or the time at which it ends.
+
+    Raises:
+        TypeError, ValueError: It is neither a duration nor a ``datetime`` with a time zone.
+    """
+    if not isinstance(delay, datetime):
+        return to_seconds("delay", delay)
+    if delay.utcoffset() is None:
+        raise ValueError("delay has no time zone: use datetime.now(UTC) or another zone")
+    return delay
 
 
 def check_duration(name: str, duration: object) -> None:

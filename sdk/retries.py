@@ -19,8 +19,8 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     pauses until people have corrected the code and resume it. Only steps have ``on``.
 
     Args:
-        total: The time after which no retry starts. For a step it counts from the moment that the
-            handler calls it. For a handler it counts from its last journal entry.
+        total: The time after which a failed attempt is not retried. For a step it counts from the
+            handler's call. For a handler it counts from its last journal entry.
         jitter: The largest random addition to a delay, as a fraction of it. By default it is 0 for
             steps and 0.3 for handlers.
     """

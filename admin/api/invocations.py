@@ -418,7 +418,7 @@ def _refusal(target: InvocationId, verb: str, verdict: OperatorResult) -> Perdur
         case OperatorResult.NOT_COMPLETED:
             return Conflict(f"{text} has not completed yet: {verb} is for invocations that have")
         case OperatorResult.KEY_HELD:
-            return Conflict(f"another invocation holds the unique key of {text}: wait for its end")
+            return Conflict(f"{text} can't be restarted: another invocation holds its unique key")
         case _:
             return Conflict(f"{text} has not started yet: {verb} is for invocations that have")
 

@@ -13,7 +13,7 @@ from perdure.sdk.api.propagation import add_context, propagated
 from perdure.sdk.api.server_options import add_option_headers, warn_of_call_options
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import OutsideHandler, TerminalError
-from perdure.sdk.options import Duration, to_seconds
+from perdure.sdk.options import Duration, check_delay
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.awaited import watch_future
@@ -144,7 +144,7 @@ class CallOptions(Generic[P, R]):
         handler: "Handler[P, R]",
         key: str,
         *,
-        delay: Duration = 0,
+        delay: Duration | datetime = 0,
         headers: Mapping[str, str] | None = None,
         idempotency_key: str | None = None,
         scope: str | None = None,
@@ -155,7 +155,7 @@ class CallOptions(Generic[P, R]):
     ) -> None:
         self._handler = handler
         self._key = key
-        self._delay = to_seconds("delay", delay) if delay else 0
+        self._delay = check_delay(delay) if delay else 0
         if labels or deadline is not None or unique is not None:
             headers = add_option_headers(headers, labels, deadline, unique)
         self._headers = headers or {}
@@ -185,7 +185,9 @@ class CallOptions(Generic[P, R]):
         """Starts the handler without waiting for it."""
         invocation, request = self._request(args, kwargs)
         due_ms = 0
-        if self._delay:
+        if isinstance(self._delay, datetime):
+            due_ms = max(round(self._delay.timestamp() * 1000), invocation.clock.now_ms())
+        elif self._delay:
             due_ms = invocation.clock.now_ms() + round(self._delay * 1000)
         completion = invocation.journal.next_completion()
         identity = invocation.expect(completion, lambda found: found.content.decode())

@@ -107,7 +107,7 @@ class Handler(Generic[P, R]):
     def using(
         self,
         *,
-        delay: Duration = 0,
+        delay: Duration | datetime = 0,
         headers: Mapping[str, str] | None = None,
         idempotency_key: str | None = None,
         scope: str | None = None,
@@ -329,7 +329,7 @@ class BoundHandler(Generic[P, R]):
     def using(
         self,
         *,
-        delay: Duration = 0,
+        delay: Duration | datetime = 0,
         headers: Mapping[str, str] | None = None,
         idempotency_key: str | None = None,
         scope: str | None = None,

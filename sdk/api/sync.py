@@ -138,7 +138,7 @@ class SyncHandler(Handler[P, R]):
     def using(  # type: ignore[override]
         self,
         *,
-        delay: Duration = 0,
+        delay: Duration | datetime = 0,
         headers: Mapping[str, str] | None = None,
         idempotency_key: str | None = None,
         scope: str | None = None,
@@ -182,7 +182,7 @@ class SyncBoundHandler(BoundHandler[P, R]):
     def using(  # type: ignore[override]
         self,
         *,
-        delay: Duration = 0,
+        delay: Duration | datetime = 0,
         headers: Mapping[str, str] | None = None,
         idempotency_key: str | None = None,
         scope: str | None = None,

@@ -28,7 +28,7 @@ from perdure.sdk.api.unique import Unique
 from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
 from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, TerminalError, Unreachable
-from perdure.sdk.options import Duration, to_seconds
+from perdure.sdk.options import Duration, check_delay, to_seconds
 from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.payloads import Payloads, payloads_for
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
@@ -139,7 +139,7 @@ class Client:
         *,
         idempotency_key: str | None = None,
         headers: Mapping[str, str] | None = None,
-        delay: Duration = 0,
+        delay: Duration | datetime = 0,
         scope: str | None = None,
         limit_key: str | None = None,
         labels: LabelValues | None = None,
@@ -226,7 +226,16 @@ class Client:
         headers = {"content-type": "application/json"}
         content = await self.request("POST", "/restate/lookup", body, headers)
         started = self.invocation(handler, msgspec.json.decode(content)["invocationId"])
-        await started.status()  # the id is derived from the key, even if it was never used
+        try:
+            await started.status()  # the id is derived from the key, even if it was never used
+        except TerminalError as error:
+            if error.code != 404:
+                raise
+            name = service if key is None else f"{service}/{key}"
+            missing = f"call of {name}/{declared.name} with the idempotency key {idempotency_key!r}"
+            if declared.kind == "WORKFLOW":
+                missing = f"workflow {service} with the key {key!r}"
+            raise TerminalError(f"there is no {missing}", code=404) from error
         return started
 
     def list(self, **filters: "Unpack[Filters]") -> "Selection":
@@ -239,7 +248,8 @@ class Client:
             key: The key of an object or workflow.
             status: One or more statuses, such as ``"paused"``, or outcomes, such as ``"failed"``.
             since: The earliest time of creation, as a ``datetime`` or as a duration before now.
-            until: The exclusive upper bound for the time of creation, in the same form.
+                If ``status`` has outcomes, it is the earliest time of completion instead.
+            until: The exclusive upper bound for the same time, in the same form.
         """
         from perdure.sdk.client.selection import Selection  # rarely needed
 
@@ -415,7 +425,7 @@ class ClientCall:
         client: Client,
         idempotency_key: str | None,
         headers: dict[str, str],
-        delay: Duration,
+        delay: Duration | datetime,
         scope: str | None = None,
     ) -> None:
         self._client = client
@@ -465,7 +475,10 @@ class ClientCall:
             parts.append("send")
         path = "/" + "/".join(quote(part, safe="") for part in parts)
         if is_send and self._delay:
-            path += f"?delay={round(to_seconds('delay', self._delay) * 1000)}ms"
+            delay = check_delay(self._delay)
+            if isinstance(delay, datetime):
+                delay = max(0, (delay - self._client._now()).total_seconds())
+            path += f"?delay={round(delay * 1000)}ms"
         body = signature.encode(args, kwargs)
         if body:
             headers["content-type"] = signature.content_type or BINARY

@@ -207,7 +207,7 @@ class SyncClient:
         *,
         idempotency_key: str | None = None,
         headers: Mapping[str, str] | None = None,
-        delay: Duration = 0,
+        delay: Duration | datetime = 0,
         scope: str | None = None,
         limit_key: str | None = None,
         labels: LabelValues | None = None,

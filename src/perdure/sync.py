@@ -3,11 +3,14 @@
 from perdure.sdk.api.context import changed, invocation, now, reject, resolve, rng, uuid4
 from perdure.sdk.api.continuation import continue_as_new
 from perdure.sdk.api.current_step import current_step
+from perdure.sdk.api.gathering import Gather
 from perdure.sdk.api.handlers import Object, Workflow
 from perdure.sdk.api.labels import label
 from perdure.sdk.api.middleware import Attempt, handler_middleware, step_middleware
+from perdure.sdk.api.pools import Pool
 from perdure.sdk.api.propagation import propagate
 from perdure.sdk.api.resources import resource
+from perdure.sdk.api.schedules import Schedule
 from perdure.sdk.api.states import State, state
 from perdure.sdk.api.sync import (
     Awakeable,
@@ -25,6 +28,7 @@ from perdure.sdk.api.sync import (
     step,
     stream,
 )
+from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import (
     DeadlineExceeded,
     PauseForPeople,
@@ -39,16 +43,20 @@ __all__ = [
     "Attempt",
     "Awakeable",
     "DeadlineExceeded",
+    "Gather",
     "Object",
     "PauseForPeople",
     "Pending",
+    "Pool",
     "Retry",
     "RetryLater",
     "Saga",
+    "Schedule",
     "Service",
     "State",
     "StepFailed",
     "TerminalError",
+    "Unique",
     "Workflow",
     "awakeable",
     "changed",

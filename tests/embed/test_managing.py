@@ -8,6 +8,7 @@ import msgspec
 import pytest
 from tests.cli.fake_admin_server import serving
 
+import perdure
 from perdure import (
     AesGcmCodec,
     App,
@@ -22,6 +23,7 @@ from perdure import (
     label,
     signal,
     step,
+    sync,
 )
 from perdure.testing import AsyncDurable, Durable, Stuck
 
@@ -103,7 +105,9 @@ def test_handle_by_key_is_paused_resumed_and_killed(durable: Durable) -> None:
     assert run.describe().status != "paused"
     run.kill()
     assert run.describe().status == "killed"
-    with pytest.raises(TerminalError) as missing:
+    with pytest.raises(TerminalError, match="Studio/cut with the idempotency key 'other'"):
+        client.lookup(cut, idempotency_key="other")
+    with pytest.raises(TerminalError, match="ManagedEpisode with the key 'e2'") as missing:
         client.lookup(Episode("e2").run)
     assert missing.value.code == 404
     with pytest.raises(TypeError, match="idempotency_key"):
@@ -163,6 +167,73 @@ def test_restart_from_a_step_keeps_earlier_results(durable: Durable) -> None:
     assert len(downloads.calls) == 2
 
 
+@pytest.mark.parametrize("status", [{}, {"status": "failed"}])
+def test_retry_selects_by_the_time_of_the_failure(durable: Durable, status: dict[str, str]) -> None:
+    client, day = durable.client, timedelta(days=1)
+    early = client.send(cut, -1)
+    late = client.using(delay=2.5 * day).send(cut, -1)
+    durable.advance(days=3)
+    assert [run.id for run in client.list(status="failed", since=day)] == [late.id]
+    assert [run.id for run in client.list(status="failed", until=day)] == [early.id]
+    assert client.list(since=day, **status).retry().done == 1
+    assert client.list(status="failed", until=day).retry().done == 1
+
+
+def test_delay_can_be_a_time(durable: Durable) -> None:
+    planner, client = Service("DelayPlanner", elsewhere=True), durable.client
+    due = durable.now + timedelta(hours=2)
+
+    @planner.handler
+    async def plan() -> None:
+        cut.using(delay=due).send(0)
+
+    durable.serve(planner, studio)
+    client.call(plan)
+    client.using(delay=due).send(cut, 0)
+    client.using(delay=due - timedelta(days=1)).send(cut, 0)
+    durable.advance(seconds=7190)
+    assert len([*client.list(status="scheduled")]) == 2
+    durable.advance(seconds=20)
+    assert [run.status for run in client.list(handler=cut)] == ["succeeded"] * 3
+    with pytest.raises(ValueError, match="time zone"):
+        client.using(delay=due.replace(tzinfo=None)).send(cut, 0)
+
+
+def test_rerun_has_the_old_labels_until_it_sets_them(durable: Durable) -> None:
+    class Review(Workflow, name="ManagedReview", elsewhere=True):
+        @handler(pools=perdure.Pool("review"))
+        async def run(self) -> None:
+            label(stage="download")
+            await download()
+            await signal("go", bool)
+            label(stage="approval")
+
+    durable.serve(Review)
+    run = durable.client.send(Review("r").run)
+    run.resolve("go", True)
+    run.result()
+    durable.set_limit("@review", concurrency=0)
+    run.restart(from_step="download")
+    assert run.describe().labels == {"stage": "approval"}
+    durable.set_limit("@review")
+    durable.advance(seconds=1)
+    assert run.describe().labels == {"stage": "download"}
+
+
+def test_retry_reports_a_unique_key_in_use(durable: Durable) -> None:
+    client = durable.client
+    client.using(unique="k").send(cut, -1)
+    durable.advance(seconds=1)
+    client.using(unique="k").send(cut, 3600)
+    (failure,) = client.list(status="failed").retry().failures
+    assert "another invocation holds its unique key" in failure.reason
+
+
+def test_sync_module_exports_the_options_of_handlers() -> None:
+    for name in ("Gather", "Pool", "Retry", "Schedule", "Unique"):
+        assert getattr(sync, name) is getattr(perdure, name)
+
+
 def test_retry_starts_nothing_twice(durable: Durable) -> None:
     durable.stub(transcribe, "text", fails=[TerminalError("no model")])
     run = labelled(durable.client, "show=a").send(Transcript("t").run)
@@ -211,6 +282,14 @@ def test_older_server_is_not_trusted_with_new_parameters() -> None:
         old.documents["GET", "/version"] = 200, {"server": "perdure", "server_version": "0.5.0"}
         with pytest.raises(TerminalError, match=r"0\.6"):
             client.list(labels={"a": "b"}).page()
+        ended = {**page["invocations"][0], "completed_at": "2026-01-01T00:00:00Z"}
+        query = "result=failed&completed_after=2026-02-01T00%3A00%3A00.000%2B00%3A00&order=newest"
+        old.documents["GET", f"/perdure/invocations?{query}&limit=50"] = (
+            200,
+            {"invocations": [ended]},
+        )
+        with pytest.raises(TerminalError, match=r"0\.6"):
+            client.list(status="failed", since=datetime(2026, 2, 1, tzinfo=UTC)).page()
         with pytest.raises(TerminalError, match=r"0\.6"):
             client.invocation(cut, "inv_1").restart(from_step="transcribe")
         assert {method for method, _ in old.requests} == {"GET"}

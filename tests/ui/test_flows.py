@@ -305,6 +305,11 @@ def test_page_follows_the_rerun_of_a_workflow(visitor: Visitor, running: Running
     charge.wait_for(state="detached")  # the new run waits for another approval
     assert not [url for url in page.evaluate("asked") if url.endswith("invocations/lookup")]
     running.shop.call("Checkout/9100/approve")
+    page = visitor.open("invocations?service=Checkout&key=9100&handler=run")
+    page.get_by_text("Columns", exact=True).click()
+    page.get_by_role("checkbox", name="Called by").check()
+    page.get_by_role("table").get_by_text("a rerun", exact=True).wait_for()
+    page.get_by_role("checkbox", name="Called by").uncheck()
 
 
 def test_columns_are_added_and_remembered(visitor: Visitor, running: RunningShop) -> None:

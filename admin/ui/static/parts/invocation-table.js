@@ -16,7 +16,7 @@ export function Labels({ of }) {
 /** Columns that people can add: a name, a title, and what a row has there. */
 export const COLUMNS = [
   { name: "id", title: "Id", show: (/** @type {any} */ row) => html`<code title=${row.id}>${row.id.slice(0, 10)}…${row.id.slice(-4)}</code>` },
-  { name: "caller", title: "Called by", show: (/** @type {any} */ row) => (row.invoked_by_id
+  { name: "caller", title: "Called by", show: (/** @type {any} */ row) => (row.invoked_by_id === row.id ? "a rerun" : row.invoked_by_id
     ? html`<a href=${address(["invocations", row.invoked_by_id])}>${row.invoked_by_target ?? "an invocation"}</a>` : "a client") },
   { name: "deployment", title: "Deployment", show: (/** @type {any} */ row) => row.deployment && html`<a href=${address(["deployments", row.deployment])}><code>${row.deployment.slice(0, 11)}…</code></a>` },
   { name: "retries", title: "Retries", isNumber: true, show: (/** @type {any} */ row) => row.retry_count },
