@@ -5,6 +5,7 @@ from typing import Any
 
 import click
 
+from perdure.cli.node_release import check_release
 from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, duration
 from perdure.cli.output import emit_facts, print_message, print_warning
 from perdure.core.clock import SystemClock
@@ -55,6 +56,7 @@ def erase(context: CliContext, /, **options: Any) -> None:
         raise click.UsageError("pass --label or --object, or only --status")
     if len(labels) > 1 or not all("/" in each for each in objects):
         raise click.UsageError("pass at most one --label, and objects as SERVICE/KEY")
+    check_release(context, "erase")
     if options["status"]:
         files = client.get(_PATH)
         context.emit(files, lambda: _show_files(files))

@@ -6,6 +6,7 @@ import click
 
 from perdure.cli.admin_client import Document, rows_of
 from perdure.cli.invocation_selection import Selection, filters, label_option
+from perdure.cli.node_release import check_release
 from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, identifier
 from perdure.cli.output import print_error, print_message
 from perdure.core.clock import SystemClock
@@ -44,6 +45,7 @@ def retry(
         query["completed_after"] = _time_before(since)
     if bool(ids) == bool(query):
         raise click.UsageError("select invocations either by id or with options such as --since")
+    check_release(context, "retry")
     chosen = [*ids]
     if not ids:
         chosen = Selection(ids=(), query={"result": "failed", **query}).find(context, "retry")

@@ -21,6 +21,7 @@ from perdure.cli.invocation_selection import (
     selection_options,
 )
 from perdure.cli.invocation_watch import watch
+from perdure.cli.node_release import check_release
 from perdure.cli.options import (
     CliContext,
     CommandGroup,
@@ -32,7 +33,6 @@ from perdure.cli.options import (
 from perdure.cli.output import emit_facts, emit_rows, emit_table, plain, print_error, print_message
 from perdure.cli.streams import read_stream
 from perdure.core.errors import NotFound, NotImplementedHere
-from perdure.engine.apply_version import RUNS, version_of_release
 from perdure.node.config.durations import format_duration
 
 _ACCEPTED = 202
@@ -429,9 +429,7 @@ def restart_as_new(
 ) -> None:
     """Run a completed invocation again, from the start or from a step."""
     if from_step is not None:  # an older node would ignore it, and repeat every step
-        release = context.client.get("/version").get("server_version", "")
-        if version_of_release(str(release)) < RUNS:
-            raise click.ClickException("--from-step requires a node of perdure 0.6 or later")
+        check_release(context, "--from-step")
     given = {"from_step": from_step, "from": from_index, "deployment": deployment}
     given["from_entry"] = 0 if from_start else None
     query = {name: str(value) for name, value in given.items() if value is not None}

@@ -281,6 +281,7 @@ class Client:
         """
         from perdure.sdk.client.erasure import erase  # rarely needed
 
+        await self._check_release("erase()")  # a 404 would read as "nothing to erase"
         return await erase(self._admin(), labels, objects, scope, compact=compact, dry_run=dry_run)
 
     async def pending_erasure(self) -> dict[str, datetime | None]:
@@ -290,6 +291,7 @@ class Client:
         """
         from perdure.sdk.client.erasure import read_pending  # rarely needed
 
+        await self._check_release("pending_erasure()")
         return await read_pending(self._admin())
 
     async def resolve(self, awakeable_id: str, value: Any = None) -> None:
@@ -373,6 +375,13 @@ class Client:
 
         path = f"/perdure/invocations/{quote(invocation_id, safe='')}?limit=1"
         return read_listed(await self._admin().request("GET", path, b"", {}), self, codec)
+
+    async def _check_release(self, feature: str) -> None:
+        """Raises ``TerminalError`` unless the server has release 0.6.0 or later."""
+        found = msgspec.json.decode(await self._admin().request("GET", "/version", b"", {}))
+        release = found.get("server_version", "0.0") if found.get("server") == "perdure" else "0.0"
+        if tuple(map(int, release.split(".")[:2])) < (0, 6):
+            raise TerminalError(f"{feature} requires perdure 0.6 or later", code=501)
 
     def _admin(self) -> "Client":
         """Returns the client of the admin API."""

@@ -180,6 +180,8 @@ class Selection:
                 f"{verb}() was refused because {problem}, which could select more invocations "
                 "than you intend. Pass at least one filter to list(), and give each one a value"
             )
+        if self._labels or verb in ("retry", "signal"):
+            await self._client._check_release("a label filter" if self._labels else f"{verb}()")
         admin = self._client._admin()
         body = msgspec.json.encode({"verb": verb, "filter": self._query, **fields})
         content = (await admin.fetch("POST", "/perdure/jobs", body, _JSON, may_repeat=False)).body

@@ -123,7 +123,7 @@ class Handle(Generic[R]):
             from_step: The name of the first step to run again. Earlier steps keep their results.
                 By default, all steps run again.
         """
-        await _check_reruns(self._origin[0]._admin())
+        await self._origin[0]._check_release("restart()")  # or every step might be repeated
         query = "from_entry=0" if from_step is None else f"from_step={quote(from_step, safe='')}"
         content = await self._change(f"restart-as-new?{query}")
         run: Started[R] = Started(msgspec.json.decode(content, type=_Restarted).new_invocation_id)
@@ -280,14 +280,6 @@ class Events(AsyncIterator[bytes]):
     async def aclose(self) -> None:
         """Ends the request that waits for events."""
         await self._events.aclose()
-
-
-async def _check_reruns(admin: "Client") -> None:
-    """Refuses servers that would ignore ``from_step``, and so repeat every step."""
-    found = msgspec.json.decode(await admin.request("GET", "/version", b"", {}))
-    release = found.get("server_version", "0.0") if found.get("server") == "perdure" else "0.0"
-    if tuple(map(int, release.split(".")[:2])) < (0, 6):
-        raise TerminalError("restart() requires perdure 0.6 or later", code=501)
 
 
 def _to_events(part: _Part, offset: str) -> bytes:

@@ -199,6 +199,7 @@ class AnyResponse(dict[tuple[str, str], tuple[int, object]]):
             "problem": None,
             "published": {},
             "rows": [],
+            "server_version": "0.6.0",
             "services": [],
             "status": "completed",
             "workers": [],

@@ -292,6 +292,13 @@ def test_older_server_is_not_trusted_with_new_parameters() -> None:
             client.list(status="failed", since=datetime(2026, 2, 1, tzinfo=UTC)).page()
         with pytest.raises(TerminalError, match=r"0\.6"):
             client.invocation(cut, "inv_1").restart(from_step="transcribe")
+        for request in (
+            lambda: client.erase(labels={"a": "b"}),
+            client.list(labels={"a": "b"}).kill,
+            client.list(status="failed").retry,
+        ):
+            with pytest.raises(TerminalError, match=r"0\.6"):
+                request()
         assert {method for method, _ in old.requests} == {"GET"}
 
 
