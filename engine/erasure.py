@@ -21,7 +21,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.keys import after_prefix, object_group
 from perdure.engine.tables.labels import label_prefix
-from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY, Scrub
+from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY
 
 
 def apply_command(context: ApplyContext, command: ErasureCommand) -> None:
@@ -32,7 +32,9 @@ def apply_command(context: ApplyContext, command: ErasureCommand) -> None:
         case EraseState():
             drop_object(context.store, context.object(command.service, command.key))
         case ScheduleScrub() if command.delay_ms is not None:
-            _schedule_scrub(context, command.delay_ms)
+            before = context.store.scrubs.get(SCRUB_KEY) or NO_SCRUB
+            scrub = before.add(context.lsn, context.now_ms, command.delay_ms)
+            context.store.scrubs.put(SCRUB_KEY, scrub)
 
 
 def object_selector(group: bytes) -> bytes:
@@ -96,12 +98,3 @@ def _erase_workflow(context: ApplyContext, spec: Spec, command: Erase) -> None:
         row = context.store.invocations.get(other)
         if row is not None and (_lacks(row.spec, label) or is_selected(row.spec, selector, label)):
             context.send(other, Erase(other, selector, label, object=object_selector(group)))
-
-
-def _schedule_scrub(context: ApplyContext, delay_ms: int) -> None:
-    before, now_ms = context.store.scrubs.get(SCRUB_KEY) or NO_SCRUB, context.now_ms
-    due_ms = now_ms + delay_ms
-    if before.due_ms > now_ms:  # erasures share a scrub, and never postpone it
-        due_ms = min(due_ms, before.due_ms)
-    forced = (before.forced_lsn, before.forced_ms) if delay_ms else (context.lsn, now_ms)
-    context.store.scrubs.put(SCRUB_KEY, Scrub(context.lsn, due_ms, before.due_lsn(now_ms), *forced))

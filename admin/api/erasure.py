@@ -14,7 +14,12 @@ import msgspec
 from msgspec.structs import replace
 
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.erasure_status import ERASURE_AT, ErasureStatus, read_status
+from perdure.admin.api.erasure_status import (
+    ERASURE_AT,
+    ErasureStatus,
+    read_last_erasures,
+    read_status,
+)
 from perdure.admin.api.invocation_listing import read_by_id
 from perdure.admin.api.json_types import Count
 from perdure.admin.api.leader_forwarding import ForwardRequest
@@ -117,9 +122,15 @@ class ErasedPage(msgspec.Struct, kw_only=True):
 
 
 class Redaction(msgspec.Struct):
-    """Object keys and label values to remove from a node's audit log and jobs."""
+    """Object keys and label values to remove from a node's audit log and jobs.
+
+    `lsns` has the erasure's record in each partition, for nodes that aren't its replicas. They
+    scrub their files within `delay_ms`.
+    """
 
     values: list[str]
+    lsns: dict[str, Count] = {}
+    delay_ms: Count = 0
 
 
 class Redacted(msgspec.Struct):
@@ -148,8 +159,10 @@ async def erase(context: Context, request: Request) -> Erasure:
                 break
         else:
             failures.append("matching invocations keep arriving: stop their source")
-        await schedule_scrub(context.gateway, 0 if body.compact else SCRUB_DELAY_MS)
-        failures += await _redact_everywhere(context, values)
+        delay_ms = 0 if body.compact else SCRUB_DELAY_MS
+        await schedule_scrub(context.gateway, delay_ms)
+        scrub = Redaction([], await read_last_erasures(context), delay_ms)
+        failures += await _redact_everywhere(context, values, scrub)
         rows, missing = await read_by_id(context, [*map(parse_invocation, found.callers)], None)
         callers = sorted(rows)
         warnings += [f"callers in partition {each} could not be checked" for each in missing]
@@ -191,7 +204,7 @@ async def erase_page(context: Context, request: Request) -> ErasedPage:
 @ROUTES.add("POST", _REDACT_AT, right=Right.OWN, body=Redaction, errors=(400, 415, 422))
 async def redact_node(context: Context, request: Request) -> Redacted:
     """Remove erased values from this node's audit log and jobs. Nodes send this to each other."""
-    return Redacted(await _redact(context, request.json(Redaction).values))
+    return Redacted(await _redact(context, request.json(Redaction)))
 
 
 def _first_steps(body: ErasureRequest, count: int) -> list[ErasureStep]:
@@ -299,15 +312,19 @@ async def _wait_until_delivered(store: PartitionStore, partition_count: int) -> 
             await asyncio.sleep(_POLL_S)
 
 
-async def _redact_everywhere(context: Context, values: set[str]) -> list[str]:
+async def _redact_everywhere(
+    context: Context, values: set[str], scrub: Redaction | None = None
+) -> list[str]:
     """Redacts on all nodes, and returns what has failed."""
     if not values:
         return []
-    await _redact(context, [*values])
+    scrub = scrub or Redaction([])
+    await _redact(context, replace(scrub, values=[*values]))
     plane, failures = context.cluster.control_plane, list[str]()
     if plane is None:
         return failures
-    requests = [replace(_post(0, _REDACT_AT, each), is_of_node=True) for each in _split(values)]
+    parts = (replace(scrub, values=each.values) for each in _split(values))
+    requests = [replace(_post(0, _REDACT_AT, each), is_of_node=True) for each in parts]
     for node in {*plane.membership.members()} - {context.runtime.identity.node_id}:
         try:
             for request in requests:
@@ -330,7 +347,13 @@ def _split(values: set[str]) -> Iterator[Redaction]:
     yield Redaction(part)
 
 
-async def _redact(context: Context, values: list[str]) -> int:
+async def _redact(context: Context, redaction: Redaction) -> int:
+    values, partitions = redaction.values, range(context.gateway.partition_count)
+    lsns = {each: lsn for each in partitions if (lsn := redaction.lsns.get(str(each)))}
+    try:
+        await context.scrubber.adopt(lsns, redaction.delay_ms)
+    except OSError as error:
+        raise PartitionUnavailable(f"the scrub can't be stored: {error}") from error
     erased = {*values} - {""}
 
     def is_erased(text: str) -> bool:

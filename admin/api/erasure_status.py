@@ -58,12 +58,20 @@ async def read_status(context: Context, *, is_local: bool = False) -> ErasureSta
     return ErasureStatus(pending=pending, nodes=nodes)
 
 
-async def _read_nodes(context: Context) -> list[NodeErasure]:
+async def read_last_erasures(context: Context) -> dict[str, int]:
+    """Returns the record of the last erasure in each partition."""
+    lsns = dict[str, int]()
+    for node in await _read_nodes(context, wait_s=0):
+        lsns |= {each: lsn for each, lsn in node.lsns.items() if lsn > lsns.get(each, 0)}
+    return lsns
+
+
+async def _read_nodes(context: Context, wait_s: float = _FOLLOWER_WAIT_S) -> list[NodeErasure]:
     if (plane := context.cluster.control_plane) is None:
         return [_read_local(context)]
     others = sorted({*plane.membership.members()} - {context.runtime.identity.node_id})
     names, loop = plane.membership.nodes, asyncio.get_running_loop()
-    deadline = loop.time() + _FOLLOWER_WAIT_S
+    deadline = loop.time() + wait_s
     while True:
         found = await asyncio.gather(*(_read_other(context, n, names[n].name) for n in others))
         nodes = [_read_local(context), *found]
@@ -73,12 +81,12 @@ async def _read_nodes(context: Context) -> list[NodeErasure]:
         await asyncio.sleep(_FOLLOWER_WAIT_S / 10)
     for node in behind:
         node.pending = dict.fromkeys(PLACES)
-        node.problems.append("it hasn't applied the last erasure: it lags, or is no replica")
+        node.problems.append("it has missed the last erasure. If this persists, erase again")
     return nodes
 
 
 def _is_behind(node: NodeErasure, nodes: list[NodeErasure]) -> bool:
-    if not node.lsns:  # without tables it can't learn of an erasure, but it may have a log
+    if not node.lsns:  # it may have a log
         return any(lsn for other in nodes for lsn in other.lsns.values())
     return any(other.lsns.get(p, 0) > lsn for other in nodes for p, lsn in node.lsns.items())
 

@@ -25,6 +25,14 @@ class Scrub(msgspec.Struct, frozen=True, array_like=True, gc=False):
     forced_lsn: int = 0
     forced_ms: int = 0
 
+    def add(self, lsn: int, now_ms: int, delay_ms: int) -> "Scrub":
+        """Returns the scrub that also covers the erasure at ``lsn``."""
+        due_ms = now_ms + delay_ms
+        if self.due_ms > now_ms:  # erasures share a scrub, and never postpone it
+            due_ms = min(due_ms, self.due_ms)
+        forced = (self.forced_lsn, self.forced_ms) if delay_ms else (lsn, now_ms)
+        return Scrub(lsn, due_ms, self.due_lsn(now_ms), *forced)
+
     def due_lsn(self, now_ms: int) -> int:
         """Returns the LSN of the last erasure that is due, or 0."""
         return self.lsn if now_ms >= self.due_ms else self.overdue_lsn

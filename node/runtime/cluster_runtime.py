@@ -12,7 +12,6 @@ import msgspec
 
 from perdure.cluster.control.control_plane import ControlPlane, ControlPorts
 from perdure.cluster.control.membership import Joined
-from perdure.cluster.control.partition_leadership import Replica
 from perdure.cluster.log.group_commit import WalWriter
 from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.log_server_rpc import LogServerRpc
@@ -24,6 +23,7 @@ from perdure.cluster.metadata.register_store import Registers
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.disk_generation import StartDecision
 from perdure.cluster.protocol.failure_detector import NodeState, Report
+from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.log_replica import ReplicaCore
 from perdure.cluster.protocol.log_types import Member, NodeId, Writer
 from perdure.cluster.protocol.message_codec import Peer
@@ -34,6 +34,7 @@ from perdure.cluster.protocol.unsafe_close import is_lost_for_good
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import PartitionUnavailable
 from perdure.core.ids import PartitionId
+from perdure.core.invariant import invariant
 from perdure.core.limits import HAND_OVER_MS, OWN_DISK_LAG_MS_MAX
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
@@ -423,7 +424,24 @@ class ClusterRuntime:
         others = [node for node in replicas if node != self.identity.node_id]
         return sorted(others, key=lambda node: node != leader)
 
-    def _open_replica(self, partition: int) -> Replica:
+    def is_replica(self, partition: int) -> bool:
+        """Returns False only if this node is known not to follow or lead a partition."""
+        meta = self.plane.membership.partitions.get(partition)
+        if meta is None or not meta.replicas.current:
+            return True
+        is_idle = self.plane.leaderships.state(partition) is ReplicaState.IDLE
+        return not is_idle or self.identity.node_id in meta.replicas.all_nodes
+
+    async def discard_tables(self, partition: int) -> None:
+        """Deletes the tables that this node has kept from its time as a replica.
+
+        Raises:
+            PartitionUnavailable: the tables can't be written.
+        """
+        invariant(not self.is_replica(partition), "replicas keep their tables", partition=partition)
+        await self._open_replica(partition).discard_tables()
+
+    def _open_replica(self, partition: int) -> PartitionReplica:
         """Returns the partition's replica object.
 
         There is one per process, even if the node becomes a replica again: it knows whether a

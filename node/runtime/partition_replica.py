@@ -247,6 +247,11 @@ class PartitionReplica:
         self._download.require_copy(sources, lsn)
         self._notify(self._ports.observer().on_gap)
 
+    async def discard_tables(self) -> None:
+        """Deletes the tables of a node that is no longer a replica."""
+        self.digest = (0, 0)
+        await self._download.discard()
+
     def trim(self, below_lsn: int) -> None:
         """Trims this node's segment below ``below_lsn``, on all its replicas."""
         if self._log is not None:

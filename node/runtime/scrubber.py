@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, TypeVar
 
 import msgspec
 
@@ -23,19 +23,21 @@ from perdure.engine.erasure_commands import ScheduleScrub
 from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY, Scrub
 from perdure.node.partition.gateway import Gateway, propose_and_wait
 from perdure.node.partition.processor import Processor
+from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 from perdure.storage.data_directory import PARTITIONS_FOLDER
 
 if TYPE_CHECKING:
     from perdure.node.runtime.cluster_runtime import ClusterRuntime
-    from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
     from perdure.node.snapshots.scheduler import SnapshotScheduler
 
 log = logger("node")
 
+T = TypeVar("T")
 Place = Literal["tables", "log", "snapshots"]
 PLACES: tuple[Place, ...] = ("tables", "log", "snapshots")
 _Lsns = dict[int, int]
 _PROGRESS_FILE = "SCRUBBED"
+_ADOPTED_FILE = "SCRUBS"
 _CHECK_S = SCRUB_CHECK_MS / 1000
 _OTHERS_WAIT_S = 10.0
 
@@ -67,6 +69,7 @@ class Scrubber:
         self.failing: dict[Place, str] = {}
         self.began_ms: dict[Place, int] = {}
         self._runtime = runtime
+        self._cluster = None if isinstance(runtime, SingleNodeRuntime) else runtime
         self._snapshots = snapshots
         self._supervisor = supervisor
         self._tasks: dict[Place, asyncio.Task[None]] = {}
@@ -76,10 +79,8 @@ class Scrubber:
         self._ports = runtime.disk_space.ports
         self._discarded: tuple[_Lsns, int] = {}, 0  # the scrub, and its last log file
         self._scrubbed: dict[Place, _Lsns] = {place: {} for place in PLACES}
-        if self._ports.disk.exists(_PROGRESS_FILE):
-            with suppress(msgspec.DecodeError):  # scrubbing again is always safe
-                stored = self._ports.disk.read_file(_PROGRESS_FILE)
-                self._scrubbed |= msgspec.json.decode(stored, type=dict[Place, _Lsns])
+        self._scrubbed |= self._read(_PROGRESS_FILE, dict[Place, _Lsns]) or {}
+        self._adopted = self._read(_ADOPTED_FILE, dict[int, Scrub]) or {}
 
     def start(self) -> None:
         """Resumes pending scrubs, and watches the tables for new ones."""
@@ -96,18 +97,55 @@ class Scrubber:
             task.cancel()
         await asyncio.gather(*self._tasks.values(), return_exceptions=True)
 
+    async def adopt(self, lsns: _Lsns, delay_ms: int) -> None:
+        """Schedules a scrub for partitions whose records this node doesn't apply.
+
+        Its log may have their records, and it may have tables from its time as a replica.
+        ``lsns`` has the ``ScheduleScrub`` record of each partition.
+
+        Raises:
+            OSError: the request can't be stored.
+        """
+        now_ms, known = self._runtime.clock.now_ms(), self.scrubs()
+        adopted = {
+            each: known.get(each, NO_SCRUB).add(lsn, now_ms, delay_ms)
+            for each, lsn in lsns.items()
+            if not self._is_replica(each)
+        }
+        if adopted:
+            self._adopted |= adopted
+            await self._save(_ADOPTED_FILE, self._adopted)
+            self._check()
+
     def scrubs(self) -> dict[int, Scrub]:
-        """Returns the requested scrub of each partition that this node has tables of."""
-        return {
-            local.processor.partition: local.processor.store.scrubs.get(SCRUB_KEY) or NO_SCRUB
+        """Returns the requested scrub of each partition that this node has tables or news of."""
+        found = {
+            int(local.processor.partition): local.processor.store.scrubs.get(SCRUB_KEY) or NO_SCRUB
             for local in self._runtime.partitions
             if local.processor.store.applied_lsn
         }
+        for each, scrub in self._adopted.items():
+            if scrub.lsn > found.get(each, NO_SCRUB).lsn and not self._is_replica(each):
+                found[each] = scrub
+        return found
 
     def pending(self, place: Place) -> list[Scrub]:
         """Returns the scrubs that aren't finished in a place, whether they are due or not."""
         done = self._scrubbed[place]
         return [scrub for each, scrub in self.scrubs().items() if scrub.lsn > done.get(each, 0)]
+
+    def _is_replica(self, partition: int) -> bool:
+        return self._cluster is None or self._cluster.is_replica(partition)
+
+    def _read(self, name: str, kind: type[T]) -> T | None:
+        if self._ports.disk.exists(name):
+            with suppress(msgspec.DecodeError):  # the status then shows the scrub as pending
+                return msgspec.json.decode(self._ports.disk.read_file(name), type=kind)
+        return None
+
+    async def _save(self, name: str, value: object) -> None:
+        save = partial(self._ports.disk.replace, name, msgspec.json.encode(value))
+        await run_in_executor(self._ports.storage_thread, save)
 
     def _on_tables_written(self, processor: Processor) -> None:
         scrub = processor.store.scrubs.get(SCRUB_KEY) or NO_SCRUB
@@ -141,15 +179,12 @@ class Scrubber:
     async def _run(self, place: Place) -> None:
         """Scrubs a place until nothing is due there."""
         scrub = {"tables": self._tables, "log": self._log, "snapshots": self._old_snapshots}[place]
-        ports = self._ports
         await asyncio.sleep(_CHECK_S)  # the other partitions are about to follow
         while due := self._due(place):
             try:
                 await scrub(due)
                 self._scrubbed[place] |= due
-                content = msgspec.json.encode(self._scrubbed)
-                save = partial(ports.disk.replace, _PROGRESS_FILE, content)
-                await run_in_executor(ports.storage_thread, save)
+                await self._save(_PROGRESS_FILE, self._scrubbed)
             except (PerdureError, OSError) as error:
                 if str(error) != self.failing.get(place):
                     log.warning("erasure.scrub.failed", place=place, reason=error)
@@ -167,6 +202,9 @@ class Scrubber:
         partitions, compactor = self._runtime.partitions, self._runtime.disk_space.compactor
         for each, lsn in due.items():
             store = partitions[each].processor.store
+            if self._cluster is not None and store.applied_lsn < lsn and not self._is_replica(each):
+                await self._cluster.discard_tables(each)  # they still have the erased rows
+                continue
             while store.durable_lsn < lsn:
                 if store.applied_lsn < lsn:
                     raise PartitionUnavailable(f"the tables of partition {each} are being replaced")
@@ -200,7 +238,7 @@ class Scrubber:
             return await run_in_executor(thread, wal.oldest_seq) > self._discarded[1]
 
         # Only a cluster keeps its log until snapshots have the records.
-        if self._snapshots is not None and not runtime.statistics().is_single_node:
+        if self._snapshots is not None and self._cluster is not None:
             await self._renew_snapshots("log", is_gone, 2 * _OTHERS_WAIT_S)
         while not await is_gone():
             pass

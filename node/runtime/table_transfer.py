@@ -9,7 +9,7 @@ log again.
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -131,6 +131,33 @@ class TableDownload:
         Raises:
             DataDirectoryTooNew: this release can't use the tables.
         """
+        async with self._quiet():
+            is_first = True  # not logged: a node that just started has no sessions yet
+            while self._first_lsn is not None:
+                if await self._try_sources(self._first_lsn, is_logged=not is_first):
+                    self._first_lsn = None
+                    self._preferred = ()
+                else:
+                    is_first = False
+                    await asyncio.sleep(TABLES_RETRY_MS / 1000)
+
+    async def discard(self) -> None:
+        """Deletes the tables of a former replica. If it becomes one again, it starts as a new one.
+
+        Raises:
+            PartitionUnavailable: the tables can't be written.
+        """
+        store = self._processor.store
+        self.require_copy((), store.applied_lsn)  # no records may be applied in the meantime
+        async with self._quiet():
+            store.reset()
+            await _commit(store.kv_store, self._storage, [(_FIRST, _BEYOND)], [])
+            store.reload()
+            self._first_lsn = None  # the log may be enough, and there may be no other source
+
+    @asynccontextmanager
+    async def _quiet(self) -> AsyncGenerator[None]:
+        """Waits until nothing else writes to the tables, and holds back flushes."""
         processor = self._processor
         async with self._lock:
             applied, idle = asyncio.Event(), asyncio.Event()
@@ -139,14 +166,7 @@ class TableDownload:
             processor.hold_flushes(idle.set)
             try:
                 await idle.wait()
-                is_first = True  # not logged: a node that just started has no sessions yet
-                while self._first_lsn is not None:
-                    if await self._try_sources(self._first_lsn, is_logged=not is_first):
-                        self._first_lsn = None
-                        self._preferred = ()
-                    else:
-                        is_first = False
-                        await asyncio.sleep(TABLES_RETRY_MS / 1000)
+                yield
             finally:
                 processor.release_flushes()
 

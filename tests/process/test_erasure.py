@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -72,9 +74,43 @@ async def play(cluster: ClusterServers, folders: list[Path], has_snapshots: bool
     assert len(listed["invocations"]) == 24
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("has_snapshots", [True, False])
-def test_erased_text_leaves_all_nodes(tmp_path: Path, has_snapshots: bool) -> None:
+async def play_drained(cluster: ClusterServers, folders: list[Path]) -> None:
+    first, _, third = cluster.nodes
+    for number in range(24):
+        await send(first, f"a{number}", _CUSTOMER, _STREET)
+        await send(first, f"b{number}", "other", "1 Other Road")
+
+    async def read_tables() -> list[str]:
+        return files_with(_STREET, third.data / "partitions")
+
+    await watch(read_tables, bool, 30, str)
+    await admin(first, "PATCH", "/perdure/nodes/n3/drain")
+    await watch(
+        lambda: admin(first, "GET", "/perdure/partitions"),
+        lambda found: all(r["node"] != "n3" for p in found["partitions"] for r in p["replicas"]),
+        60,
+        str,
+    )
+    report = await admin(first, "POST", _AT, {"label": f"customer={_CUSTOMER}", "compact": True})
+    assert (report["invocations"], report["failures"]) == (24, [])
+    await watch(lambda: admin(first, "GET", _AT), lambda found: not found["pending"], 90, str)
+    assert files_with(_STREET, *folders) == []
+
+    await admin(first, "PATCH", "/perdure/nodes/n3/undrain")
+
+    async def read_others() -> list[str]:
+        return files_with("1 Other Road", third.data / "partitions")
+
+    await watch(read_others, bool, 60, lambda _: third.log_tail())
+    listed = await admin(third, "GET", "/perdure/invocations?limit=100")
+    assert len(listed["invocations"]) == 24
+
+
+def run_cluster(
+    tmp_path: Path,
+    play: Callable[[ClusterServers, list[Path]], Awaitable[None]],
+    has_snapshots: bool,
+) -> None:
     async def run() -> None:
         store = tmp_path / "snapshots"
         settings = {"PERDURE_SNAPSHOTS__DESTINATION": store.as_uri()} if has_snapshots else {}
@@ -85,10 +121,20 @@ def test_erased_text_leaves_all_nodes(tmp_path: Path, has_snapshots: bool) -> No
             cluster.start()
             await cluster.wait_healthy()
             await cluster.nodes[0].register(service.port)
-            folders = [node.data for node in cluster.nodes] + [store] * has_snapshots
-            await play(cluster, folders, has_snapshots)
+            await play(cluster, [node.data for node in cluster.nodes] + [store] * has_snapshots)
         finally:
             cluster.close()
             service.close()
 
     asyncio.run(run())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_snapshots", [True, False])
+def test_erased_text_leaves_all_nodes(tmp_path: Path, has_snapshots: bool) -> None:
+    run_cluster(tmp_path, partial(play, has_snapshots=has_snapshots), has_snapshots)
+
+
+@pytest.mark.long
+def test_erased_text_leaves_a_former_replica(tmp_path: Path) -> None:
+    run_cluster(tmp_path, play_drained, has_snapshots=False)

@@ -12,6 +12,7 @@ from tests.cli.terminal import Terminal
 from tests.planted_text import files_with
 
 from perdure.admin.api import erasure
+from perdure.admin.maintenance import scrub_progress
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.node.config.model import Config
 from perdure.node.runtime import scrubber
@@ -185,3 +186,19 @@ def test_compact_warns_about_snapshots_before_it_asks(
         assert done.code != 0
         assert "replaces all snapshots" in done.err.partition("Permanently erase")[0]
     assert not empty_node.admin("GET", AT).json()["pending"]
+
+
+@pytest.mark.slow
+def test_overdue_scrub_is_a_problem(node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    def problems() -> str:
+        return str(node.admin("GET", "/perdure/cluster").json()["problems"])
+
+    monkeypatch.setattr(erasure, "SCRUB_DELAY_MS", 1)
+    assert node.admin("POST", "/perdure/snapshots").status == 200
+    assert node.admin("POST", AT, {"label": f"customer={CUSTOMER}"}).status == 200
+    wait_for(lambda: [*node.admin("GET", AT).json()["pending"]], ["snapshots"].__eq__)
+    assert "erased data" not in problems()
+    monkeypatch.setattr(scrub_progress, "estimate_wait_ms", lambda *_: 1)
+    monkeypatch.setattr(scrub_progress, "SCRUB_OVERDUE_MS", 0)
+    wait_for(problems, lambda found: "erased data is still in the snapshots" in found)
+    assert node.admin("GET", AT).json()["pending"] == {"snapshots": None}

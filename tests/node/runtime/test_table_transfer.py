@@ -99,6 +99,28 @@ def test_download_skips_source_with_forsaken_history() -> None:
     on_sim(check)
 
 
+def test_replica_that_returns_during_a_discard_waits_for_it() -> None:
+    async def check(harness: FabricHarness) -> None:
+        one, other = await harness.pair()
+        source_tables, tables, thread = _tables(), _tables(), _thread()
+        TableServer([_processor(SimStore(source_tables), 5)], other.fabric)
+        processor = _dirty_processor(SimStore(tables), thread)
+        download = TableDownload(processor, thread, one.fabric, None, lambda _: [_id(other)])
+        discarding = asyncio.create_task(download.discard())
+        await asyncio.sleep(0)
+        assert download.is_required
+        downloading = asyncio.create_task(download.run())
+        await discarding
+        assert (tables.committed, processor.store.applied_lsn) == ({}, 0)
+        await downloading
+        assert not download.is_required
+        download.require(3)  # the follower finds that the log was trimmed
+        await download.run()
+        assert tables.committed == source_tables.committed
+
+    on_sim(check)
+
+
 def test_first_download_failure_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
     async def check(harness: FabricHarness) -> None:
         one, other = await harness.start(peer(1)), await harness.start(peer(2))
