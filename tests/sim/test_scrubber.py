@@ -81,6 +81,23 @@ def test_only_a_recent_forced_erasure_replaces_snapshots(
     play(body)
 
 
+def test_log_keeps_its_file_while_the_disk_is_nearly_full() -> None:
+    async def body(harness: SchedulerHarness) -> None:
+        await harness.open()
+        host, scrubber = harness.life.host, start_scrubber(harness)
+        host.disk_space.is_short = True
+        oldest = host.writer.wal.oldest_seq()
+        await schedule_scrub(host.gateway, 0)
+        await asyncio.sleep(30)
+        assert "nearly full" in scrubber.failing["log"]
+        assert host.writer.wal.oldest_seq() == oldest
+        host.disk_space.is_short = False
+        await asyncio.sleep(30)
+        assert (scrubber.failing, pending(scrubber)) == ({}, set())
+
+    play(body)
+
+
 class _ScrubbingLife(NodeLife):
     async def _serve(self) -> None:
         scrubbing = asyncio.ensure_future(self._keep_scrubbing())
@@ -124,5 +141,4 @@ def test_acknowledged_invocations_survive_scrubs(
             node = _Node(seed)
             node.run(lives=4)
             happened += node.happened
-    print(happened)
     assert happened["discarded"]
