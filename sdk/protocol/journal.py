@@ -9,6 +9,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import msgspec
+
 from perdure.core.limits import FRAME_BYTES_MAX, HANDLER_UNSENT_BYTES_HIGH
 from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode_frame, is_command
 from perdure.proto.stream_frames import STORED
@@ -30,7 +32,7 @@ _PROPOSED_VALUE, _PROPOSED_FAILURE = 14, 15  # field numbers
 _FIRST_SIGNAL = 17  # lower ones are reserved
 
 
-class Start(NamedTuple):
+class Start(msgspec.Struct, frozen=True, gc=False):
     """The server's first message. ``retries`` counts those since the last recorded entry."""
 
     id: bytes

@@ -107,7 +107,10 @@ def fields(message: bytes) -> Fields:
             key = message[at]
             at += 1
             if key > 127:
-                key, at = _read_varint(message, at - 1)
+                if message[at] < 128:  # the numbers of perdure's own fields need two bytes
+                    key, at = key & 127 | message[at] << 7, at + 1
+                else:
+                    key, at = _read_varint(message, at - 1)
             kind = key & 7
             if kind == 0:
                 content: Any = message[at]
