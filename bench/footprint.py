@@ -40,7 +40,9 @@ def read_usage(system: System) -> Usage:
     """Returns the usage so far. The server's child processes count as workers."""
     servers = [process.pid for process in system.measured]
     everyone = [pid for each in (*system.measured, *system.services) for pid in each.tree()]
-    return Usage(_read(servers), _read(pid for pid in everyone if pid not in servers))
+    return Usage(
+        read_footprint(servers), read_footprint(pid for pid in everyone if pid not in servers)
+    )
 
 
 def disk_mb(folder: Path, pattern: str = "*") -> float:
@@ -52,7 +54,7 @@ def disk_mb(folder: Path, pattern: str = "*") -> float:
     return blocks * 512 / MB
 
 
-def _read(pids: Iterable[int]) -> Footprint:
+def read_footprint(pids: Iterable[int]) -> Footprint:
     cpu_ns = memory_kib = descriptors = threads = 0
     for pid in pids:
         with contextlib.suppress(OSError):  # it has exited
