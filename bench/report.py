@@ -66,10 +66,11 @@ def page(results: Results, charts: list[str]) -> str:
     lines += [f"{name}: {value}  " for name, value in about.items()]
     lines += [
         "",
-        "Each figure is the median of several runs, with the lowest and highest in brackets. The "
-        "ratio divides perdure's figure by the reference server's within each round. For times, "
-        "memory and CPU, a ratio below 1 is better; for rates, one above 1. `floor` is a lower "
-        "bound: what the machine and the SDK take without a server.",
+        "Each figure is the median of several runs, with the range in brackets. `reference` is "
+        "Restate's server, and ratios are computed within each round. A ratio below 1 is better "
+        "for time, memory and CPU, and a ratio above 1 is better for rates. `floor` is a lower "
+        "bound: the cost of the machine and the SDK without a server. See "
+        "docs/benchmarks.md for the method.",
         "",
     ]
     lines += [f"- **{name} was not measured**: {why}" for name, why in results.missing.items()]

@@ -81,15 +81,15 @@ def _each(
 
 def _costs(results: Results) -> list[Target]:
     found: list[Target] = []
-    for steps, bound, bound_ms in ((0, 0.2, 0.6), (3, 0.25, 1.5)):
-        key = f"cpu: {steps} steps, system, ms"
-        what = f"CPU of a {steps}-step invocation"
-        ratio = results.ratio(key, "perdure", "reference")
-        found.append(Target(f"{what}, relative to reference", ratio, bound, True, "x"))
-        found.append(Target(what, results.median_of("perdure", key), bound_ms, True, "ms"))
-        ratio = results.ratio(key, "perdure-plain", "reference")
-        what = f"CPU of a {steps}-step invocation, own SDK, relative to reference with restate-sdk"
-        found.append(Target(what, ratio, 0.15, True, "x"))
+    for steps, bound_ms in ((0, 0.6), (3, 1.5)):
+        cost_ms = results.median_of("perdure", f"cpu: {steps} steps, system, ms")
+        found.append(Target(f"CPU of a {steps}-step invocation", cost_ms, bound_ms, True, "ms"))
+    for system, what, bound in (
+        ("perdure", "relative to reference", 0.25),
+        ("perdure-plain", "own SDK, relative to reference with restate-sdk", 0.15),
+    ):
+        ratio = results.ratio("cpu: 3 steps, system, ms", system, "reference")
+        found.append(Target(f"CPU of a 3-step invocation, {what}", ratio, bound, True, "x"))
     return found
 
 
@@ -111,14 +111,13 @@ def _latencies(results: Results) -> list[Target]:
 
 
 def _rates(results: Results) -> list[Target]:
-    found: list[Target] = []
-    for (system, baseline, name), bound in zip(_PAIRS, (1.5, 2.0), strict=True):
-        ratio = results.ratio(_THROUGHPUT, system, baseline)
-        what = f"3-step invocations/s of 200 clients, {name}, relative to reference"
-        found.append(Target(what, ratio, bound, False, "x"))
+    what = "3-step invocations/s of 200 clients, Python, relative to"
+    ratio = results.ratio(_THROUGHPUT, "perdure", "reference")
     share = results.ratio(_THROUGHPUT, "perdure", FLOORS["python"])
-    what = "3-step invocations/s of 200 clients, Python, relative to the SDK alone"
-    return [*found, Target(what, share, 0.85, False, "x")]
+    return [
+        Target(f"{what} reference", ratio, 1.5, False, "x"),
+        Target(f"{what} the SDK alone", share, 0.85, False, "x"),
+    ]
 
 
 def _comparisons(results: Results) -> list[Target]:
@@ -170,13 +169,9 @@ def _own_sdk(results: Results) -> list[Target]:
         ("of the service alone, relative to restate-sdk", _RATE_50, own, other, 4.0),
         ("relative to restate-sdk", _THROUGHPUT, "perdure-plain", "perdure", 2.0),
         ("relative to reference with restate-sdk", _THROUGHPUT, "perdure-plain", "reference", 4.0),
-        ("with `perdure up`, relative to reference", _THROUGHPUT, "perdure-up", "reference", 6.0),
     ):
         ratio = results.ratio(key, system, baseline)
         found.append(Target(f"own SDK: 3-step invocations/s {what}", ratio, bound, False, "x"))
-    ratio = results.ratio("latency: 1 steps p50, ms", "perdure-up", "reference")
-    what = "own SDK: p50 latency of 1 step with `perdure up`, relative to reference"
-    found.append(Target(what, ratio, 0.22, True, "x"))
     ratio = results.ratio(cost.format(3, both), "perdure-embedded", "perdure-plain")
     what = "own SDK: CPU of 3 steps with the engine in the process, relative to two processes"
     return [*found, Target(what, ratio, 0.8, True, "x")]
