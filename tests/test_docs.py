@@ -10,6 +10,25 @@ from tests.website import llms_text
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
+MANUAL = [*DOCS.glob("*.md"), *DOCS.glob("python/*.md")]
+# Readers who don't find these in a heading conclude that perdure lacks the feature.
+SEARCH_TERMS = [
+    "authentication",
+    "backup",
+    "concurrency",
+    "deploy",
+    "determinism",
+    "high-availability",
+    "idempotency",
+    "monitoring",
+    "queue",
+    "rate-limit",
+    "retry",
+    "timeout",
+    "troubleshooting",
+    "versioning",
+    "worker",
+]
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
 _FENCED = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
@@ -70,5 +89,12 @@ def test_language_models_get_the_same_index(request: pytest.FixtureRequest) -> N
 
 def test_index_lists_all_pages() -> None:
     linked = {link.partition("#")[0] for link in _links("docs/README.md")}
-    pages = {page.name for page in DOCS.glob("*.md")} - {"README.md"}
-    assert not pages - linked, f"docs/README.md lacks {sorted(pages - linked)}"
+    pages = {page.relative_to(DOCS).as_posix() for page in MANUAL}
+    missing = pages - linked - {"README.md"}
+    assert not missing, f"docs/README.md lacks {sorted(missing)}"
+
+
+@pytest.mark.parametrize("term", SEARCH_TERMS)
+def test_search_term_is_in_a_heading(term: str) -> None:
+    guides = [page for page in MANUAL if page.name not in ("README.md", "api.md", "cli.md")]
+    assert any(term in anchor for page in guides for anchor in _anchors(page))

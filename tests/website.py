@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parent.parent
 _TARGET = ROOT / "build/site"
 _CODE = re.compile(r"^```.*?^```|`[^`\n]+`", re.MULTILINE | re.DOTALL)
 _LINK = re.compile(r"\]\(([^)\s#]+)[^)\s]*\)")
-_TABLE = re.compile(r"^\| ([^|]+) \| \|\n\| --- \| --- \|\n((?:\|.*\n)+)", re.MULTILINE)
+_TABLE = re.compile(r"^## (.+)\n\n\|.*\n\| --- \| --- \|\n((?:\|.*\n)+)", re.MULTILINE)
 # Fonts of other sites would tell them who reads the manual. GitHub makes anchors as `slugify` does.
 _CONFIG = """
 [project]
@@ -87,14 +87,13 @@ def llms_text(folder: str) -> str:
 
 
 def _sections() -> list[tuple[str, str]]:
-    """Returns the titles of the tables in docs/README.md, each with its rows."""
-    tables = _TABLE.findall((ROOT / "docs/README.md").read_text())
-    return [(title.capitalize(), rows) for title, rows in tables]
+    """Returns the title of each section in docs/README.md, with the rows of its table."""
+    return _TABLE.findall((ROOT / "docs/README.md").read_text())
 
 
 def _nav() -> str:
     """Returns the sections of docs/README.md as a list in TOML."""
-    sections: list[object] = ["README.md"]
+    sections: list[object] = ["README.md", "docs/README.md"]
     for title, rows in _sections():
         links = dict.fromkeys(_LINK.findall(rows))
         paths = [(ROOT / "docs" / link).resolve().relative_to(ROOT).as_posix() for link in links]
