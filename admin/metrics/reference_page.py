@@ -31,7 +31,7 @@ scrape_configs:
 
 ## What to watch
 
-[Ready-made alerts](operations.md#alerts) cover these metrics and more.
+[Ready-made alerts](monitoring.md#prometheus-alerts) cover these metrics and more.
 
 - `perdure_partitions_halted` and `perdure_wal_is_full` must be 0.
 - `perdure_partition_backlog_records` and `perdure_log_waiting_proposals` grow while the node is too

@@ -1,6 +1,6 @@
 # Alerts for Prometheus: name this file in rule_files. `severity: page` needs a person at once, `warn` can
 # wait until the next working day. `perdure cluster status` and `perdure doctor` show the problem and the
-# next step. docs/operations.md describes the procedures.
+# next step. See docs/monitoring.md and docs/troubleshooting.md.
 groups:
   - name: perdure
     rules:

@@ -80,7 +80,7 @@ _SECTIONS = {
     "logs": (
         "Logs",
         "An unsafe close is for logs whose disks are lost for good: "
-        "[when and how](operations.md#disks-are-lost-and-a-log-cant-be-recovered).",
+        "[when and how](disaster-recovery.md#recovering-a-log-after-losing-several-disks).",
     ),
     "metadata": ("Metadata", ""),
     "access": (

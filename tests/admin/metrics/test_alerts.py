@@ -1,4 +1,4 @@
-"""Alerts in deploy/prometheus: their metrics exist, and docs/operations.md lists all of them."""
+"""Alerts in deploy/prometheus: their metrics exist, and docs/monitoring.md lists all of them."""
 
 import re
 from pathlib import Path
@@ -93,6 +93,6 @@ def test_idle_log_is_not_reported_as_growing() -> None:
 
 
 def test_all_alerts_are_documented() -> None:
-    page = (ROOT / "docs" / "operations.md").read_text()
+    page = (ROOT / "docs" / "monitoring.md").read_text()
     for alert in alerts():
         assert f"`{alert['alert']}`" in page, alert["alert"]
