@@ -26,7 +26,7 @@ restate.serve({ services: [asker], port: %d });
 @pytest.mark.skipif("typescript" not in LANGUAGES, reason="other languages are tested")
 def test_line_of_the_page_waits_for_a_place(server: Server, tmp_path: Path) -> None:
     page = (ROOT / "docs" / "limits.md").read_text()
-    line = re.search(r"Restate's for TypeScript \| `(.*?)` \|", page)
+    line = re.search(r"\| TypeScript \| `(.*?)` \|", page)
     assert line is not None
     port = free_port()
     (tmp_path / "asker.ts").write_text(PROGRAM % (line[1], port))
