@@ -13,7 +13,7 @@ from perdure import Embedded
 
 async def main() -> None:
     async with Embedded(sys.argv[2], bench, Counter, ingress=f"127.0.0.1:{sys.argv[1]}"):
-        gc.freeze()  # as docs/python/serving.md advises
+        gc.freeze()  # as docs/python/embedding.md advises
         gc.set_threshold(20_000, 20, 50)
         await asyncio.Event().wait()
 

@@ -1,6 +1,6 @@
-"""The services with Restate's SDKs in README.md and docs/languages.md work as written there.
+"""The services with Restate's SDKs in docs/languages.md work as written.
 
-Only the port is another one. Each language starts its services with the commands of the page.
+Only the port differs. Each service is started with the commands on the page.
 """
 
 import os
@@ -17,27 +17,26 @@ from tests.conformance.server import Server
 from tests.conformance.services import LANGUAGES, ROOT, prepare
 from tests.ports import free_port
 
-README, PAGE = "README.md", "docs/languages.md"
+PAGE = ROOT / "docs/languages.md"
 START_TIMEOUT_S = 300.0
 
 
 @dataclass(frozen=True, slots=True)
 class FirstService:
-    """A service on a page. ``start`` is part of the commands that start it."""
+    """A service on the page. ``start`` is part of the commands that start it."""
 
     language: str
-    page: str
     file: str
     start: str
 
 
 FIRST_SERVICES = [
-    FirstService("python", PAGE, "cart.py", "hypercorn cart:app"),
-    FirstService("typescript", PAGE, "cart.ts", "node cart.ts"),
-    FirstService("go", README, "greeter.go", "go run ."),
-    FirstService("go", PAGE, "cart.go", "go run ."),
-    FirstService("java", README, "src/main/java/Greeter.java", " Greeter\n"),
-    FirstService("java", PAGE, "src/main/java/Cart.java", " Cart\n"),
+    FirstService("python", "cart.py", "hypercorn cart:app"),
+    FirstService("typescript", "cart.ts", "node cart.ts"),
+    FirstService("go", "greeter.go", "go mod init greeter"),
+    FirstService("go", "cart.go", "go mod init cart"),
+    FirstService("java", "src/main/java/Greeter.java", " Greeter\n"),
+    FirstService("java", "src/main/java/Cart.java", " Cart\n"),
 ]
 
 
@@ -58,13 +57,13 @@ def commands_with(text: str, page: str) -> str:
 @pytest.mark.parametrize(
     "service",
     [
-        pytest.param(each, id=f"{each.language}-{Path(each.page).stem}")
+        pytest.param(each, id=f"{each.language}-{Path(each.file).stem.lower()}")
         for each in FIRST_SERVICES
         if each.language in LANGUAGES
     ],
 )
 def test_first_service(server: Server, tmp_path: Path, service: FirstService) -> None:
-    page, port = (ROOT / service.page).read_text(), free_port()
+    page, port = PAGE.read_text(), free_port()
     file = tmp_path / service.file
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_text(code_of(service.file, page).replace("9080", str(port)))
@@ -73,8 +72,7 @@ def test_first_service(server: Server, tmp_path: Path, service: FirstService) ->
         packages = ROOT / "tests" / "conformance" / "typescript" / "node_modules"
         (tmp_path / "node_modules").symlink_to(packages)
     if service.language == "java":
-        languages = (ROOT / PAGE).read_text()
-        (tmp_path / "pom.xml").write_text(code_of("pom.xml", languages))
+        (tmp_path / "pom.xml").write_text(code_of("pom.xml", page))
     commands = commands_with(service.start, page).replace("9080", str(port))
     environment = {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
     if service.language == "go":
@@ -91,7 +89,7 @@ def test_first_service(server: Server, tmp_path: Path, service: FirstService) ->
 
         wait_until(is_started, f"{service.file} is listening", START_TIMEOUT_S)
         assert server.admin.register(f"http://127.0.0.1:{port}", force=True).status == 201
-        if service.page == README:
+        if "greeter" in service.file.lower():
             assert server.ingress.call("Greeter", "greet", "Ada").json() == "Hello, Ada!"
         else:
             cart = CallOptions(key=service.language)

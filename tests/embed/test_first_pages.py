@@ -128,7 +128,7 @@ def test_quickstart(tmp_path: Path) -> None:
     try:
         assert reader.call("/Cart/ada/add").json() == 1
         invocation = reader.call("/Shop/buy/send").json()["invocationId"]
-        wait_until(lambda: "Approval: sign_1" in reader.output, "the boss is asked")
+        wait_until(lambda: "Approval: sign_1" in reader.output, "the manager is asked")
         reader.press_ctrl_c()
         reader.start()
         (approval,) = re.findall(r"sign_1\S+", reader.output)

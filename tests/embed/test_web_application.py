@@ -1,4 +1,4 @@
-"""A web application that contains the engine, as docs/python/serving.md shows it."""
+"""A web application that contains the engine, as docs/python/embedding.md shows it."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -36,7 +36,7 @@ class Payment:
 
 @resource
 async def bank() -> AsyncIterator[httpx.AsyncClient]:
-    """The bank's API, with one pool of connections for each process."""
+    """A client for the bank's API, with one connection pool per process."""
     url = os.environ.get("BANK_URL", "http://localhost:8000/bank")
     async with httpx.AsyncClient(base_url=url, timeout=10) as client:
         yield client

@@ -39,7 +39,7 @@ async def show_page() -> FileResponse:
 
 @app.put("/orders/{id}", status_code=202)
 async def place(id: str, order: NewOrder) -> str:
-    """Starts the purchase once, however often this is repeated. Returns the name of its stream."""
+    """Starts the purchase, unless it has already started. Returns the name of its stream."""
     return (await client.send(Purchase(id).run, order)).id
 
 
