@@ -1,16 +1,21 @@
-"""Operating errors, each with a stable code and a page in docs/errors/.
+"""Operational errors, each with a stable code and a page in docs/errors/.
 
-A message says what failed, where, and what to do next. Broken invariants are reported by
-``core/invariant.py`` instead. Codes with META and RT are known to clients of Restate's protocols.
+An error message should state what failed, where, and what to do next. Invariant violations are
+reported through ``core/invariant.py`` instead. Codes that start with META or RT follow Restate's
+numbering, because its clients recognize them.
 """
 
 from typing import ClassVar
 
 
 class PerdureError(Exception):
-    """Base class of all operating errors.
+    """Base class of all operational errors.
 
-    ``retriable``: the same request may succeed later. ``http_status``: the status of the response.
+    Attributes:
+        code: The stable identifier, which is also the name of the error's page.
+        title: A short summary, used as the heading of that page.
+        http_status: The status code of an HTTP response that reports this error.
+        retriable: Whether the same request may succeed later.
     """
 
     code: ClassVar[str] = "PER0000"
@@ -42,11 +47,11 @@ class UnreadableConfiguration(PerdureError):
 
 class AddressInUse(PerdureError):
     code = "CONF0003"
-    title = "a port is in use, or its address is not on this machine"
+    title = "the address is already in use or not available"
 
     @classmethod
     def at(cls, address: object, failure: Exception, setting: str) -> "AddressInUse":
-        """Returns the error for ``address``. ``setting``: the key that changes the address."""
+        """Builds the error for a failed bind, suggesting ``setting`` to change the address."""
         reason = failure.strerror if isinstance(failure, OSError) else None
         advice = f"stop what is there, or choose another address with {setting}"
         return cls(f"can't listen on {address} ({reason or failure}): {advice}")
@@ -57,7 +62,7 @@ class AddressInUse(PerdureError):
 
 class NodeUnreachable(PerdureError):
     code = "CLI0001"
-    title = "no node answers at the admin address"
+    title = "can't connect to the admin API"
     http_status = 503
     retriable = True
 
@@ -73,7 +78,7 @@ class UnexpectedAnswer(PerdureError):
 
 class DataDirectoryLocked(PerdureError):
     code = "DIR0001"
-    title = "another process uses the data directory"
+    title = "the data directory is locked by another process"
 
 
 class DataDirectoryForeign(PerdureError):
@@ -83,7 +88,7 @@ class DataDirectoryForeign(PerdureError):
 
 class DataDirectoryTooNew(PerdureError):
     code = "DIR0003"
-    title = "the data directory has a newer format than this release reads"
+    title = "the data requires a newer release of perdure"
 
 
 class DataDirectoryDamaged(PerdureError):
@@ -93,7 +98,7 @@ class DataDirectoryDamaged(PerdureError):
 
 class DataDirectoryTooOld(PerdureError):
     code = "DIR0005"
-    title = "the data directory has an older format that this release no longer reads"
+    title = "the data directory's format is no longer supported"
 
 
 class DataDirectoryUnwritable(PerdureError):
@@ -106,7 +111,7 @@ class DataDirectoryUnwritable(PerdureError):
 
 class LogDamaged(PerdureError):
     code = "LOG0001"
-    title = "the write-ahead log is damaged"
+    title = "the write-ahead log is corrupt"
 
 
 class LogFailed(PerdureError):
@@ -116,27 +121,27 @@ class LogFailed(PerdureError):
 
 class DiskFull(PerdureError):
     code = "LOG0003"
-    title = "the disk is full: new writes are rejected"
+    title = "the disk is full"
     http_status = 503
     retriable = True
 
 
 class RecordTooLarge(PerdureError):
     code = "LOG0004"
-    title = "a log record is larger than the limit"
+    title = "a log record exceeds the size limit"
     http_status = 413
 
 
 class Overloaded(PerdureError):
     code = "LOG0005"
-    title = "too many requests wait for the log"
+    title = "too many writes are queued for the log"
     http_status = 503
     retriable = True
 
 
 class OutcomeUnknown(PerdureError):
     code = "LOG0006"
-    title = "the partition's leader stopped before the outcome of the request was known"
+    title = "the partition's leader changed, and the request's outcome is unknown"
     http_status = 503
     retriable = True
 
@@ -147,10 +152,10 @@ class MetadataRegressed(PerdureError):
 
 
 class LogTrimmed(PerdureError):
-    """``lsn``: the first record that the log still has."""
+    """The requested records were trimmed. ``lsn`` is the first record that is still available."""
 
     code = "LOG0008"
-    title = "the log no longer has the records that a replica needs"
+    title = "the log records that a replica needs are no longer available"
 
     def __init__(self, message: str, lsn: int = 0) -> None:
         super().__init__(message)
@@ -162,30 +167,30 @@ class LogTrimmed(PerdureError):
 
 class MetadataUnavailable(PerdureError):
     code = "MD0001"
-    title = "the cluster metadata can't be read or written now"
+    title = "the cluster metadata is unavailable"
     http_status = 503
     retriable = True
 
 
 class UnauditedLibrary(PerdureError):
     code = "MD0002"
-    title = "the installed pysyncobj is not the tested version"
+    title = "pysyncobj is missing or is not the supported version"
 
 
 class MetadataTooLarge(PerdureError):
     code = "MD0003"
-    title = "a metadata entry, or all metadata together, is larger than the limit"
+    title = "the cluster metadata exceeds a size limit"
     http_status = 413
 
 
 class MemberStalled(PerdureError):
     code = "MD0005"
-    title = "a metadata member reaches a majority, but can't commit anything"
+    title = "the metadata process has stalled"
 
 
 class MetadataNotEmpty(PerdureError):
     code = "MD0004"
-    title = "the import was refused: there is metadata already"
+    title = "cluster metadata already exists"
     http_status = 409
 
 
@@ -194,13 +199,13 @@ class MetadataNotEmpty(PerdureError):
 
 class MembershipRefused(PerdureError):
     code = "MEMB0001"
-    title = "the state of the cluster doesn't allow this change"
+    title = "the change is not allowed in the cluster's current state"
     http_status = 409
 
 
 class NodeReplaced(PerdureError):
     code = "MEMB0002"
-    title = "a newer process runs as this node"
+    title = "this node has been replaced or removed"
 
 
 # --- Between the nodes of a cluster ---------------------------------------------------------------
@@ -208,48 +213,48 @@ class NodeReplaced(PerdureError):
 
 class Unreachable(PerdureError):
     code = "FAB0001"
-    title = "another node can't be reached; the request had no effect"
+    title = "another node is unreachable, and the request had no effect"
     http_status = 503
     retriable = True
 
 
 class ResponseLost(OutcomeUnknown):
     code = "FAB0002"
-    title = "another node's response was lost; the request may have been carried out"
+    title = "another node didn't respond, and the request's outcome is unknown"
 
 
 class WrongCluster(PerdureError):
     code = "FAB0003"
-    title = "the other node belongs to another cluster"
+    title = "the other node belongs to a different cluster"
 
 
 class NotAuthenticated(PerdureError):
     code = "FAB0004"
-    title = "a node failed to prove that it belongs to the cluster"
+    title = "authentication between nodes failed"
     http_status = 403
 
 
 class UnknownMember(PerdureError):
     code = "FAB0005"
-    title = "the other node is not a member of this cluster, or not the expected one"
+    title = "the other node is unknown or has an unexpected identity"
     http_status = 403
 
 
 class StaleGeneration(PerdureError):
     code = "FAB0006"
-    title = "a newer process runs as the same node; the older one is rejected"
+    title = "this process was rejected because the node has been restarted elsewhere"
     http_status = 409
 
 
 class IdentityConflict(PerdureError):
     code = "FAB0007"
-    title = "two processes or two disks use the same node id"
+    title = "duplicate node ID"
     http_status = 409
 
 
 class IncompatibleNode(PerdureError):
     code = "FAB0008"
-    title = "two nodes have no protocol version in common"
+    title = "the nodes use incompatible protocol versions"
 
 
 # --- Partition store ----------------------------------------------------------------------------
@@ -257,17 +262,17 @@ class IncompatibleNode(PerdureError):
 
 class StoreAheadOfLog(PerdureError):
     code = "STO0001"
-    title = "the tables of a partition are ahead of its log"
+    title = "a partition's tables are ahead of its log"
 
 
 class StoreUnreadable(PerdureError):
     code = "STO0002"
-    title = "the tables of a partition can't be opened"
+    title = "a partition's tables can't be opened"
 
 
 class PartitionUnavailable(PerdureError):
     code = "PART0001"
-    title = "the partition is not available: it has no leader, or was halted"
+    title = "the partition is unavailable"
     http_status = 503
     retriable = True
 
@@ -277,19 +282,19 @@ class PartitionUnavailable(PerdureError):
 
 class ObjectStoreUnavailable(PerdureError):
     code = "OBJ0001"
-    title = "the object store doesn't respond correctly"
+    title = "the object store is unavailable"
     http_status = 503
     retriable = True
 
 
 class ObjectStoreRefused(PerdureError):
     code = "OBJ0002"
-    title = "the object store can't be used with this configuration"
+    title = "the object store is not configured correctly"
 
 
 class SnapshotDamaged(PerdureError):
     code = "SNAP0001"
-    title = "a snapshot is damaged or incomplete"
+    title = "a snapshot is corrupt or incomplete"
 
 
 class SnapshotForeign(PerdureError):
@@ -300,13 +305,13 @@ class SnapshotForeign(PerdureError):
 
 class SnapshotNotFound(PerdureError):
     code = "SNAP0003"
-    title = "no such snapshot"
+    title = "snapshot not found"
     http_status = 404
 
 
 class SnapshotsUnavailable(PerdureError):
     code = "SNAP0004"
-    title = "no snapshot can be taken now"
+    title = "a snapshot can't be taken at the moment"
     http_status = 503
     retriable = True
 
@@ -333,7 +338,7 @@ class ServiceTypeChanged(PerdureError):
 
 class SubscriptionInvalid(PerdureError):
     code = "META0009"
-    title = "the subscription names a source or a handler that doesn't exist"
+    title = "the subscription's source or sink is invalid"
     http_status = 400
 
 
@@ -371,19 +376,19 @@ class InvalidRegistration(PerdureError):
 
 class DeploymentNotFound(PerdureError):
     code = "META0102"
-    title = "no such deployment"
+    title = "deployment not found"
     http_status = 404
 
 
 class ServiceNotFound(PerdureError):
     code = "META0103"
-    title = "no such service or handler"
+    title = "service or handler not found"
     http_status = 404
 
 
 class MetadataConflict(PerdureError):
     code = "META0104"
-    title = "the metadata was changed by another request at the same time"
+    title = "the metadata was modified concurrently"
     http_status = 409
     retriable = True
 
@@ -399,13 +404,13 @@ class QueryRefused(PerdureError):
 
 class QueryTooLarge(PerdureError):
     code = "SQL0002"
-    title = "the SQL statement needs too much time or memory"
+    title = "the SQL statement exceeded its time or memory limit"
     http_status = 422
 
 
 class QueryUnavailable(PerdureError):
     code = "SQL0003"
-    title = "SQL is not installed on this node"
+    title = "SQL support is not installed"
     http_status = 503
 
 
@@ -420,15 +425,15 @@ class BadRequest(PerdureError):
 
 class NotFound(PerdureError):
     code = "REQ0002"
-    title = "nothing exists at this path or under this id"
+    title = "not found"
     http_status = 404
 
 
 class MethodNotAllowed(PerdureError):
-    """``allowed``: the methods that the path supports, as the header ``allow`` lists them."""
+    """The HTTP method is not supported. ``allowed`` is the value for the ``allow`` header."""
 
     code = "REQ0003"
-    title = "the path doesn't support this method"
+    title = "method not allowed"
     http_status = 405
 
     def __init__(self, message: str, allowed: str = "") -> None:
@@ -438,13 +443,13 @@ class MethodNotAllowed(PerdureError):
 
 class Conflict(PerdureError):
     code = "REQ0004"
-    title = "the current state doesn't allow this request"
+    title = "the request conflicts with the current state"
     http_status = 409
 
 
 class BodyTooLarge(PerdureError):
     code = "REQ0005"
-    title = "the request body is larger than the limit"
+    title = "the request body is too large"
     http_status = 413
 
 
@@ -456,10 +461,10 @@ class TooManyRequests(PerdureError):
 
 
 class QueueFull(PerdureError):
-    """``retry_after_seconds``: when a further call may have a place in the queue."""
+    """A limit's queue is full. ``retry_after_seconds`` estimates when it will accept a call."""
 
     code = "REQ0016"
-    title = "too many calls wait for a limit"
+    title = "the queue is full"
     http_status = 429
     retriable = True
 
@@ -470,7 +475,7 @@ class QueueFull(PerdureError):
 
 class HandlersMissing(PerdureError):
     code = "REQ0017"
-    title = "the handlers of the server's program are not connected yet"
+    title = "no workers have connected yet"
     http_status = 503
     retriable = True
 
@@ -496,7 +501,7 @@ class NotReady(PerdureError):
 
 class InvocationPaused(PerdureError):
     code = "REQ0018"
-    title = "the invocation is paused until its code is corrected"
+    title = "the invocation is paused until its code is fixed"
     http_status = 500
 
 
@@ -515,20 +520,20 @@ class ReadOnly(PerdureError):
 
 class Draining(PerdureError):
     code = "REQ0009"
-    title = "the node is stopping and accepts no new requests"
+    title = "the node is shutting down"
     http_status = 503
     retriable = True
 
 
 class UnsupportedMediaType(PerdureError):
     code = "REQ0010"
-    title = "the request body has the wrong content type"
+    title = "unsupported content type"
     http_status = 415
 
 
 class Unprocessable(PerdureError):
     code = "REQ0011"
-    title = "the request can be read, but not carried out"
+    title = "the request failed validation"
     http_status = 422
 
 
@@ -541,19 +546,19 @@ class TooEarly(PerdureError):
 
 class Gone(PerdureError):
     code = "REQ0013"
-    title = "the data that the request needs is no longer kept"
+    title = "the requested data is no longer available"
     http_status = 410
 
 
 class StreamWriterReplaced(PerdureError):
     code = "REQ0015"
-    title = "a later epoch of the producer writes the stream"
+    title = "the stream producer has been replaced by a newer epoch"
     http_status = 403
 
 
 class CrossSiteRequest(PerdureError):
     code = "REQ0014"
-    title = "the admin API refuses this request from a browser"
+    title = "the admin API blocked a request from a browser"
     http_status = 403
 
 
@@ -562,95 +567,95 @@ class CrossSiteRequest(PerdureError):
 
 class CredentialsMissing(PerdureError):
     code = "AUTH0001"
-    title = "the port is closed to callers without an API key"
+    title = "authentication is required"
     http_status = 401
 
 
 class CredentialsRefused(PerdureError):
     code = "AUTH0002"
-    title = "the API key is unknown, expired or incomplete"
+    title = "the credentials are invalid or have expired"
     http_status = 401
 
 
 class RightMissing(PerdureError):
     code = "AUTH0003"
-    title = "the caller lacks the right for this request"
+    title = "permission denied"
     http_status = 403
 
 
 class NoRuleFits(PerdureError):
     code = "AUTH0004"
-    title = "no rule gives this caller any right"
+    title = "no access rule matches the caller"
     http_status = 403
 
 
 class IssuerUnavailable(PerdureError):
     code = "AUTH0006"
-    title = "the key that has signed a token can't be fetched yet"
+    title = "the token issuer's signing key is not available"
     http_status = 503
     retriable = True
 
 
 class KeyLimitReached(PerdureError):
     code = "AUTH0005"
-    title = "the API key sends more requests than it may"
+    title = "the API key has exceeded its rate or concurrency limit"
     http_status = 429
     retriable = True
 
 
 class WebhookRefused(PerdureError):
     code = "HOOK0001"
-    title = "a webhook isn't signed as agreed"
+    title = "webhook signature verification failed"
     http_status = 401
 
 
 class WebhookSecretUnusable(PerdureError):
     code = "HOOK0002"
-    title = "this node can't use the secret of a webhook"
+    title = "the webhook secret is missing or invalid on this node"
     http_status = 503
     retriable = True
 
 
 class AuditUnwritable(PerdureError):
     code = "AUD0001"
-    title = "the audit log can't be written, so nothing was changed"
+    title = "the change was rejected because the audit log can't be written"
     http_status = 503
     retriable = True
 
 
 # --- Data loss ------------------------------------------------------------------------------------
-# Raised after more disks were lost than a quorum can replace.
+# These errors occur after the cluster has lost more disks than its replication can tolerate.
 
 
 class UnsafeCloseRefused(PerdureError):
     code = "LOG0009"
-    title = "the unsafe close of a log segment was refused"
+    title = "the log segment can't be closed unsafely"
     http_status = 409
 
 
 class MetadataForked(PerdureError):
     code = "MD0006"
-    title = "some nodes still use the metadata from before a restore"
+    title = "some nodes are still using the metadata from before a restore"
     http_status = 409
 
 
 class HistoryForsaken(PerdureError):
     code = "STO0003"
-    title = "the tables of a partition contain records that an unsafe close removed"
+    title = "a partition's tables contain records that were discarded by an unsafe close"
 
 
 class CallLost(PerdureError):
     code = "PART0002"
-    title = "the result of a call was lost together with a partition's last records"
+    title = "the result of a call was lost in a disk failure"
 
 
 # --- Attempts -------------------------------------------------------------------------------------
-# Codes known to clients of the service protocol. They never become the response of a call: a failed
-# attempt is recorded and retried.
+# Clients of the service protocol recognize these codes. They are never returned to a caller,
+# because a failed attempt is recorded and retried.
 
 
 class AttemptError(PerdureError):
-    """Base class of the reasons for a failed attempt. ``message`` is stored with the invocation."""
+    """Base class for errors that fail an attempt. ``message`` is stored with the invocation."""
 
     code = "RT0012"
     title = "the service violated the service protocol"
@@ -658,7 +663,7 @@ class AttemptError(PerdureError):
 
 class AbortTimeout(AttemptError):
     code = "RT0001"
-    title = "the service sent nothing for too long, and the attempt was aborted"
+    title = "the attempt timed out and was aborted"
 
 
 class MessageTooLarge(AttemptError):
@@ -678,7 +683,7 @@ class ServiceUnreachable(AttemptError):
 
 class NoDeployment(AttemptError):
     code = "RT0011"
-    title = "no deployment has the handler of this invocation"
+    title = "no deployment provides the invocation's handler"
 
 
 class IncompatibleEndpoint(AttemptError):
@@ -688,7 +693,7 @@ class IncompatibleEndpoint(AttemptError):
 
 class CannotResume(AttemptError):
     code = "RT0014"
-    title = "the deployment no longer speaks the invocation's protocol version"
+    title = "the deployment no longer supports the invocation's protocol version"
 
 
 class VersionRefused(AttemptError):
@@ -739,17 +744,17 @@ class FutureTooDeep(AttemptError):
 
 class JournalTooLong(AttemptError):
     code = "JRN0001"
-    title = "the journal has reached the limit on its length"
+    title = "the journal has reached its maximum length"
 
 
 class SelfCall(AttemptError):
     code = "CALL0001"
-    title = "a handler calls its own object, and the call waits for the handler's end"
+    title = "possible deadlock: a handler is calling its own object"
     http_status = 409
 
 
 def catalogue() -> dict[str, type[PerdureError]]:
-    """Returns all error classes by code."""
+    """Returns a mapping from each error code to its class."""
     found: dict[str, type[PerdureError]] = {}
     pending: list[type[PerdureError]] = [PerdureError]
     while pending:
