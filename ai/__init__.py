@@ -1,1 +1,1 @@
-"""Agents that survive crashes: adapters for frameworks that run on the durable loop."""
+"""Adapters that make the agents of popular AI frameworks durable."""

@@ -1,11 +1,12 @@
-"""Durable agents of Google's Agent Development Kit.
+"""Durable agents with Google's Agent Development Kit (ADK).
 
     agent = LlmAgent(name="helper", model=DurableModel("gemini-3.5-flash"), tools=[refund])
-    sessions = StateSessions(self.sessions)  # in the state of an object
+    sessions = StateSessions(self.sessions)  # stored in an object's state
     runner = DurableRunner(agent=agent, app_name="shop", session_service=sessions)
 
-In a handler, each request to a model is a step. The rest runs in the handler, and is replayed. So a
-tool that touches the world has ``@step``. Others may wait for awakeables, or call handlers.
+In a handler, each model request is a step. Everything else runs in the handler and is replayed, so
+decorate tools that have side effects with ``@step``. Other tools can wait for awakeables and call
+handlers.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -36,11 +37,23 @@ __all__ = ["DurableModel", "DurableRunner", "OnResponse", "StateSessions"]
 errors.results += (LlmCallsLimitExceededError,)
 
 OnResponse = Callable[[LlmResponse], Awaitable[None]]
-"""Gets the parts of a response while they arrive, such as its tokens."""
+"""A callback that receives partial responses, such as tokens, as they arrive."""
 
 
 class DurableModel(BaseLlm):  # type: ignore[misc]  # google-adk is an extra
-    """A model that is asked in steps, when a handler runs the agent."""
+    """Wraps an ADK model so that each request made from a handler is a step.
+
+        agent = LlmAgent(name="helper", model=DurableModel("gemini-3.5-flash"), tools=[refund])
+
+    Tools run in the handler and are replayed, so decorate those that have side effects with
+    ``@step``.
+
+    Args:
+        model: The model or its name. Disable the model's own retries.
+        retry: The ``Retry`` policy for requests. By default, transient errors are retried forever.
+        on_response: An optional async callback that receives partial responses, such as tokens, as
+            they arrive.
+    """
 
     def __init__(
         self,
@@ -49,9 +62,6 @@ class DurableModel(BaseLlm):  # type: ignore[misc]  # google-adk is an extra
         retry: Retry = UNTIL_IT_WORKS,
         on_response: OnResponse | None = None,
     ) -> None:
-        """``model``: with its options, or only its name. ``retry``: how failing requests are tried
-        again. So turn off the retries of the model itself.
-        """
         chosen = LLMRegistry.new_llm(model) if isinstance(model, str) else model
         super().__init__(model=chosen.model)
         self._chosen = chosen
@@ -89,7 +99,12 @@ class DurableModel(BaseLlm):  # type: ignore[misc]  # google-adk is an extra
 
 
 class DurableRunner(Runner):  # type: ignore[misc]
-    """Runs an agent in a handler. Its events have the same ids and times in each replay."""
+    """An ADK ``Runner`` for use in handlers, whose event IDs and timestamps are deterministic.
+
+        runner = DurableRunner(agent=agent, app_name="shop", session_service=sessions)
+
+    It takes the same arguments as ``Runner``.
+    """
 
     async def run_async(self, **options: Any) -> AsyncGenerator[Event, None]:
         with agent_run():

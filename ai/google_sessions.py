@@ -33,10 +33,13 @@ _SHARED = (State.APP_PREFIX, State.USER_PREFIX)
 
 
 class StateSessions(BaseSessionService):  # type: ignore[misc]  # google-adk is an extra
-    """Sessions in the state of an object: ``sessions = state(factory=dict[str, Any])``.
+    """An ADK session service that stores sessions in an object's state.
 
     It behaves like ADK's own session services. ``user:`` and ``app:`` state is shared between the
     sessions of one object, but not between objects.
+
+    Args:
+        sessions: The value of a field declared as ``state(factory=dict[str, Any])``.
     """
 
     def __init__(self, sessions: dict[str, Any]) -> None:

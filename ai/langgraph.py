@@ -1,11 +1,11 @@
-"""Durable graphs of LangGraph: the graph runs in the handler, what it does to the world in steps.
+"""Durable LangGraph graphs. The graph runs in the handler, and its side effects run in steps.
 
-    graph.add_node("search", durable(search))               # a node as a step
-    agent = create_agent(DurableModel(model=model), tools)  # each request to the model as a step
+    graph.add_node("search", durable(search))               # the node is a step
+    agent = create_agent(DurableModel(model=model), tools)  # each model request is a step
 
-Plain functions are steps anyway: nodes, tools and conditions. ``async`` ones without ``durable``
-run in the handler, and are replayed. So they may wait for awakeables, and call handlers and steps.
-An invocation needs no checkpointer.
+Synchronous nodes, tools and conditions always run as steps. Async ones run in the handler and are
+replayed, unless you wrap them with ``durable``, so they can wait for awakeables and call handlers
+and steps. You don't need a checkpointer.
 """
 
 import asyncio
@@ -110,9 +110,17 @@ def durable(
     node: StructuredTool, *, retry: Retry = UNTIL_IT_WORKS, timeout: float | None = None
 ) -> StructuredTool: ...
 def durable(node: Any, *, retry: Retry = UNTIL_IT_WORKS, timeout: float | None = None) -> Any:
-    """Makes a node, task or tool of a graph a step: it runs once, and its result is recorded.
+    """Wraps a LangGraph node, task or tool so that it runs as a step.
 
-    The result may be all that a checkpoint can hold, such as messages and dataclasses.
+        graph.add_node("search", durable(search))
+
+    Use it for async functions that have side effects. Synchronous functions always run as steps.
+    The result can be anything that a checkpoint can store, such as messages and dataclasses.
+
+    Args:
+        node: The function or ``StructuredTool`` to wrap.
+        retry: The ``Retry`` policy. By default, the step is retried forever.
+        timeout: The maximum duration of each attempt, in seconds. Unlimited by default.
     """
     if isinstance(node, StructuredTool):
         return _with_steps(node, retry, timeout)
@@ -178,12 +186,14 @@ def _as_step(
 
 
 class DurableModel(BaseChatModel):
-    """A chat model that is asked in steps, when a handler runs the graph.
+    """Wraps a LangChain chat model so that each request made from a handler is a step.
 
         model = DurableModel(model=init_chat_model("openai:gpt-6.1-sol", max_retries=0))
 
-    ``retry``: how failing requests are tried again. So turn off the retries of the model itself.
-    ``on_chunk`` gets the tokens while they arrive.
+    Args:
+        model: The chat model. Disable its own retries.
+        retry: The ``Retry`` policy for requests. By default, transient errors are retried forever.
+        on_chunk: An optional async callback that receives tokens as they arrive.
     """
 
     model: BaseChatModel
@@ -208,7 +218,10 @@ class DurableModel(BaseChatModel):
             kwargs["tool_choice"] = tool_choice
         bound = self.model.bind_tools(tools, **kwargs)
         if not isinstance(bound, RunnableBinding):
-            raise TypeError(f"{type(self.model).__name__} has a `bind_tools` of its own kind")
+            raise TypeError(
+                f"{type(self.model).__name__} is not supported, because its `bind_tools` doesn't "
+                "return a RunnableBinding"
+            )
         return cast("Runnable[LanguageModelInput, AIMessage]", self.bind(**bound.kwargs))
 
     def _generate(
@@ -220,7 +233,7 @@ class DurableModel(BaseChatModel):
     ) -> ChatResult:
         if is_in_handler():
             raise OutsideStep(
-                f"{find_user_code()} asks a model without waiting for it, which blocks all other "
+                f"{find_user_code()} calls a model synchronously, which would block all other "
                 "handlers. Use `await model.ainvoke(...)`"
             )
         return _result(self.model.invoke(messages, stop=stop, **kwargs))
@@ -252,12 +265,15 @@ class DurableModel(BaseChatModel):
 
 
 def to_state(messages: Sequence[BaseMessage]) -> list[Any]:
-    """Returns the messages of a graph for the state of an object, which keeps a conversation.
+    """Prepares a graph's messages for storage in an object's state.
 
-        self.messages = to_state(found["messages"])  # messages = state(factory=list[AnyMessage])
+        self.messages = to_state(result["messages"])  # messages = state(factory=list[AnyMessage])
 
-    LangGraph gives messages random ids, which differ in a replay. So they get their positions as
-    ids. Responses keep their own ids, which are in the journal.
+    LangGraph assigns random IDs to messages, which would differ on replay, so this replaces them
+    with their positions. Model responses retain their IDs, which are recorded in the journal.
+
+    Args:
+        messages: The messages of the conversation.
     """
     return [
         message if isinstance(message, AIMessage) else message.model_copy(update={"id": f"{place}"})

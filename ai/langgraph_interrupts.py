@@ -1,7 +1,8 @@
-"""Questions that plain functions of a graph ask people, with LangGraph's ``interrupt``.
+"""Supports LangGraph's ``interrupt`` in synchronous nodes and tools.
 
-Plain functions run in steps, and a step can't wait for days. So it ends with the question, and the
-handler asks it. Once there is an answer, the function runs again, as always in LangGraph.
+These run as steps, and a step can't wait for days. The step therefore returns the question, and the
+handler raises the interrupt. Once there is an answer, the function runs again, as usual in
+LangGraph.
 """
 
 import asyncio
@@ -58,8 +59,8 @@ class Run(AbstractContextManager["Run"]):
             question, *others = error.args[0]
             if others:
                 raise StepFailed(
-                    "a plain function called a subgraph that asks several questions at once. Make "
-                    "it `async`, and await `ainvoke`"
+                    "a synchronous function called a subgraph that raised several interrupts at "
+                    "once. Make the function `async`, and await `ainvoke`"
                 ) from error
             schema = getattr(question, "response_schema", None)
             options = {"response_schema": schema} if schema is not None else {}
@@ -67,7 +68,7 @@ class Run(AbstractContextManager["Run"]):
         elif isinstance(error, ToolException):  # the model should read it
             self._raised = {"problem": error.args}
         elif getattr(error, "_langgraph_invalid_resume", False):
-            raise StepFailed(f"the answer is refused: {error}") from error
+            raise StepFailed(f"the resume value was rejected: {error}") from error
         return self._raised is not None
 
     def encode(self) -> bytes:
@@ -86,8 +87,8 @@ class Run(AbstractContextManager["Run"]):
             interrupt_counter=count().__next__,
             subgraph_counter=count().__next__,
         )
-        # Subgraphs begin anew with each run. So that each node gets its own answer, they then run
-        # one node at a time.
+        # Subgraphs start over on each run. They then run one node at a time, so that each node gets
+        # its own answer.
         changes = {_ANSWERS: own, _WRITE: lambda _: None, CONFIG_KEY_CHECKPOINTER: None}
         order = {"max_concurrency": 1} if self._has_answers else {}
         return {**config, "configurable": config["configurable"] | changes, **order}

@@ -1,4 +1,4 @@
-"""Requests to models as steps, for frameworks without an interface for engines."""
+"""Runs model requests as steps, for frameworks that have no durable execution interface."""
 
 import math
 from collections.abc import Awaitable, Callable
@@ -22,10 +22,9 @@ async def request_model(
     request: Callable[[], Awaitable[Any]],
     is_final: Callable[[Exception], bool] = is_refused,
 ) -> Any:
-    """Makes a request as a step, and returns its result, which JSON can carry.
+    """Runs a request as a step and returns its JSON-serializable result.
 
-    If the provider says when to try again, the step waits for so long. After errors that are final,
-    it isn't tried again.
+    The step honours the provider's ``Retry-After`` header, and doesn't retry errors that are final.
     """
     if not is_in_handler():
         return await request()

@@ -1,11 +1,11 @@
-"""Durable agents of the OpenAI Agents SDK.
+"""Durable agents with the OpenAI Agents SDK.
 
     config = RunConfig(model_provider=durable_models())
     result = await Runner.run(agent, "Where is my parcel?", run_config=config)
 
-In a handler, each request to a model is a step. The rest runs in the handler, and is replayed. So a
-tool that touches the world has ``@step`` below ``@function_tool``. Others may wait for awakeables,
-or call handlers.
+In a handler, each model request is a step. Everything else runs in the handler and is replayed, so
+put ``@step`` below ``@function_tool`` on tools that have side effects. Other tools can wait for
+awakeables and call handlers.
 """
 
 import re
@@ -52,7 +52,7 @@ errors.results += (
 )
 
 OnEvent = Callable[[TResponseStreamEvent], Awaitable[None]]
-"""Gets the events of a response while they arrive, such as its tokens."""
+"""A callback that receives a response's events, such as tokens, as they arrive."""
 
 _response = TypeAdapter(ModelResponse)
 # The framework compares items with what it has sent, and sends them back to the provider.
@@ -65,11 +65,20 @@ def durable_models(
     retry: Retry = UNTIL_IT_WORKS,
     on_event: OnEvent | None = None,
 ) -> ModelProvider:
-    """Returns a provider whose models are asked in steps, when a handler runs the agent.
+    """Returns a model provider that runs each request made from a handler as a step.
 
-    ``provider``: where the models come from, by default as without this. ``retry``: how failing
-    requests are tried again; the retries of the SDK itself are off. ``on_event`` gets the tokens of
-    ``Runner.run_streamed`` while they arrive. Its own events come once a response is complete.
+        config = RunConfig(model_provider=durable_models())
+        result = await Runner.run(agent, "Where is my parcel?", run_config=config)
+
+    Tools run in the handler and are replayed, so put ``@step`` below ``@function_tool`` on those
+    that have side effects.
+
+    Args:
+        provider: The provider to wrap. Defaults to the Agents SDK's ``MultiProvider``.
+        retry: The ``Retry`` policy for requests, which replaces the SDK's own retries. By default,
+            transient errors are retried forever.
+        on_event: An optional async callback that receives the tokens of ``Runner.run_streamed`` as
+            they arrive. The runner's own events only arrive once a response is complete.
     """
     return _DurableModels(provider or MultiProvider(), retry, on_event)
 
@@ -86,7 +95,15 @@ class _DurableModels(ModelProvider):
 
 
 class DurableModel(Model):
-    """A model that is asked in steps, for agents that have a model object instead of a name."""
+    """Wraps a model so that each request made from a handler is a step.
+
+    Use it for agents that are given a model object rather than a name. For ``retry`` and
+    ``on_event``, see ``durable_models``.
+
+    Args:
+        model: The model to wrap.
+        name: An optional name for journals, where the step appears as ``model <name>``.
+    """
 
     def __init__(
         self,
@@ -96,7 +113,6 @@ class DurableModel(Model):
         on_event: OnEvent | None = None,
         name: str | None = None,
     ) -> None:
-        """``name`` is shown in journals: ``model gpt-6.1-sol``."""
         self._model = model
         self._retry = retry
         self._on_event = on_event
@@ -178,9 +194,12 @@ def _check_tools() -> None:
 
 
 class StateSession(SessionABC):
-    """A session in the state of an object: ``Runner.run(..., session=StateSession(self.items))``.
+    """An Agents SDK session that stores the conversation in an object's state.
 
-    The object declares it with ``items = state(factory=list[dict[str, Any]])``.
+        result = await Runner.run(agent, text, session=StateSession(self.items))
+
+    Args:
+        items: The value of a field declared as ``state(factory=list[dict[str, Any]])``.
     """
 
     def __init__(self, items: list[Any]) -> None:

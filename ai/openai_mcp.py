@@ -1,4 +1,4 @@
-"""MCP servers for the agents of the OpenAI Agents SDK: their calls are steps."""
+"""MCP servers for the OpenAI Agents SDK, with each call running as a step."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
@@ -16,13 +16,17 @@ _WRONG_REQUEST = range(-32700, -32599)  # codes of JSON-RPC
 
 
 class DurableMCPServer(MCPServer):
-    """An MCP server that agents can use in handlers.
+    """Wraps an MCP server so that each call made from a handler is a step.
 
         shop = DurableMCPServer(lambda: MCPServerStdio({"command": "shop-tools"}, name="shop"))
         agent = Agent("helper", mcp_servers=[shop])
 
-    Each call is a step with a connection of its own. So there is nothing to connect or to close.
-    ``retry``: how calls that fail are tried again. What a tool itself reports is for the model.
+    Each call opens its own connection, so you don't need to connect or close the server.
+
+    Args:
+        make: A function that returns a new, unconnected ``MCPServer``.
+        retry: The ``Retry`` policy for calls. By default, they are retried forever. Errors that a
+            tool reports in its result are passed to the model instead.
     """
 
     def __init__(self, make: Callable[[], MCPServer], *, retry: Retry = UNTIL_IT_WORKS) -> None:

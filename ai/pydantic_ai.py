@@ -1,9 +1,4 @@
-"""Durable agents of pydantic-ai: ``Agent(..., name="helper", capabilities=[Durable()])``.
-
-In a handler, each request to a model is a step. So are calls of MCP servers, and tools that are
-plain functions or have ``@step``. The rest of the agent runs in the handler, and is replayed: an
-``async`` tool may wait for an awakeable, or call other handlers. Elsewhere the agent is as always.
-"""
+"""Durable agents with Pydantic AI: ``Agent(..., name="helper", capabilities=[Durable()])``."""
 
 import asyncio
 import re
@@ -87,15 +82,22 @@ _LONGEST_WAIT_S = 86_400.0  # that a provider can ask for
 
 
 class Durable(BaseDurabilityCapability[AgentDepsT]):
-    """Makes the runs of an agent durable, when a handler starts them.
+    """A Pydantic AI capability that makes an agent durable when it runs in a handler.
 
         agent = Agent("openai:gpt-6.1-sol", name="helper", capabilities=[Durable()])
 
-    ``retry``: how requests to models, MCP calls and plain tools are tried again. By default until
-    they work; if the agent has ``ModelFallback`` or ``RetryOnModelErrors``, those decide after the
-    first failure. ``event_stream_handler`` gets the tokens of a response while they arrive.
-    ``models``: further ones that a run can choose, by name. ``name`` identifies the agent in
-    journals, by default as the agent is called. It must not change while runs are in flight.
+    Model requests, MCP calls, synchronous tools and tools decorated with ``@step`` all run as
+    steps. Other async tools run in the handler and are replayed, so they can wait for awakeables
+    and call handlers. Outside a handler, the agent behaves as usual.
+
+    Args:
+        retry: The ``Retry`` policy for model requests, MCP calls and synchronous tools. By default,
+            transient errors are retried forever, unless the agent has ``ModelFallback`` or
+            ``RetryOnModelErrors``, which then handle the first failed request.
+        event_stream_handler: An optional callback that receives tokens as they arrive.
+        models: Additional models that a run can select, by name. Empty by default.
+        name: The name that identifies the agent in journals. Defaults to the agent's name. Don't
+            change it while invocations are in flight.
     """
 
     engine_spec = DurabilityEngineSpec(
@@ -268,7 +270,10 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
                 value = await body()
                 return {"value": value, "ended_ms": clock.now_ms()}
             except OutsideHandler as error:
-                text = "a tool that waits for people or calls handlers is `async`, without @step"
+                text = (
+                    "a tool that waits for input or calls handlers must be `async` and must not "
+                    "use @step"
+                )
                 raise OutsideHandler(f"{error}: {text}") from error
             except Exception as error:  # bulkhead: the step decides whether to try it again
                 is_final = isinstance(error, config.final) or _is_final(error, is_request)

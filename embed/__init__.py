@@ -1,1 +1,1 @@
-"""perdure within a program: see DESIGN.md."""
+"""Runs the perdure engine inside an application or a test. See DESIGN.md."""

@@ -1,8 +1,8 @@
-"""Runs a program's services with an engine, again after each change of its files.
+"""Runs a program with an embedded engine, and reloads it whenever its files change.
 
-Services and engine are one process. After a change another process loads the program. When that has
-worked, the old process stops, and the new one continues with its data. A program that can't be
-loaded changes nothing.
+The services and the engine share one process. After a change, a new process loads the program. If
+that succeeds, the old process stops and the new one takes over its data. Otherwise the old version
+keeps running.
 """
 
 import os
@@ -48,10 +48,10 @@ main({}, {})
 
 
 class Reloader:
-    """Keeps the newest version of a program running that can be loaded."""
+    """Runs the most recent version of a program that loads successfully."""
 
     def __init__(self, options: Options, on_report: Callable[[Report], None]) -> None:
-        """``on_report``: called with the reports about each version."""
+        """``on_report`` is called with each report about a version of the program."""
         ingress, admin = options.config.ingress, options.config.admin
         self._ports = _open_ports(str(ingress.bind_address), str(admin.bind_address))
         numbers = tuple(port.fileno() for port in self._ports)
@@ -63,7 +63,7 @@ class Reloader:
         self._files: Mapping[Path, int] = {}  # of the newest version, with their last changes
 
     def run(self) -> None:
-        """Runs until the engine can't go on, or the program can't be found."""
+        """Runs until the engine fails or the program can't be found."""
         try:
             self._load()
             while self._take_reports():
@@ -78,14 +78,14 @@ class Reloader:
                 port.close()
 
     def _has_changed(self) -> bool:
-        """Returns whether to load the program again. A version that loads quickly is finished."""
+        """Returns whether to reload. A version that is loading quickly is allowed to finish."""
         files = self._files
         if self._loading is not None:
             files = self._loading.files if self._loading.is_slow else {}
         return any(changed_at(file) != time for file, time in files.items())
 
     def _load(self) -> None:
-        """Begins to load the program, also if an earlier version is still being loaded."""
+        """Starts loading the program, even if an earlier version is still loading."""
         if self._loading is not None:
             self._loading.kill()
         self._files = {file: changed_at(file) for file in self._files}
@@ -93,7 +93,7 @@ class Reloader:
         self._loading.pipe.send(self._options)
 
     def _take_reports(self) -> bool:
-        """Waits a moment for reports. Returns False if no change of the program could help."""
+        """Waits briefly for reports. Returns False after a failure that no edit could fix."""
         serving, loading = self._serving, self._loading
         sources: list[Any] = [serving.pipe] if serving is not None else []
         sources += [loading.pipe, loading.trace] if loading is not None else []
@@ -116,7 +116,7 @@ class Reloader:
         return True
 
     def _take_loaded(self, process: "_Process") -> bool:
-        """Replaces the version that runs, if the next one is loaded."""
+        """Replaces the running version if the next one has loaded."""
         report = process.receive()
         if report is None:
             return True
@@ -136,7 +136,7 @@ class Reloader:
 
 
 class _Process:
-    """Runs one version of the program. ``files``: those that it has read so far."""
+    """Runs one version of the program. ``files`` holds the files that it has read so far."""
 
     def __init__(self, ports: tuple[int, ...] = ()) -> None:
         self.files: dict[Path, int] = {}
@@ -156,26 +156,26 @@ class _Process:
         try:
             message: Report | dict[Path, int] = self.pipe.recv()
         except (EOFError, ConnectionResetError):
-            return Failed(f"the process has ended by itself{self._reason()}", tuple(self.files))
+            return Failed(f"the process exited unexpectedly{self._reason()}", tuple(self.files))
         if not isinstance(message, dict):
             return message
         self.files |= message
         return None
 
     def _reason(self) -> str:
-        """Returns with which code or signal the process has ended."""
+        """Describes the exit code or signal with which the process ended."""
         code = self._child.poll_for(_END_S)
         return "" if code is None else f" ({describe_exit(code)})"
 
     def read_trace(self) -> Blocked | None:
-        """Returns where the program has been for long."""
+        """Returns the line at which a slow import is blocked."""
         text = b""
         while wait([self.trace], _TRACE_S) and (part := os.read(self.trace, 65536)):
             text += part
         return find_blocked(text.decode())
 
     def stop(self) -> None:
-        """Stops the services and the engine. What is running continues in the next process."""
+        """Stops the services and the engine. In-flight invocations resume in the next process."""
         with suppress(EOFError, OSError):
             self.pipe.send(STOP)
             while self.pipe.poll(_STOP_S) and self.pipe.recv() != STOPPED:
@@ -188,7 +188,7 @@ class _Process:
         self.kill()
 
     def kill(self) -> None:
-        """Ends the process at once, if it still runs."""
+        """Kills the process if it is still running."""
         self.pipe.close()
         self._child.kill()
         self._child.join()
@@ -196,10 +196,10 @@ class _Process:
 
 
 def _open_ports(*addresses: str) -> list[socket.socket]:
-    """Returns a socket for each address. Callers wait while one version replaces another.
+    """Opens a socket for each address, so that callers wait rather than fail during a reload.
 
-    Nothing, if an address has a name, for which there may be several sockets, or is in use: the
-    first version says so.
+    Returns no sockets if an address is a host name, which may need several sockets, or if it is in
+    use, which the first version will report.
     """
     ports = list[socket.socket]()
     try:

@@ -48,8 +48,8 @@ _OPTIONS: dict[type[PerdureError], str] = {
 class Options(msgspec.Struct, frozen=True, kw_only=True):
     """The program to run, as for ``load_app``, and the configuration of its engine.
 
-    ``running``: URL of the admin API of the version that runs now. ``ports``: sockets for both
-    addresses, which the parent process keeps open between two versions.
+    ``running`` is the admin URL of the version that is currently running. ``ports`` holds the
+    sockets for both addresses, which the parent process keeps open across reloads.
     """
 
     program: str
@@ -59,9 +59,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
-    """The program is loaded. ``files``: those that it consists of.
+    """Reports that the program has loaded.
 
-    ``differences``: paragraphs about invocations in flight that can't continue with it.
+    ``files`` lists its source files, and ``differences`` describes the in-flight invocations that
+    are incompatible with it.
     """
 
     files: tuple[Path, ...]
@@ -69,7 +70,7 @@ class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
 
 
 class Started(msgspec.Struct, frozen=True, tag="started"):
-    """The services can be called. ``example``: a command that does so, or none."""
+    """Reports that the services are ready. ``example`` is a sample command, if there is one."""
 
     services: tuple[str, ...]
     ingress_url: str
@@ -85,10 +86,7 @@ class Failed(msgspec.Struct, frozen=True, tag="failed"):
 
 
 class Blocked(msgspec.Struct, frozen=True, tag="blocked"):
-    """Loading takes long. ``place``: the line of the program that hasn't ended.
-
-    ``module``: the file that is being imported.
-    """
+    """Reports that loading is slow, and is at line ``place`` while importing ``module``."""
 
     place: str
     module: str
@@ -106,7 +104,7 @@ def main(pipe_number: int, trace_number: int) -> None:
     """
     for number in (pipe_number, trace_number):
         os.set_inheritable(number, False)
-    if isinstance(sys.stdout, TextIOWrapper):  # what steps print is seen at once, also in a file
+    if isinstance(sys.stdout, TextIOWrapper):  # show prints immediately, even when redirected
         sys.stdout.reconfigure(line_buffering=True)
     for name in _NEEDED:  # while the version before is running
         import_module(name)
@@ -119,7 +117,7 @@ def main(pipe_number: int, trace_number: int) -> None:
             os.set_inheritable(number, False)
         read = SourceTimes(pipe.send)
         read.install()
-        faulthandler.dump_traceback_later(SLOW_S, file=trace_number)  # also if Python is blocked
+        faulthandler.dump_traceback_later(SLOW_S, file=trace_number)  # even if Python is blocked
         report = _load(options.program)
         faulthandler.cancel_dump_traceback_later()
         if not isinstance(report, Failed) and (refusal := find_refusal(report)):
@@ -148,7 +146,7 @@ def run_here(options: Options, on_report: Callable[[Report], None]) -> None:
 
 
 async def _find_differences(app: "App", admin_url: str) -> tuple[str, ...]:
-    """Replays what is in flight with the new code, before the old one stops."""
+    """Replays in-flight invocations against the new code before the old version stops."""
     from perdure.embed.check.fetching import IN_FLIGHT, fetch_journals
     from perdure.embed.check.journals import Comparison, describe
     from perdure.sdk.client.async_client import Client
@@ -171,7 +169,7 @@ def _load(program: str) -> "App | Failed":
         return load_app(program)
     except UnusableProgram as error:
         return Failed(str(error), program_files(_files_in(error.__cause__)))
-    except BaseException as error:  # bulkhead: any mistake in the user's program
+    except BaseException as error:  # bulkhead: any error in the user's program
         failed = _files_in(error)
         if isinstance(error, SyntaxError) and error.filename:
             failed.append(error.filename)

@@ -1,4 +1,4 @@
-"""A node of this process, with services of this process."""
+"""A node that runs in the same process as its services."""
 
 from functools import partial
 from itertools import count
@@ -35,10 +35,10 @@ _NUMBERS = count(1)  # of the engines in this process
 
 
 class EmbeddedNode:
-    """Runs a node that calls services of this process without a network.
+    """Runs a node that calls this process's services without using the network.
 
-    ``wanted``: the ports to open. ``has_schedules``: it makes the calls that handlers declare.
-    ``allows_private``: its ingress accepts calls of private handlers, for tests.
+    ``wanted`` lists the ports to open, ``has_schedules`` enables the schedules that handlers
+    declare, and ``allows_private`` lets tests call private handlers through the ingress.
     """
 
     def __init__(
@@ -68,12 +68,13 @@ class EmbeddedNode:
         self.node = Node(config, self.supervisor, parts)
 
     async def start(self, *, has_new_services: bool = True) -> ReadyInfo:
-        """Starts the node, and registers the services in place of those of its last run.
+        """Starts the node and registers its services, replacing any earlier registration.
 
-        ``has_new_services``: False if they are the same as then.
+        Args:
+            has_new_services: False if the services haven't changed since the last start.
 
         Raises:
-            PerdureError: the node can't start. Nothing runs then.
+            PerdureError: The node can't start. Nothing is left running.
         """
         try:
             ready = await self.node.start()
@@ -121,7 +122,7 @@ class EmbeddedNode:
         )
 
     async def stop(self) -> None:
-        """Stops the node. What is running continues at its next start."""
+        """Stops the node. In-flight invocations resume the next time it starts."""
         local_servers.pop(self._host, None)
         await self.node.stop(is_clean=True)
         await self.supervisor.aclose()

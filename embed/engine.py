@@ -1,4 +1,4 @@
-"""``Embedded``: a whole perdure within a program, without a port or a second process."""
+"""``Embedded``: the engine and its services in one process, with no separate server."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -31,22 +31,42 @@ from perdure.web.in_process import InProcessServer
 from perdure.web.whole_response import WholeResponse
 
 _ADVICE = (
-    "One process owns the data. Others call its services with perdure.Client, if it is started "
-    "with ingress=...; web servers with several workers need `perdure server` beside them"
+    "Only one process can use the data directory. To call its services from other processes, "
+    "start it with ingress=... and use perdure.Client. A web server with several processes needs "
+    "a separate `perdure server`"
 )
 _CALLS_END_MS = 100
-"""How long ``stop`` waits for the results of calls. Callers of others are asked to repeat them."""
+"""How long ``stop`` waits for open calls. Callers that are still waiting are asked to retry."""
 
 
 class Embedded(Client):
-    """Runs services and their engine in this process, with its data in a folder.
+    """Runs the engine and your services inside this process, with no separate server.
 
         async with Embedded("data", shop, Stock) as engine:
             print(await engine.call(buy, "tea", "4242"))
 
-    It has the methods of ``Client``. Only one process can use a folder. Without an event loop,
-    write ``with``: then the engine has a thread of its own, and its methods are those of
-    ``SyncClient``.
+    It has all the methods of ``Client``. In synchronous code, use a plain ``with`` block, which
+    runs the engine in a background thread and gives you a ``SyncClient``.
+
+    Server settings in environment variables aren't applied. They cause a warning, or raise
+    ``InvalidConfiguration`` if ignoring them would lose data or leave a port unprotected.
+
+    Args:
+        folder: The data directory, which only one process can use at a time. Pass None to keep all
+            data in memory.
+        services: The services, objects and workflows to serve, or a single ``App``. Defaults to
+            everything that the program has declared.
+        ingress: An address such as ``"127.0.0.1:8080"`` on which other programs can call your
+            handlers. By default, no port is opened.
+        admin: An address for the admin API, which the command line needs. By default, no port is
+            opened.
+        on_failure: An optional callback that receives the exception if the engine fails, for
+            example because of a disk error. After a failure, calls raise ``Unreachable``.
+
+    Attributes:
+        ingress_url: The URL of the ingress once it is listening, or an empty string.
+        admin_url: The URL of the admin API once it is listening, or an empty string.
+        failure: The exception with which the engine failed, or None.
     """
 
     def __init__(
@@ -57,16 +77,6 @@ class Embedded(Client):
         admin: str | None = None,
         on_failure: Callable[[BaseException], None] | None = None,
     ) -> None:
-        """Without ``services``: all that the program declares. An ``App`` is possible, too.
-
-        ``folder``: None keeps the data in memory. ``ingress`` and ``admin``: addresses such as
-        ``127.0.0.1:8080``, at which other programs can call the services, and the command line tool
-        works. ``on_failure`` is called if the engine fails, for instance because the disk does.
-        After that, calls raise ``Unreachable``.
-
-        A node's settings in the environment aren't applied. They draw a warning, or raise
-        ``InvalidConfiguration`` if ignoring them would lose data or leave a port unprotected.
-        """
         app = services[0] if services and isinstance(services[0], App) else App(*services)
         super().__init__(URL, codec=app.payloads)
         self.on_failure = on_failure
@@ -121,10 +131,11 @@ class Embedded(Client):
         await self.stop()
 
     async def start(self) -> None:
-        """Starts the engine. It continues what was running when it stopped.
+        """Starts the engine and resumes in-flight invocations. ``async with`` calls this for you.
 
         Raises:
-            PerdureError: the folder can't be used; for example, another process uses it.
+            PerdureError: The data directory can't be used, for example because another process has
+                locked it.
         """
         for name, bound in self._shared.items():
             await self._engine.share(name, bound)
@@ -145,7 +156,7 @@ class Embedded(Client):
         self._watcher = asyncio.create_task(self._watch())
 
     async def stop(self) -> None:
-        """Stops the engine. What is running continues at its next start."""
+        """Stops the engine. In-flight invocations resume the next time it starts."""
         if self._watcher is not None:
             self._watcher.cancel()
         if self._is_running:
@@ -195,7 +206,7 @@ class Embedded(Client):
 
     def _check_running(self) -> None:
         if not self._is_running:
-            reason = f"has failed: {self.failure}" if self.failure else "doesn't run"
+            reason = f"has failed: {self.failure}" if self.failure else ("is not running")
             raise Unreachable(f"the embedded engine {reason}")
 
     async def _watch(self) -> None:

@@ -24,7 +24,7 @@ class EmbeddedListeners(HttpListeners):
     def __init__(
         self, config: Config, clock: Clock, wanted: frozenset[Listener], host: str
     ) -> None:
-        """``host``: that of the ingress in URLs for services of this process."""
+        """``host`` is the ingress host name in the URLs that this process's services receive."""
         super().__init__(config, clock)
         self._host = host
         self.servers: dict[Listener, InProcessServer] = {}

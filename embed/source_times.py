@@ -1,6 +1,6 @@
-"""Notes when the files of a program were last changed, before Python reads them.
+"""Records the modification time of each source file before Python reads it.
 
-Looking only after a program is loaded would take a change meanwhile for a part of it.
+Checking only after the program has loaded would miss a change that was made during loading.
 """
 
 import sys
@@ -14,7 +14,7 @@ from types import ModuleType
 
 
 class SourceTimes:
-    """A finder of modules that lets the others search, and notes the time of what they find."""
+    """An import finder that delegates to the others, and records the times of their files."""
 
     def __init__(self, on_read: Callable[[dict[Path, int]], None]) -> None:
         """``on_read`` gets each file of the program with its time, before Python reads it."""

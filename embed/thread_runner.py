@@ -1,4 +1,4 @@
-"""An event loop in a thread of its own, for programs without one."""
+"""An event loop in a background thread, for synchronous programs."""
 
 import asyncio
 import threading
@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class ThreadRunner:
-    """Runs coroutines like ``asyncio.Runner``, and everything that they have started goes on."""
+    """Like ``asyncio.Runner``, except that background tasks keep running between calls."""
 
     def __init__(self, name: str) -> None:
         self.loop = asyncio.new_event_loop()

@@ -1,7 +1,7 @@
-"""Exceptions of handlers, steps and clients.
+"""Exceptions raised in handlers, steps and clients.
 
-A ``TerminalError`` is a result: it ends the invocation, and its caller gets it. Everything else is
-a fault: the server tries the invocation again, with what it has recorded.
+A ``TerminalError`` completes the invocation and is passed to its caller. Any other exception is
+retryable: the server starts a new attempt, which replays the journal.
 """
 
 from typing import Any, ClassVar, NamedTuple, Protocol, get_origin, get_type_hints
@@ -20,18 +20,29 @@ class Failure(NamedTuple):
 
 
 class TerminalError(Exception):
-    """Ends an invocation with a failure that its caller gets.
+    """An error that fails the invocation permanently instead of causing a retry.
 
-    A subclass may set a default ``code``, and annotate fields. Callers get an instance of the same
-    class, if their program has it:
+    Raise it from a handler or a step when retrying wouldn't help. The caller receives the error. To
+    define your own errors, subclass it with a default ``code`` and annotated fields:
 
         class SoldOut(TerminalError, code=409):
             left: int
 
         raise SoldOut("no more tea", left=0)
+
+    Callers receive an instance of the same subclass, provided that their program has imported it.
+
+    Args:
+        message: A description of the failure. Empty by default.
+        code: The HTTP status code that callers see. Defaults to the code of the class, which is 500
+            unless a subclass overrides it.
+        fields: Values for the fields that a subclass annotates.
+
+    Attributes:
+        metadata: Additional strings that are stored with the failure, by name.
     """
 
-    message: str  # without a default here, which dataclasses would inherit
+    message: str  # no default, because dataclasses would inherit it
     code: int
     metadata: dict[str, str]
     _classes: ClassVar[dict[str, dict[str, type["TerminalError"]]]] = {}  # by name and module
@@ -52,11 +63,11 @@ class TerminalError(Exception):
             and get_origin(hint) != ClassVar
         }
         cls._fields = {**cls._fields, **own}
-        for name in (cls.__name__, cls.__qualname__):  # earlier versions sent the first one
+        for name in (cls.__name__, cls.__qualname__):  # earlier releases sent __name__
             TerminalError._classes.setdefault(name, {})[cls.__module__] = cls
 
     def __getattr__(self, name: str) -> Any:
-        """Returns what ``__init__`` would have set, which dataclasses and others never call."""
+        """Supplies defaults for subclasses that never call ``__init__``, such as dataclasses."""
         if name not in COMMON_ATTRIBUTES:
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
         if name == "metadata":
@@ -70,9 +81,11 @@ class TerminalError(Exception):
         )
         if not is_complete or not fields.keys() <= self._fields.keys():
             wanted = ", ".join(self._fields) or "no fields"
-            raise TypeError(f"{type(self).__name__} takes {wanted}, not {', '.join(fields)}")
+            raise TypeError(
+                f"{type(self).__name__} takes {wanted}, but got {', '.join(fields) or 'none'}"
+            )
         if not isinstance(code, int | None):
-            raise TypeError(f"code is an HTTP status such as 409, not {code!r}")
+            raise TypeError(f"code must be an HTTP status code such as 409, not {code!r}")
         message = message or self.message
         super().__init__(message)
         given = {"message": message, "code": self._default_code if code is None else code}
@@ -90,7 +103,7 @@ class TerminalError(Exception):
             if isinstance(getattr(type(self), name, None), property):
                 vars(self)[name] = value  # the property has priority
             else:
-                object.__setattr__(self, name, value)  # also if it is a frozen dataclass
+                object.__setattr__(self, name, value)  # works for frozen dataclasses too
 
     def _state(self) -> dict[str, Any]:
         slots = [name for kind in type(self).__mro__ for name in _slots_of(kind)]
@@ -98,17 +111,24 @@ class TerminalError(Exception):
 
 
 class StepFailed(TerminalError):
-    """A step failed, and is not tried again. Ends the invocation unless the handler catches it."""
+    """Raised in a handler when one of its steps has failed permanently.
+
+    This happens when the step runs out of attempts, or raises an exception listed in ``final``. You
+    can catch it like any other exception. If you don't, it fails the invocation.
+    """
 
 
 class DeadlineExceeded(TerminalError, code=409):
-    """The invocation that you called was cancelled, because its deadline passed."""
+    """Raised in the caller when an invocation is cancelled because its deadline has passed.
+
+    Its ``code`` is 409.
+    """
 
 
 results: tuple[type[Exception], ...] = ()
-"""Exceptions of libraries that end an invocation as a ``TerminalError`` does.
+"""Exceptions of libraries that are treated as terminal errors.
 
-They follow from what was recorded, so a retry would only repeat them.
+They are determined by the journal, so a retry would only raise them again.
 """
 
 
@@ -118,13 +138,16 @@ class _Pool(Protocol):
 
 
 class RetryLater(Exception):
-    """Retries a step or a handler after a given delay, for example after an HTTP 429.
+    """Raise this to retry a step or handler after a specific delay, for example after an HTTP 429.
+
+        raise RetryLater(30, "the API is rate limiting us")
 
     Args:
         seconds: The delay before the next attempt.
-        message: The reason, which operators see.
-        hold: One of the handler's pools, or its name. No invocation starts in that pool during
-            the delay, or for an hour if the delay is longer.
+        message: The reason for the retry, which is shown to operators. Defaults to a generic
+            message.
+        hold: One of the handler's pools, or its name. No invocation starts in that pool during the
+            delay, up to a maximum of one hour. By default, other invocations are unaffected.
     """
 
     hold = ""
@@ -146,25 +169,33 @@ class RetryLater(Exception):
 
 
 class PauseForPeople(Exception):
-    """Ends this attempt, and pauses the invocation until an operator resumes it."""
+    """Raise this from a handler or step to pause the invocation until an operator resumes it.
+
+    Completed steps remain in the journal, and the exception's message is shown to operators.
+    """
 
 
 class NeedsCorrection(PauseForPeople):
-    """Pauses an invocation that no retry can get further. Waiting clients get an error."""
+    """Pauses an invocation that a retry can't fix. Waiting clients get ``InvocationPaused``."""
 
 
 class UndecodablePayload(NeedsCorrection):
-    """The payload codec can't decode a value, for example because its key is missing.
+    """Raised when the payload codec can't decode a value, for example because a key is missing.
 
-    Clients raise this. In a worker it pauses the invocation, and the handler can't catch it. Its
-    message is stored unencrypted.
+    You can catch this in a client. In a worker it pauses the invocation, and the handler can't
+    catch it. Note that its message is stored unencrypted.
     """
 
 
 class InvocationPaused(RuntimeError):
-    """The handler that a client waits for can't go on until people correct and resume it.
+    """Raised in a client when the invocation it is waiting for is paused until someone fixes it.
 
-    ``id``: its invocation, which keeps what it has done. Its result can be fetched later.
+    The invocation hasn't failed. Once it has been resumed, you can fetch its result with
+    ``client.invocation(handler, error.id).result()``.
+
+    Args:
+        message: The reason for the pause.
+        id: The ID of the paused invocation, or an empty string if it is unknown.
     """
 
     def __init__(self, message: str, id: str = "") -> None:
@@ -176,39 +207,46 @@ class InvocationPaused(RuntimeError):
 
 
 class AccessRefused(TerminalError):
-    """The server refuses the request of a client: its key or token is missing or unknown (``code``
-    401), or lacks the right for this (403). The handler hasn't run."""
+    """Raised in a client when the server rejects its credentials. The handler has not run.
+
+    ``code`` is 401 if the API key or token is missing or invalid, and 403 if it lacks the required
+    permission.
+    """
 
 
 class Unreachable(ConnectionError):
-    """No server responded to a client. The call may have been accepted all the same."""
+    """Raised in a client when the server can't be reached or doesn't respond in time.
+
+    The server may still have accepted the call. To retry safely, use the same idempotency key.
+    """
 
 
 class OutsideStep(RuntimeError):
-    """A handler attempted I/O or another side effect outside of a step."""
+    """Raised when a handler performs I/O or another side effect outside a step."""
 
 
 class OutsideHandler(RuntimeError, AttributeError):
-    """Something that only works in a handler was used elsewhere.
+    """Raised when something that only works in a handler is used elsewhere, such as in a step.
 
-    For ``hasattr``, debuggers and tab completion, state of another object isn't there.
+    Accessing another object's state also raises it. It is a subclass of ``AttributeError`` so that
+    ``hasattr``, debuggers and tab completion treat such state as absent.
     """
 
 
 class JournalMismatch(BaseException):
-    """The code no longer does what the invocation has recorded. No handler should catch this."""
+    """The code has diverged from the invocation's journal. Handlers must not catch this."""
 
 
 class AttemptOver(BaseException):
-    """The attempt ended while this task waited. It unwinds, and can do nothing durable."""
+    """Unwinds a task that was still waiting when its attempt ended."""
 
 
 def text_of(error: BaseException) -> str:
-    """Returns the text of an error, also if its class can't say it."""
+    """Returns an error's message, even if its ``__str__`` raises an exception."""
     try:
         return str(error)
-    except Exception as wrong:  # bulkhead: users' classes have code
-        return f"(no text, because its __str__ raises {type(wrong).__name__})"
+    except Exception as wrong:  # bulkhead: __str__ is user code
+        return f"(no message, because __str__ raised {type(wrong).__name__})"
 
 
 def _restore(

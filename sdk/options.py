@@ -1,4 +1,4 @@
-"""Reads options as programs write them. Mistakes are errors where they are declared."""
+"""Validates options, so that invalid ones are reported where they are declared."""
 
 from datetime import datetime, timedelta
 from difflib import get_close_matches
@@ -18,13 +18,13 @@ def to_seconds(name: str, duration: object) -> float:
     """Returns a duration in seconds.
 
     Raises:
-        TypeError: it is neither a number nor a ``timedelta``.
+        TypeError: The duration is neither a number nor a ``timedelta``.
     """
     if isinstance(duration, timedelta):
         return duration.total_seconds()
     if isinstance(duration, int | float) and not isinstance(duration, bool):
         return duration
-    raise TypeError(f"{name} is a number of seconds or a timedelta, not {duration!r}")
+    raise TypeError(f"{name} must be a number of seconds or a timedelta, not {duration!r}")
 
 
 def check_delay(delay: Duration | datetime) -> float | datetime:
@@ -41,39 +41,41 @@ def check_delay(delay: Duration | datetime) -> float | datetime:
 
 
 def check_duration(name: str, duration: object) -> None:
-    """Checks a duration where it is declared.
+    """Validates a duration.
 
     Raises:
-        TypeError: it is none, or less than nothing.
+        TypeError: The value is negative or is not a duration.
     """
     if not to_seconds(name, duration) >= 0:
-        raise TypeError(f"{name} can't be negative, as {duration!r} is")
+        raise TypeError(f"{name} can't be negative, but is {duration!r}")
 
 
 def make_options(kind: type[T], options: dict[str, Any]) -> T:
-    """Returns the options of a declaration.
+    """Builds an options struct from keyword arguments.
 
     Raises:
-        TypeError: there is no such option, or its value has another type.
+        TypeError: An option is unknown or has the wrong type.
     """
     known = kind.__struct_fields__
     for name in options:
         if name not in known:
             close = get_close_matches(name, known, n=1, cutoff=0.4)
-            advice = f"did you mean {close[0]}?" if close else f"there are {', '.join(known)}"
-            raise TypeError(f"there is no option {name}: {advice}")
+            advice = (
+                f"did you mean {close[0]}?" if close else (f"valid options: {', '.join(known)}")
+            )
+            raise TypeError(f"unknown option {name}: {advice}")
     made = kind(**options)
     allowed = _classes(kind) if options else {}
     for name, value in options.items():
         if not isinstance(value, allowed[name]):
             names = [each.__name__ for each in allowed[name] if each is not NoneType]
-            raise TypeError(f"{name} takes {' or '.join(names)}, not {value!r}")
+            raise TypeError(f"{name} must be {' or '.join(names)}, not {value!r}")
     return made
 
 
 @cache
 def _classes(kind: type[msgspec.Struct]) -> dict[str, tuple[type[Any], ...]]:
-    """Returns the classes that the value of each option may have."""
+    """Returns the types that each option accepts."""
     found = dict[str, tuple[type[Any], ...]]()
     for name, hint in get_type_hints(kind).items():
         parts = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
@@ -83,13 +85,16 @@ def _classes(kind: type[msgspec.Struct]) -> dict[str, tuple[type[Any], ...]]:
 
 
 def to_exceptions(name: str, kinds: object) -> tuple[type[BaseException], ...]:
-    """Returns one or several classes of exceptions as a tuple.
+    """Normalizes one or more exception classes to a tuple.
 
     Raises:
-        TypeError: something else is among them.
+        TypeError: One of the values is not an exception class.
     """
     found = kinds if isinstance(kinds, tuple) else (kinds,)
     for each in found:
         if not (isinstance(each, type) and issubclass(each, BaseException)):
-            raise TypeError(f"{name} takes exceptions such as (ValueError,), not {kinds!r}")
+            raise TypeError(
+                f"{name} must be an exception class or a tuple of them, such as (ValueError,), not "
+                f"{kinds!r}"
+            )
     return found

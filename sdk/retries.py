@@ -1,4 +1,4 @@
-"""The schedule by which something that fails is tried again."""
+"""Retry policies for steps and handlers."""
 
 import msgspec
 
@@ -7,22 +7,36 @@ from perdure.sdk.errors import PauseForPeople, RetryLater
 from perdure.sdk.options import Duration, check_duration, to_exceptions, to_seconds
 
 TRIES_OF_MISTAKES = 3
-"""Before the invocation pauses: an answer that is cut off can look like a mistake of the code."""
+"""Attempts before a non-retryable error pauses. A truncated response can look like a bug."""
 _HEALING = (TimeoutError, RetryLater, PauseForPeople)
 
 
 class Retry(msgspec.Struct, frozen=True, kw_only=True):
-    """The number of tries, and the delays between them: seconds, or a ``timedelta``.
+    """A retry policy with exponential backoff, for a step or a handler.
 
-    ``tries`` None: until it works. ``on``: the exceptions after which another try may work, such as
-    ``(OSError, httpx.HTTPError)``. Any other one is a mistake: after three tries, the invocation
-    pauses until people have corrected the code and resume it. Only steps have ``on``.
+    By default, ``Retry()`` retries forever. The first retry comes after 0.5 seconds, and the delay
+    doubles up to a maximum of one minute.
+
+        @step(retry=Retry(tries=5, on=httpx.HTTPError))
+        async def charge(card: str, cents: int) -> str: ...
+
+    When a step runs out of attempts, its handler receives ``StepFailed``. When a handler runs out,
+    the invocation is paused, unless you set ``give_up``.
 
     Args:
-        total: The time after which a failed attempt is not retried. For a step it counts from the
-            handler's call. For a handler it counts from its last journal entry.
-        jitter: The largest random addition to a delay, as a fraction of it. By default it is 0 for
-            steps and 0.3 for handlers.
+        on: The exception class or classes that are worth retrying. Any other exception is treated
+            as a bug, and pauses the invocation after three attempts so that you can deploy a fix.
+            ``TimeoutError`` and ``RetryLater`` are always retried. By default, every exception is
+            retried. Only steps support this option.
+        tries: The maximum number of attempts, including the first. Unlimited by default.
+        first: The delay before the first retry. Defaults to 0.5 seconds.
+        factor: The multiplier applied to the delay after each retry. Defaults to 2.
+        longest: The maximum delay between attempts. Defaults to 60 seconds.
+        total: The time after which a failed attempt is no longer retried. For a step, it is
+            measured from when the handler called the step; for a handler, from its last journal
+            entry. Unlimited by default.
+        jitter: The maximum random addition to each delay, as a fraction between 0 and 1. Defaults
+            to 0 for steps and 0.3 for handlers.
     """
 
     on: type[BaseException] | tuple[type[BaseException], ...] = ()
@@ -36,7 +50,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         tries: object = self.tries
         if tries is not None and not (isinstance(tries, int) and tries >= 1):
-            raise TypeError(f"tries is a number from 1 on, not {tries!r}")
+            raise TypeError(f"tries must be an integer of at least 1, not {tries!r}")
         to_exceptions("on", self.on)
         check_duration("first", self.first)
         check_duration("longest", self.longest)
@@ -46,11 +60,11 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
             raise ValueError(f"jitter must be between 0 and 1, not {self.jitter!r}")
 
     def is_mistake(self, error: BaseException) -> bool:
-        """Returns whether no further try heals an error. That of a time-out may always work."""
+        """Returns whether ``on`` makes an error non-retryable. Timeouts are always retryable."""
         return self.on != () and not isinstance(error, (*to_exceptions("on", self.on), *_HEALING))
 
     def delay(self, tries: int) -> float:
-        """Returns the delay after so many failed tries, in seconds."""
+        """Returns the delay in seconds after the given number of failed attempts."""
         delay = to_seconds("first", self.first) * self.factor ** min(tries - 1, 100)
         return min(delay, to_seconds("longest", self.longest))
 
@@ -59,9 +73,10 @@ UNTIL_IT_WORKS = Retry()
 
 
 def tries_before(retry: Retry, attempts: int) -> int:
-    """Returns the tries in earlier attempts, of which the server counts only the attempts.
+    """Returns how often a step was attempted, given the invocation's number of earlier attempts.
 
-    The first attempt tries as long as delays are short, each later one once.
+    The server only counts attempts of the invocation. The first of those retries the step for as
+    long as the delays are short, and each later one runs the step once.
     """
     if attempts == 0:
         return 0

@@ -11,21 +11,21 @@ from typing import Any, cast
 
 from perdure.core.escaping import QuotedTraceback
 
-_OURS = str(Path(sys._getframe().f_code.co_filename).parent.parent)  # as tracebacks name it
+_OURS = str(Path(sys._getframe().f_code.co_filename).parent.parent)  # as in tracebacks
 _STANDARD = str(Path(asyncio.__file__).parent.parent)
 _TURNS = ("run_until_idle", "_run")  # of the durable loop, and of an invocation
 _INSTALLED = ("/site-packages/", "/dist-packages/")
 
 
 def find_user_code() -> str:
-    """Returns ``shop.py:41 in buy``, or ``?`` if no code of the user is running."""
+    """Returns a location such as ``shop.py:41 in buy``, or ``?`` if no user code is running."""
     frame = sys._getframe(1).f_back  # the caller is ours
     while frame is not None:
         code = frame.f_code
         if is_users(code.co_filename):
             return _describe(code.co_filename, frame.f_lineno, code.co_name)
         if code.co_name in _TURNS and code.co_filename.startswith(_OURS):
-            break  # what is above runs the event loop, and not the handler
+            break  # the remaining frames belong to the event loop, not the handler
         frame = frame.f_back
     return "?"
 
@@ -36,7 +36,7 @@ def describe_line(frame: FrameType) -> str:
 
 
 def find_raising_line(error: BaseException) -> str:
-    """Returns the last line of the user's code on the way to an error; empty if there is none."""
+    """Returns the last line of user code in an error's traceback, or an empty string."""
     if isinstance(error.__cause__, QuotedTraceback) and error.__cause__.origin:
         return error.__cause__.origin
     found = ""
@@ -50,7 +50,7 @@ def find_raising_line(error: BaseException) -> str:
 
 
 def find_last_line(error: BaseException) -> tuple[str, int]:
-    """Returns the file and line that raised an error, also in a library."""
+    """Returns the file and line that raised an error, even if it is in a library."""
     trace, found = error.__traceback__, ("", 0)
     while trace is not None:
         found = trace.tb_frame.f_code.co_filename, trace.tb_lineno
@@ -59,7 +59,7 @@ def find_last_line(error: BaseException) -> tuple[str, int]:
 
 
 def skip_to_users(trace: TracebackType | None) -> TracebackType | None:
-    """Returns a traceback from the first line of the user's code on; all of it if there is none."""
+    """Drops the frames before the first line of user code, if the traceback contains any."""
     found = trace
     while found is not None and not is_users(found.tb_frame.f_code.co_filename):
         found = found.tb_next
@@ -81,7 +81,7 @@ def describe_function(function: object) -> str:
 
 @lru_cache(maxsize=4096)
 def is_users(path: str) -> bool:
-    """Returns whether a file is neither ours, Python's, nor that of an installed package."""
+    """Returns whether a file is user code, rather than part of perdure, Python or a package."""
     if path.startswith((_OURS, _STANDARD, "<")):
         return False
     return not any(folder in path for folder in _INSTALLED)
@@ -93,7 +93,7 @@ def _describe(path: str, line: int, function: str) -> str:
 
 
 def find_waiting_line(tasks: Iterable[object]) -> str:
-    """Returns the line of the user's code at which the first task that has one waits."""
+    """Returns the line of user code at which the first such task is waiting."""
     for task in tasks:
         place: Any = task.get_coro() if isinstance(task, asyncio.Task) else None
         found = ""

@@ -1,4 +1,4 @@
-"""The module name in pickles that release 0.5.0 made of these classes."""
+"""Re-exports these classes under the module name that pickles from release 0.5.0 refer to."""
 
 from perdure.sdk.client.started import Rewind, Started, Status
 

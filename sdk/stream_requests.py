@@ -1,4 +1,4 @@
-"""The module name in pickles and task results that release 0.5.0 made of this error."""
+"""Re-exports ``StreamClosed`` under the module name used in pickles and results from 0.5.0."""
 
 from perdure.sdk.api.stream_requests import StreamClosed
 

@@ -22,10 +22,14 @@ T = TypeVar("T")
 
 
 class AsyncDurable:
-    """Has the methods of ``Durable``, to be awaited.
+    """The ``durable_async`` pytest fixture, which is the async counterpart of ``Durable``.
 
-    The engine runs in a thread. Async steps run on the event loop of the test, where its
-    connections are.
+        async def test_buy(durable_async: AsyncDurable) -> None:
+            run = await durable_async.run(buy, "tea", "4242")
+            assert await durable_async.result(run) == "receipt-1"
+
+    The engine runs in a thread. Async steps run on the test's event loop, so they can use
+    connections that your other fixtures have opened.
     """
 
     def __init__(self, durable: Durable) -> None:
@@ -33,12 +37,12 @@ class AsyncDurable:
         self._thread = ThreadPoolExecutor(1, "durable")
 
     def serve(self, *services: Any, replay: Replay = "once") -> None:
-        """Chooses the services: see ``Durable.serve``."""
+        """Selects the services for this test. See ``Durable.serve``."""
         self._durable.serve(*services, replay=replay)
 
     @property
     def client(self) -> Client:
-        """A client of the test's engine: see ``Durable.client``."""
+        """An async ``Client`` for the test's engine. See ``Durable.client``."""
         return FixtureClient(self._durable, self._do)
 
     def stub(
@@ -49,29 +53,37 @@ class AsyncDurable:
         fails: Iterable[Exception] = (),
         lost: int = 0,
     ) -> Stub:
-        """Replaces a step or a resource: see ``Durable.stub``."""
+        """Replaces a step, handler or resource. See ``Durable.stub``."""
         return self._durable.stub(step, result, fails=fails, lost=lost)
 
     async def run(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> Run[R]:
-        """Runs a handler until it ends, or waits for something from outside."""
+        """Runs a handler until it completes or waits for outside input. See ``Durable.run``."""
         found: Run[R] = await self._do(partial(self._durable.run, handler, *args, **kwargs))
         return found
 
     async def start(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> Run[R]:
-        """Runs a handler until it waits, also for a timer: ``advance`` lets time pass."""
+        """Runs a handler until it first waits, without skipping time. See ``Durable.start``."""
         found: Run[R] = await self._do(partial(self._durable.start, handler, *args, **kwargs))
         return found
 
     async def result(self, run: Run[R]) -> R:
-        """Returns the result of a handler that has waited, and lets time pass for it."""
+        """Returns a handler's result, skipping time if necessary. See ``Run.result``.
+
+        Args:
+            run: The run, as returned by ``run`` or ``start``.
+        """
         return await self._do(lambda: run.result)
 
     async def journal(self, run: Run[Any]) -> list[str]:
-        """Returns what a handler has done."""
+        """Returns a summary of a handler's journal. See ``Run.journal``.
+
+        Args:
+            run: The run, as returned by ``run`` or ``start``.
+        """
         return await self._do(lambda: run.journal)
 
     @overload
@@ -87,7 +99,7 @@ class AsyncDurable:
         **kwargs: Any,
     ) -> AsyncIterator[Run[R]]: ...
     def crashes(self, handler: Any, *args: Any, **kwargs: Any) -> AsyncIterator[Run[Any]]:
-        """Runs a handler with a crash at each place: see ``Durable.crashes``."""
+        """Runs a handler once per crash point. Use ``async for``. See ``Durable.crashes``."""
         return self._iterate(self._durable.crashes(handler, *args, **kwargs))
 
     @overload
@@ -103,43 +115,55 @@ class AsyncDurable:
         **kwargs: Any,
     ) -> AsyncIterator[Run[R]]: ...
     def cancels(self, handler: Any, *args: Any, **kwargs: Any) -> AsyncIterator[Run[Any]]:
-        """Runs a handler and cancels it at each place: see ``Durable.cancels``."""
+        """Cancels a handler at each journal entry. Use ``async for``. See ``Durable.cancels``."""
         return self._iterate(self._durable.cancels(handler, *args, **kwargs))
 
     async def resolve(self, awakeable_id: str, value: Any = None) -> None:
-        """Gives a value to a handler that waits for an awakeable, also within a stub."""
+        """Completes an awakeable with a value. See ``Durable.resolve``."""
         await self._act(
             partial(self._durable.send_value, awakeable_id, value),
             partial(self._durable.resolve, awakeable_id, value),
         )
 
     async def signal(self, run: Run[Any], name: str, value: Any = None, *, times: int = 1) -> None:
-        """Sends a signal to a handler, or the same one several times."""
+        """Sends a signal to a handler. See ``Run.signal``.
+
+        Args:
+            run: The run that receives the signal.
+        """
         await self._act(
             partial(self._durable.send_signal, run.id, name, value, times),
             partial(self._durable.signal, run.id, name, value, times),
         )
 
     async def cancel(self, run: Run[Any]) -> None:
-        """Cancels an invocation, as an operator would."""
+        """Cancels an invocation, as an operator would.
+
+        Args:
+            run: The run to cancel.
+        """
         await self._act(
             partial(self._durable.send_cancel, run.id), partial(self._durable.cancel, run.id)
         )
 
     def run_schedules(self) -> None:
-        """Lets time that passes run schedules: see ``Durable.run_schedules``."""
+        """Enables the handlers' schedules. See ``Durable.run_schedules``."""
         self._durable.run_schedules()
 
     async def restart(self, run: Run[R], *, from_step: str | None = None) -> Run[R]:
-        """Reruns an invocation from a step or call, or from the start, and returns the new run."""
+        """Reruns a completed invocation and returns the new run. See ``Run.restart``.
+
+        Args:
+            run: The run to repeat.
+        """
         return await self._do(lambda: run.restart(from_step=from_step))
 
     async def set_limit(self, pattern: str, **rule: Unpack[LimitOptions]) -> None:
-        """Sets a concurrency or rate limit: see ``Durable.set_limit``."""
+        """Sets a concurrency or rate limit. See ``Durable.set_limit``."""
         await self._do(partial(self._durable.set_limit, pattern, **rule))
 
     async def advance(self, **duration: float) -> None:
-        """Lets time pass: ``advance(days=3)`` takes what ``timedelta`` takes."""
+        """Moves the virtual clock forward. See ``Durable.advance``."""
         await self._do(partial(self._durable.advance, **duration))
 
     def close(self) -> None:

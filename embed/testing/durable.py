@@ -55,16 +55,24 @@ _JSON = {"content-type": "application/json"}
 
 
 class Durable:
-    """Runs handlers on an engine of the test. Time jumps while they wait.
+    """The ``durable`` pytest fixture, which runs handlers on an in-memory engine.
 
-    Each journal is replayed when its invocation has ended. So code that does something else in a
-    replay fails here.
+        def test_buy(durable: Durable) -> None:
+            durable.stub(charge, "receipt-1")
+            assert durable.run(buy, "tea", "4242").result == "receipt-1"
+
+    Time is skipped whenever handlers are waiting, so a week-long sleep takes milliseconds. Each
+    journal is replayed when its invocation completes, so non-deterministic code fails the test with
+    ``ReplayDiffers``.
     """
 
     def __init__(self, patch: pytest.MonkeyPatch, seed: int = 0, module: str = "") -> None:
-        """``seed`` draws the order in which steps and calls end. 0: as they do by themselves.
+        """Creates the fixture.
 
-        ``module`` is that of the test. If two services have the same name, its own one is meant.
+        Args:
+            patch: Undoes the fixture's patches when the test ends.
+            seed: Shuffles the order in which steps and calls complete. 0 leaves it unchanged.
+            module: The test's module, whose service is preferred if two have the same name.
         """
         self.patch = patch
         self._seed = seed
@@ -90,19 +98,28 @@ class Durable:
     # --- For tests --------------------------------------------------------------------------------
 
     def serve(self, *services: Any, replay: Replay = "once") -> None:
-        """Chooses the services. Without this, all that the program declares are there.
+        """Selects the services for this test. Call it before running the first handler.
 
-        An ASGI application with services of another SDK is possible, too. ``replay``: ``each`` ends
-        an attempt whenever the handler waits, and replays its journal each time.
+        Args:
+            services: Services, objects and workflows, a single ``App``, or an ASGI application
+                built with another SDK. By default, everything that the program has declared is
+                served.
+            replay: When to replay journals. ``"once"``, the default, replays each journal when its
+                invocation completes. ``"each"`` suspends and replays a handler every time it waits,
+                and ``"never"`` turns the check off.
         """
         self._services.choose(services, replay)
 
     def run(
         self, handler: Handler[P, R] | BoundHandler[P, R] | str, *args: P.args, **kwargs: P.kwargs
     ) -> Run[R]:
-        """Runs a handler until it ends, or waits for something from outside.
+        """Runs a handler until it completes or waits for outside input, skipping all timers.
 
-        A text names a handler of another SDK: ``"Greeter/greet"``, or ``"Stock/tea/reserve"``.
+        Args:
+            handler: The handler. For another SDK's handler, pass a path such as ``"Greeter/greet"``
+                or ``"Stock/tea/reserve"``.
+            args: The handler's positional arguments.
+            kwargs: The handler's keyword arguments.
         """
         run: Run[R] = self._do(self._start(handler, args, kwargs))
         self.settle(run)
@@ -111,7 +128,11 @@ class Durable:
     def start(
         self, handler: Handler[P, R] | BoundHandler[P, R] | str, *args: P.args, **kwargs: P.kwargs
     ) -> Run[R]:
-        """Runs a handler until it waits, also for a timer: ``advance`` lets time pass."""
+        """Runs a handler until it first waits, without skipping time.
+
+        Use ``advance`` to move the clock forward. The arguments are the same as for ``run``. See
+        ``Durable.run``.
+        """
         run: Run[R] = self._do(self._start(handler, args, kwargs))
         self.settle(until_ms=self._engine.clock.now_ms())
         return run
@@ -131,14 +152,21 @@ class Durable:
     def crashes(  # type: ignore[misc]  # no handler has another argument `meanwhile`
         self, handler: Any, *args: Any, meanwhile: Callable[..., Any] | None = None, **kwargs: Any
     ) -> Iterator[Run[Any]]:
-        """Runs a handler again and again, with a crash at the next place in the journal.
+        """Runs a handler once per crash point, to check that it recovers from each of them.
 
-        Service and engine crash, and lose what was on its way. A handler that waits for something
-        from outside is at a place, too. Each run has a new engine, and stubs begin anew. The last
-        run has no crash.
+            for run in durable.crashes(buy, "tea", "4242"):
+                assert run.result == "receipt-1"
 
-        ``meanwhile``: called each time that the handler waits for a signal, an awakeable or a
-        promise, to deliver it. It may take the ``Run``.
+        Each journal entry is a crash point, and so is each wait for outside input. The worker and
+        the engine both crash, losing any data in transit. Every run starts with a fresh engine and
+        reset stubs, and the last run doesn't crash.
+
+        Args:
+            handler: The handler to run.
+            args: The handler's positional arguments.
+            meanwhile: An optional function that delivers a signal, awakeable or promise. It is
+                called each time the handler waits for one, and may take the ``Run`` as an argument.
+            kwargs: The handler's keyword arguments.
         """
         call = partial(self._start, handler, args, kwargs)
         return self._interrupt(call, meanwhile, self._crash, is_crash=True)
@@ -158,9 +186,10 @@ class Durable:
     def cancels(  # type: ignore[misc]  # as above
         self, handler: Any, *args: Any, meanwhile: Callable[..., Any] | None = None, **kwargs: Any
     ) -> Iterator[Run[Any]]:
-        """Runs a handler again and again, and cancels it at the next place in the journal.
+        """Runs a handler repeatedly, cancelling it one journal entry later each time.
 
-        The last run isn't cancelled. ``meanwhile``: as of ``crashes``.
+        Use it to test compensations. The last run isn't cancelled. The arguments are the same as
+        for ``crashes``. See ``Durable.crashes``.
         """
         call = partial(self._start, handler, args, kwargs)
         return self._interrupt(call, meanwhile, self._cancel_run, is_crash=False)
@@ -173,10 +202,17 @@ class Durable:
         fails: Iterable[Exception] = (),
         lost: int = 0,
     ) -> Stub:
-        """Replaces a step or handler: its tries raise ``fails``, then it returns ``result``.
+        """Replaces a step, handler or resource for the rest of the test.
 
-        ``result`` may be a function of the arguments. ``lost``: how many further tries have their
-        effect, and fail because the answer is lost. Of a resource, ``result`` is the value itself.
+            charged = durable.stub(charge, "receipt-1", fails=[TimeoutError()])
+
+        Args:
+            step: The step, handler or resource to replace.
+            result: The value to return, or a function that computes it from the arguments. For a
+                resource, it is always the value itself. Defaults to None.
+            fails: Exceptions that the first attempts raise, one each. Empty by default.
+            lost: The number of further attempts that take effect but then raise
+                ``ConnectionError``, as if the response had been lost. Defaults to 0.
         """
         stub = Stub(result, tuple(fails) if isinstance(fails, list | tuple) else fails, lost)
         self._stubs.append(stub)
@@ -187,49 +223,73 @@ class Durable:
         return stub
 
     def resolve(self, awakeable_id: str, value: Any = None) -> None:
-        """Gives a value to a handler that waits for an awakeable, also within a stub."""
+        """Completes an awakeable with a value. You can also call this from a stub.
+
+        Args:
+            awakeable_id: The ID of the awakeable.
+            value: The value to deliver. Defaults to None.
+        """
         self._act(self.send_value(awakeable_id, value))
 
     @property
     def client(self) -> SyncClient:
-        """A client of the test's engine, for code that starts, lists or manages invocations.
+        """A ``SyncClient`` for the test's engine, for testing code that uses a client.
 
-        After each request, handlers run until they wait. Time jumps while it waits for a result.
+        After each request, handlers run until they wait. Time is skipped while the client waits for
+        a result.
         """
         return SyncClient(client=FixtureClient(self, run_here), runner=InlineRunner())
 
     @property
     def now(self) -> datetime:
-        """The present moment in virtual time."""
+        """The current time on the test's virtual clock."""
         return datetime.fromtimestamp(self._engine.clock.now_ms() / 1000, UTC)
 
     def run_schedules(self) -> None:
-        """Lets time that passes run the schedules of the services, too.
+        """Enables the handlers' schedules, so that ``advance`` triggers them.
 
-        Call this before the first handler.
+        Raises:
+            RuntimeError: A handler has already run in this test.
         """
         if self._engine.is_open:
-            raise RuntimeError("call run_schedules() before the first handler")
+            raise RuntimeError("call run_schedules() before running the first handler")
         self._engine.has_schedules = True
 
     def set_limit(self, pattern: str, **rule: Unpack[LimitOptions]) -> None:
-        """Sets a concurrency or rate limit, as ``perdure limits set`` does.
+        """Sets a concurrency or rate limit, like ``perdure limits set``.
 
             durable.set_limit("@model/*", concurrency=5, rate="300/1m")
 
-        The rule replaces an earlier one with the same pattern. It also applies to every run of
+        The rule replaces any earlier one with the same pattern, and also applies to every run of
         ``crashes`` and ``cancels``.
 
+        Args:
+            pattern: The scopes, limit keys or pools that the rule applies to.
+            concurrency: The maximum number of concurrent invocations. Unlimited by default.
+            rate: The maximum rate at which invocations start. Unlimited by default.
+            burst: How many invocations may start at the same moment under ``rate``. By default,
+                starts are evenly spaced.
+            queue: The maximum number of waiting invocations. Unlimited by default.
+            weight: The share of capacity relative to sibling pools. Defaults to 1.
+            rank: The order in which a call enters several shared pools, lowest first. Defaults to
+                50.
+            idle: How long an invocation may wait before it is suspended and releases its slot, such
+                as ``"10s"``. Defaults to the handler's inactivity timeout.
+
         Raises:
-            TypeError: an option is unknown or has the wrong type.
-            ValueError: the pattern or a value is invalid.
+            TypeError: An option is unknown or has the wrong type.
+            ValueError: The pattern or a value is invalid.
         """
         self._limits[pattern] = encode_rule(pattern, rule)
         if self._engine.is_open:
             self._act(self._send_limit(pattern))
 
     def advance(self, **duration: float) -> None:
-        """Lets time pass: ``advance(days=3)`` takes what ``timedelta`` takes."""
+        """Moves the virtual clock forward, running everything that becomes due.
+
+        Args:
+            duration: Keyword arguments for ``timedelta``, as in ``advance(days=3)``.
+        """
         clock = self._engine.clock
         moment_ms = clock.now_ms() + round(timedelta(**duration).total_seconds() * 1000)
         if self._engine.has_schedules:
@@ -238,11 +298,14 @@ class Durable:
         clock.skip((moment_ms - clock.now_ms()) / 1000)
 
     def replay(self, folder: str | PathLike[str]) -> None:
-        """Replays the journals that ``perdure check --save`` has written.
+        """Replays saved journals, to check that the current code is compatible with them.
+
+        Args:
+            folder: A directory written by ``perdure check --save``.
 
         Raises:
-            ReplayDiffers: the code doesn't fit one of them.
-            FileNotFoundError: there are none.
+            ReplayDiffers: The code is incompatible with one of the journals.
+            FileNotFoundError: The directory contains no journals.
         """
         comparison = Comparison(self._services.app_for_replays())
 
@@ -261,7 +324,7 @@ class Durable:
         return self._engine.loop
 
     async def send_value(self, awakeable_id: str, value: Any) -> None:
-        """Resolves an awakeable, also if the engine crashes. Runs on its event loop."""
+        """Resolves an awakeable, retrying if the engine crashes. Runs on the engine's loop."""
         while True:
             try:
                 return await self._engine.ingress.resolve(awakeable_id, value)
@@ -269,7 +332,7 @@ class Durable:
                 await self._engine.wait_up()
 
     def settle(self, run: Run[Any] | None = None, until_ms: int | None = None) -> None:
-        """Goes on until a run has ended, or nothing more happens by itself until a moment."""
+        """Runs until ``run`` completes, or until nothing else is due before ``until_ms``."""
         if self._engine.is_open:
             self._do(self._settle(run, until_ms))
             if self._services.replay == "once":
@@ -294,10 +357,10 @@ class Durable:
         return messages
 
     def find_reasons(self) -> list[str]:
-        """Returns why invocations don't go on by themselves."""
+        """Returns the reasons why invocations aren't making progress."""
         page = self._do(self._read("/perdure/invocations?limit=1000"))
         failures = self._failing_steps + [
-            f"{row['target']} can't go on: "
+            (f"{row['target']} is stuck: ")
             + decode_text(row["last_failure"]["message"], self._services.app.payloads.codec)
             for row in page["invocations"]
             if row["status"] in ("backing-off", "paused") and "last_failure" in row
@@ -307,7 +370,7 @@ class Durable:
             for row in page["invocations"]
             if row["reason"]["code"] == "limited"
         ]
-        return failures or [f"the handler waits{self._engine.name_waits()}, and no timer is set"]
+        return failures or [(f"the handler waits{self._engine.name_waits()}, and no timer is set")]
 
     def signal(self, invocation_id: str, name: str, value: Any = None, times: int = 1) -> None:
         """Sends signals to an invocation, also within a stub."""
@@ -377,7 +440,7 @@ class Durable:
         return run
 
     async def _send(self, handler: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
-        """Starts an invocation, also if the engine crashes meanwhile; returns its id."""
+        """Starts an invocation, retrying if the engine crashes, and returns its ID."""
         self._calls += 1
         while True:
             call = self._engine.ingress.using(idempotency_key=f"{PREFIX}{self._calls}")

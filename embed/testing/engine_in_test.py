@@ -159,8 +159,9 @@ class EngineInTest:
         self._repeats[what] += 1
         if self._repeats[what] > REPEATS_MAX:
             self._fail(
-                f"{what[0]} {REPEATS_MAX} times, and no time has passed: this never ends. Let the "
-                "handler wait in between, for instance with `await asyncio.sleep(1)`"
+                f"{what[0]} {REPEATS_MAX} times, and no time has passed, which looks like an "
+                "infinite loop. Make the handler wait between iterations, for example with `await "
+                "asyncio.sleep(1)`"
             )
 
     def _fail(self, reason: str) -> None:
@@ -242,8 +243,8 @@ class EngineInTest:
         self._jumps += 1
         if self._until_ms is None and self._jumps > JUMPS_MAX:
             self._fail(
-                f"handlers have waited for {JUMPS_MAX} timers, and set new ones again and again. "
-                "`durable.start` and `durable.advance` let a limited time pass"
+                f"handlers have waited for {JUMPS_MAX} timers and keep setting new ones. Use "
+                "`durable.start` and `durable.advance` to run them for a limited time"
             )
             return True
         assert due_ms is not None

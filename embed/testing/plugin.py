@@ -25,7 +25,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type=int,
         default=0,
         metavar="N",
-        help="Let steps and calls of durable handlers end in another order, drawn by N.",
+        help=("Shuffle the order in which concurrent steps and calls complete, using seed N."),
     )
 
 
@@ -50,7 +50,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def durable(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> "Iterator[Durable]":
-    """Runs durable handlers on an engine of the test, in memory and in virtual time."""
+    """Runs handlers on an in-memory engine, skipping time while they wait."""
     with needing_server("the fixture `durable`"):
         from perdure.embed.testing.durable import Durable
 
@@ -62,7 +62,7 @@ def durable(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> 
 
 @pytest.fixture
 def durable_async(durable: "Durable") -> "Iterator[AsyncDurable]":
-    """``durable`` for async tests. Steps run on the event loop of the test."""
+    """The ``durable`` fixture for async tests. Async steps run on the test's event loop."""
     from perdure.embed.testing.async_durable import AsyncDurable
 
     with closing(AsyncDurable(durable)) as found:

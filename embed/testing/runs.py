@@ -35,15 +35,24 @@ _CANCEL_SIGNAL = 1
 
 
 class Stuck(AssertionError):
-    """A handler never ends: it waits for something that doesn't come, or fails again and again."""
+    """Fails a test whose handler can't complete.
+
+    The handler is waiting for input that never arrives, failing repeatedly, or looping forever. The
+    message explains which.
+    """
 
 
 class ReplayDiffers(AssertionError):
-    """A handler does something else when it runs again with what it has recorded."""
+    """Fails a test whose handler behaves differently when its journal is replayed."""
 
 
 class Run(Generic[R]):
-    """An invocation that a test has started."""
+    """An invocation in a test, as returned by ``Durable.run`` and ``Durable.start``.
+
+    Attributes:
+        id: The ID of the invocation.
+        has_ended: Whether the invocation has completed.
+    """
 
     def __init__(
         self, durable: "Durable", invocation_id: str, decode: Callable[[bytes], R]
@@ -63,14 +72,14 @@ class Run(Generic[R]):
 
     @property
     def result(self) -> R:
-        """The result of the handler.
+        """The handler's result. If it hasn't completed yet, time is skipped until it does.
 
         Raises:
-            TerminalError: the handler failed.
-            Stuck: it waits for something from outside, or fails again and again.
+            TerminalError: The handler failed.
+            Stuck: The handler is waiting for outside input or failing repeatedly.
         """
         if not self.has_ended:
-            self._check_thread("the handler hasn't ended", "result(run)")
+            self._check_thread("the handler hasn't completed", "result(run)")
             self._durable.settle(self)
         if not self.has_ended:
             reasons = "; ".join(self._durable.find_reasons())
@@ -81,20 +90,30 @@ class Run(Generic[R]):
 
     @property
     def journal(self) -> list[str]:
-        """The steps of the handler so far, as in ``["step charge", "sleep 7d"]``."""
+        """A summary of the journal so far, such as ``["step charge", "sleep 7d"]``."""
         return [describe_entry(entry) for entry in self._durable.read_journal(self.id)]
 
     @property
     def published(self) -> list[Any]:
-        """The messages of the invocation's main stream, as its readers see them now."""
+        """The messages in the invocation's main stream, excluding any that were retracted."""
         return self._durable.read_stream(self.id)
 
     def tries(self, step: str) -> int:
-        """Returns how often a step was tried, by its name."""
+        """Returns the number of times that a step has been attempted.
+
+        Args:
+            step: The name of the step.
+        """
         return self._durable.tries[self.id, step]
 
     def signal(self, name: str, value: Any = None, *, times: int = 1) -> None:
-        """Sends a signal to the handler, or the same one several times."""
+        """Sends a signal to the handler, and runs the handler until it waits again.
+
+        Args:
+            name: The name of the signal.
+            value: The value to deliver. Defaults to None.
+            times: How many times to send the signal. Defaults to 1.
+        """
         self._check_thread("this sends a signal", f"signal(run, {name!r}, ...)")
         self._durable.signal(self.id, name, value, times)
 
@@ -104,13 +123,18 @@ class Run(Generic[R]):
         self._durable.cancel(self.id)
 
     def restart(self, *, from_step: str | None = None) -> "Run[R]":
-        """Reruns the invocation from a step or call, or from the start, and returns the new run."""
+        """Reruns the completed invocation and returns the new run.
+
+        Args:
+            from_step: The name of the first step or call to run again. By default, everything runs
+                again.
+        """
         self._check_thread("this reruns an invocation", "restart(run)")
         return self._durable.restart(self, from_step)
 
     def _check_thread(self, what: str, call: str) -> None:
         if asyncio._get_running_loop() not in (None, self._durable.loop):
-            raise RuntimeError(f"{what}. Async tests write `await durable_async.{call}`")
+            raise RuntimeError(f"{what}. In an async test, use `await durable_async.{call}`")
 
 
 def describe_entry(entry: dict[str, Any]) -> str:

@@ -39,7 +39,7 @@ send_signals.has_middleware = False
 
 
 class ServicesInTest:
-    """Chooses the services, and starts them anew after a crash."""
+    """Selects the services for a test, and restarts them after a simulated crash."""
 
     def __init__(self, seed: int, module: str) -> None:
         """``module``: the one of the test."""
@@ -86,8 +86,8 @@ class ServicesInTest:
         called = target_of(handler)[0]
         if self._asgi is None and self.app.find(called.service_name, called.name) is None:
             raise RuntimeError(
-                f"this test doesn't serve {called}. Declare its service before the first call of a "
-                "test, and name it in serve() if the test uses that"
+                f"this test doesn't serve {called}. Declare its service before the test's first "
+                "call, and pass it to serve() if the test calls that"
             )
 
     @property

@@ -19,7 +19,11 @@ Replaceable = (
 
 
 class Stub:
-    """A stand-in for a step, handler or resource. ``calls`` has the arguments of each try."""
+    """A replacement for a step, handler or resource, as returned by ``Durable.stub``.
+
+    Attributes:
+        calls: A tuple of argument values for each attempt, including attempts that failed.
+    """
 
     def __init__(self, result: Any, fails: Iterable[Exception], lost: int) -> None:
         self.calls: list[tuple[Any, ...]] = []
@@ -59,7 +63,7 @@ class Stub:
         result = await self.repeat(*args, **kwargs)
         if self._lost_left:
             self._lost_left -= 1
-            raise ConnectionError("the answer was lost, after the step had its effect")
+            raise ConnectionError("the response was lost after the step took effect")
         return result
 
     async def repeat(self, *args: Any, **kwargs: Any) -> Any:

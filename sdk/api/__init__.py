@@ -1,1 +1,1 @@
-"""The building blocks of programs: services, steps, calls, state and streams."""
+"""The API for declaring and writing handlers and steps."""

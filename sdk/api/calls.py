@@ -1,4 +1,4 @@
-"""Calls of handlers: typed like the handler, recorded in the journal of the caller."""
+"""Calls from one handler to another, which are recorded in the caller's journal."""
 
 import asyncio
 from collections.abc import Coroutine, Generator, Mapping
@@ -49,7 +49,11 @@ else:
 
 
 class Call(_Awaited[R]):
-    """A call that runs. Await it for the result; cancelling it cancels the called invocation."""
+    """A call from one handler to another. Await it to get the result.
+
+    The call starts as soon as you make it, so you can run several concurrently with
+    ``asyncio.gather``. If the called handler fails, awaiting the call raises its ``TerminalError``.
+    """
 
     def __init__(self, invocation: Invocation, id_completion: int, completion: int) -> None:
         super().__init__(invocation.loop, completion)
@@ -59,6 +63,14 @@ class Call(_Awaited[R]):
         invocation.listen(id_completion, self._learn_id)
 
     def cancel(self, msg: Any = None) -> bool:
+        """Cancels the called invocation.
+
+        Args:
+            msg: An optional message for the ``CancelledError``, as in ``asyncio.Future.cancel``.
+
+        Returns:
+            False if the call has already completed, and True otherwise.
+        """
         if self.done():
             return False
         if self._invocation.is_over:
@@ -78,7 +90,14 @@ class Call(_Awaited[R]):
 
 
 class Sent(Generic[R]):
-    """An invocation that runs beside this one."""
+    """A handler's reference to another invocation, as returned by ``send`` and ``running``.
+
+        sent = ship.send(order)
+        await sent.signal("address", address)
+        tracking_number = await sent.result()
+
+    The invocation runs independently of the handler that sent it.
+    """
 
     def __init__(
         self,
@@ -93,18 +112,22 @@ class Sent(Generic[R]):
         self._payloads = payloads
 
     def __await__(self) -> Generator[None, None, Self]:
-        """Returns this at once: ``send`` of a client needs ``await``, so handlers may write it."""
+        """Returns ``self``, so that ``await`` is allowed on ``send``, as it is in a client."""
         yield from ()
         return self
 
     async def id(self) -> str:
-        """Returns the id of the invocation: inv_..."""
+        """Returns the invocation's ID, which starts with ``inv_``."""
         if isinstance(self._target, str):
             return self._target
         return await asyncio.shield(self._target)
 
     async def result(self) -> R:
-        """Waits for the end of the invocation, and returns its result."""
+        """Waits for the invocation to complete and returns its result.
+
+        Raises:
+            TerminalError: The invocation failed or was cancelled.
+        """
         target = await self.id()
         journal = self._invocation.journal
         completion = journal.next_completion()
@@ -116,16 +139,26 @@ class Sent(Generic[R]):
         return found
 
     async def cancel(self) -> None:
-        """Cancels the invocation, if it hasn't ended."""
+        """Cancels the invocation, unless it has already completed."""
         _record(self._invocation, commands.cancel(await self.id()))
 
     async def signal(self, name: str, value: Any = None) -> None:
-        """Sends a value to ``signal(name, type)`` in the invocation."""
+        """Sends a signal, which the invocation receives with ``signal(name, kind)``.
+
+        Args:
+            name: The name of the signal.
+            value: The value to deliver. Defaults to None.
+        """
         content = self._invocation.payloads.encode(encode_untyped(value))
         _record(self._invocation, commands.signal(await self.id(), name, content))
 
     async def reject_signal(self, name: str, error: str | TerminalError) -> None:
-        """Makes ``signal(name, type)`` in the invocation raise an error."""
+        """Sends an error in place of a signal, so that awaiting the signal raises it.
+
+        Args:
+            name: The name of the signal.
+            error: A ``TerminalError``, or the message for one.
+        """
         failed = error if isinstance(error, TerminalError) else TerminalError(error)
         failure = self._invocation.payloads.encode_error(failed)
         _record(self._invocation, commands.signal(await self.id(), name, failure))
@@ -137,7 +170,10 @@ def _record(invocation: Invocation, command: commands.Command) -> None:
 
 
 class CallOptions(Generic[P, R]):
-    """A handler to call, with options for the call. ``key`` is empty for plain services."""
+    """A handler with options applied, as returned by ``Handler.using``.
+
+    Call it with the handler's arguments to get a ``Call``, or use ``send``.
+    """
 
     def __init__(
         self,
@@ -163,10 +199,12 @@ class CallOptions(Generic[P, R]):
         self._limits = scope, limit_key
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
-        """Calls the handler. Await the call for its result."""
+        """Calls the handler. Await the returned ``Call`` to get the result."""
         invocation, request = self._request(args, kwargs)
         if self._delay:
-            raise TypeError("only `send` can be delayed: `await asyncio.sleep` before the call")
+            raise TypeError(
+                "only `send` can be delayed. To delay a call, use `await asyncio.sleep` first"
+            )
         self._check_other(invocation)
         journal = invocation.journal
         id_completion, completion = journal.next_completion(), journal.next_completion()
@@ -182,7 +220,7 @@ class CallOptions(Generic[P, R]):
         return made
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:
-        """Starts the handler without waiting for it."""
+        """Starts the handler without waiting for its result. See ``Handler.send``."""
         invocation, request = self._request(args, kwargs)
         due_ms = 0
         if isinstance(self._delay, datetime):
@@ -203,9 +241,9 @@ class CallOptions(Generic[P, R]):
         if not is_in_handler():
             name = f"{handler.service_name}.{handler.name}"
             raise OutsideHandler(
-                f"{name} can be called so only in handlers, which record the call. Elsewhere use a "
-                f"client: `await client.call({handler.name}, ...)`. The plain function is "
-                f"`{handler.name}.function`"
+                f"{name} can only be called directly from another handler. Elsewhere, use a "
+                f"client: `await client.call({handler.name}, ...)`. To run the undecorated "
+                f"function, use `{handler.name}.function`"
             )
         invocation = current()
         if self._headers and invocation.start.labels is None and invocation.runs_steps:
@@ -225,7 +263,7 @@ class CallOptions(Generic[P, R]):
         return invocation, request
 
     def _check_other(self, invocation: Invocation) -> None:
-        """Refuses a call that waits until its caller ends."""
+        """Rejects a call that would deadlock, because it can't start until its caller completes."""
         handler, caller = self._handler, invocation.handler
         if (
             self._key
@@ -236,31 +274,31 @@ class CallOptions(Generic[P, R]):
             and (self._limits[0] or "") == invocation.start.scope
         ):
             raise RuntimeError(
-                f"{find_user_code()} calls {handler.service_name}/{self._key}/{handler.name}. "
-                f"That begins after this handler has ended, so both would wait forever. Write "
-                f"`self.{handler.name}(...)` for a plain call, or use `send`"
+                f"{find_user_code()} calls {handler.service_name}/{self._key}/{handler.name}, "
+                "which can't start until this handler completes, so both would wait forever. Use "
+                f"`self.{handler.name}(...)` to call it as a method, or use `send`"
             )
 
 
 def target_of(called: Any) -> "tuple[Handler[..., Any], str | None]":
-    """Returns the handler that a client calls, and the key of its object, if it has one.
+    """Returns the handler to call, and the key of its object or None.
 
     Raises:
-        TypeError: it is something else, such as a step.
+        TypeError: The value is not a handler.
     """
     if not hasattr(type(called), "target"):
         raise TypeError(
-            f"{find_user_code()} calls {called!r}, which is no handler: pass a function with "
-            "@handler, and not its name or result"
+            f"{find_user_code()} calls {called!r}, which is not a handler. Pass the function "
+            "decorated with @handler, not its name or its result"
         )
     target: tuple[Handler[..., Any], str | None] = called.target
     return target
 
 
 def handler_of(called: Any) -> "Handler[..., Any]":
-    """Returns the handler of an invocation that exists. Its id implies the key of its object.
+    """Returns the handler of an existing invocation, whose ID makes a key unnecessary.
 
     Raises:
-        TypeError: this is no handler.
+        TypeError: The value is not a handler.
     """
     return getattr(called, "declared", None) or target_of(called)[0]

@@ -1,4 +1,4 @@
-"""Functions for handlers: awakeables, signals, time, chance, changed code."""
+"""Functions for use in handlers: awakeables, signals, time, randomness and versioning."""
 
 import asyncio
 import uuid
@@ -27,7 +27,15 @@ T = TypeVar("T")
 
 
 class Info(msgspec.Struct, frozen=True):
-    """The invocation that runs. ``retries``: failed attempts since its last progress."""
+    """Information about the current invocation, as returned by ``invocation()``.
+
+    Attributes:
+        id: The ID of the invocation.
+        key: The key of the object or workflow, or an empty string in a service.
+        headers: The headers of the call that started the invocation.
+        retries: The number of failed attempts since the invocation last made progress. It differs
+            between replays, so don't branch on it.
+    """
 
     id: str
     key: str
@@ -36,32 +44,53 @@ class Info(msgspec.Struct, frozen=True):
 
 
 def invocation() -> Info:
-    """Returns the ``id``, ``key``, ``headers`` and ``retries`` of the invocation that runs."""
+    """Returns the ID, key, headers and retry count of the current invocation.
+
+    Raises:
+        OutsideHandler: It was called in a step or outside a handler.
+    """
     running = current()
     start = running.start
     return Info(start.name, start.key, running.journal.headers, start.retries)
 
 
 def running(invocation_id: str, kind: type[T] = object) -> Sent[T]:  # type: ignore[assignment]
-    """Returns another invocation by its id, to wait for it, signal or cancel it.
+    """Returns a reference to another invocation, so that you can await, signal or cancel it.
 
-    ``kind``: the type of its result.
+        total = await running(invocation_id, int).result()
+
+    Args:
+        invocation_id: The ID of the invocation.
+        kind: The type of its result. By default, the result is decoded as plain JSON.
     """
     return Sent(current(), invocation_id, codec_for(Any if kind is object else kind))
 
 
 class Awakeable(DurableFuture[T], Generic[T]):
-    """A value from outside: pass ``id`` on, and await the awakeable.
+    """A future that is completed from outside the invocation, as returned by ``awakeable``.
 
-    Clients resolve it with ``client.resolve(id, value)``, other handlers with ``resolve``, and
-    everything else with ``POST /restate/awakeables/{id}/resolve`` of the ingress.
+    Clients complete it with ``Client.resolve``, other handlers with ``resolve``, and any other
+    system with ``POST /restate/awakeables/{id}/resolve`` on the ingress.
+
+    Attributes:
+        id: The ID to pass to whoever will complete the awakeable.
     """
 
     id: str
 
 
 def awakeable(kind: type[T]) -> Awakeable[T]:
-    """Returns an awakeable for a value of this type."""
+    """Creates an awakeable: a future with an ID that another system uses to complete it.
+
+    Use it to wait for a callback, a webhook or a human decision. The wait survives restarts.
+
+        approval = awakeable(bool)
+        await email_manager(approval.id)  # a step
+        is_approved = await approval
+
+    Args:
+        kind: The type of the expected value.
+    """
     invocation = current()
     number = invocation.journal.next_signal()
     made: Awakeable[T] = Awakeable(invocation.loop, None, number)
@@ -73,7 +102,15 @@ def awakeable(kind: type[T]) -> Awakeable[T]:
 
 
 def resolve(awakeable_id: str, value: Any = None) -> None:
-    """Resolves an awakeable of another invocation."""
+    """Completes another invocation's awakeable with a value.
+
+    Args:
+        awakeable_id: The ID of the awakeable.
+        value: The value to deliver. Defaults to None.
+
+    Raises:
+        TerminalError: The ID is malformed (``code`` 400).
+    """
     invocation = current()
     _check_id(awakeable_id)
     content = invocation.payloads.encode(encode_untyped(value))
@@ -81,7 +118,15 @@ def resolve(awakeable_id: str, value: Any = None) -> None:
 
 
 def reject(awakeable_id: str, error: str | Exception) -> None:
-    """Makes an awakeable of another invocation raise an error."""
+    """Completes another invocation's awakeable with an error, so that awaiting it raises.
+
+    Args:
+        awakeable_id: The ID of the awakeable.
+        error: A ``TerminalError``. A string or any other exception becomes the message of one.
+
+    Raises:
+        TerminalError: The ID is malformed (``code`` 400).
+    """
     _check_id(awakeable_id)
     failed = error if isinstance(error, TerminalError) else TerminalError(str(error))
     invocation = current()
@@ -90,15 +135,25 @@ def reject(awakeable_id: str, error: str | Exception) -> None:
 
 
 def _check_id(awakeable_id: str) -> None:
-    """Ids often come from outside, such as a webhook. Trying again doesn't make them right."""
+    """Raises a terminal error for a malformed ID, because a retry would see the same ID."""
     try:
         parse_awakeable_id(awakeable_id)
     except IdError as error:
-        raise TerminalError(f"{awakeable_id!r} is no awakeable: {error}", code=400) from None
+        raise TerminalError(f"{awakeable_id!r} is not an awakeable ID: {error}", code=400) from None
 
 
 def signal(name: str, kind: type[T]) -> "DurableFuture[T]":
-    """Returns a future for the next signal of this name, which ``Sent.signal`` sends."""
+    """Returns a future for the next signal with the given name.
+
+        address = await signal("address", str)
+
+    Clients send signals with ``Started.resolve``, and other handlers with ``Sent.signal``. A signal
+    that arrives early is buffered, and each call receives the next one in order.
+
+    Args:
+        name: The name of the signal.
+        kind: The type of its value.
+    """
     invocation = current()
     made: DurableFuture[T] = DurableFuture(invocation.loop, None, name)
     read = partial(read_signal, codec_for(kind, Use.SIGNAL), f"signal {name}")
@@ -108,12 +163,16 @@ def signal(name: str, kind: type[T]) -> "DurableFuture[T]":
 
 
 async def stream(*messages: Any, name: str = "") -> None:
-    """Publishes messages between steps. They are in the journal, so a replay doesn't repeat them.
+    """Publishes messages to the invocation's stream from a handler.
 
         await stream({"done": 3, "of": 10})
 
-    Readers find them in the stream of the invocation. ``name``: a further stream beside the main
-    one. Steps publish with ``streams.open``, which is quicker.
+    The messages are recorded in the journal, so a replay doesn't publish them again. Inside a step,
+    use ``streams.open`` instead, which is faster.
+
+    Args:
+        messages: The JSON-serializable values to publish.
+        name: The name of an additional stream. Defaults to the main stream.
     """
     invocation = current()
     journal = invocation.journal
@@ -129,13 +188,16 @@ async def stream(*messages: Any, name: str = "") -> None:
 
 
 def _read_nothing(notification: Notification) -> None:
-    """Raises the failure of a call whose result the handler doesn't need."""
+    """Raises the call's error if it failed, and otherwise discards its result."""
     if notification.kind == FAILURE:
         read_result(codec_for(Any), notification)
 
 
 def now() -> datetime:
-    """Returns the current time. A replay gets the same."""
+    """Returns the current time in UTC, and records it so that a replay sees the same value.
+
+    Use this instead of ``datetime.now()`` in a handler.
+    """
     invocation = current()
     completion = invocation.journal.next_completion()
     recorded = invocation.record_now(completion, "now", lambda: b"%d" % invocation.clock.now_ms())
@@ -143,19 +205,34 @@ def now() -> datetime:
 
 
 async def sleep_until(moment: datetime) -> None:
-    """Waits until a moment, which must have a time zone."""
+    """Sleeps until a given time, using a durable timer that survives restarts.
+
+    To sleep for a duration, use ``asyncio.sleep``, which is also durable in a handler.
+
+    Args:
+        moment: When to wake up. If it is in the past, the handler continues immediately.
+
+    Raises:
+        ValueError: ``moment`` has no time zone.
+    """
     if moment.tzinfo is None:
-        raise ValueError("the moment has no time zone: use datetime.now(UTC) or another zone")
+        raise ValueError("moment has no time zone: use datetime.now(UTC) or another zone")
     await asyncio.sleep((moment - now()).total_seconds())
 
 
 def rng() -> Random:
-    """Returns the random numbers of this invocation. A replay gets the same ones."""
+    """Returns a random number generator that produces the same sequence on every replay.
+
+    Use this instead of the ``random`` module in a handler. It is not suitable for secrets.
+    """
     return get_rng(current(), "rng")
 
 
 def uuid4() -> uuid.UUID:
-    """Returns a random UUID. A replay gets the same."""
+    """Returns a random UUID that is the same on every replay.
+
+    Use this instead of ``uuid.uuid4()`` in a handler, for example to create an idempotency key.
+    """
     return uuid.UUID(int=get_rng(current(), "uuid").getrandbits(128), version=4)
 
 
@@ -169,14 +246,18 @@ def get_rng(invocation: Invocation, purpose: str) -> Random:
 
 
 def changed(name: str) -> bool:
-    """Returns whether this invocation runs the new code of a change.
+    """Returns whether this invocation should take the new path of a code change.
 
-    Invocations that had passed this line before the change go on with the old one:
+    Use it to change a handler without breaking in-flight invocations:
 
         if changed("fraud-check"):
             await check(order)
 
-    Those that reach it later run the new one. If it is only for those that begin from now on, ask
-    in the first line of the handler, and use the answer here.
+    It returns False for invocations that had already passed this point when you deployed the
+    change, and True for all others. To apply a change only to new invocations, call ``changed`` on
+    the first line of the handler and use the result later.
+
+    Args:
+        name: A name that identifies the change. It is recorded in the journal, so don't rename it.
     """
     return current().record_if_new(f"changed {name}", lambda: b"true") is not None

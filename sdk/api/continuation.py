@@ -8,7 +8,9 @@ from perdure.sdk.source_location import find_user_code
 
 
 def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
-    """Ends this run, and starts the same handler again with an empty journal.
+    """Ends the current run and restarts the handler with new arguments and an empty journal.
+
+    Use it in long-running loops, whose journal would otherwise grow without limit:
 
         @watch.handler
         async def monitor(url: str, checks: int = 0) -> None:
@@ -16,15 +18,15 @@ def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
             await asyncio.sleep(3600)
             continue_as_new(url, checks + 1)
 
-    The invocation keeps its id, callers, streams, state and pending signals. Type checkers can
-    verify the arguments if you call ``monitor.continue_as_new(...)`` instead.
+    The invocation retains its ID, callers, streams, state and pending signals. If you want a type
+    checker to verify the arguments, call ``monitor.continue_as_new(...)`` instead.
 
     Args:
-        args: The handler's arguments for the next run.
-        kwargs: The same, by name.
+        args: The handler's positional arguments for the next run.
+        kwargs: The handler's keyword arguments for the next run.
 
     Raises:
-        RuntimeError: the server doesn't support this yet. The attempt is retried.
+        RuntimeError: A node is older than perdure 0.6.0. The attempt is retried.
     """
     invocation = current()
     content = invocation.handler.signature.encode(args, kwargs)
@@ -37,7 +39,7 @@ def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
 
 
 def check_is_running(handler: object, key: str | None) -> None:
-    """Checks that a handler, with the key of its object, is the one that this invocation runs."""
+    """Checks that the given handler and key are the ones that this invocation is running."""
     invocation = current()
     if handler is not invocation.handler or (key is not None and key != invocation.start.key):
         raise TypeError(

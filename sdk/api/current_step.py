@@ -20,14 +20,14 @@ lock = threading.Lock()
 
 
 class CurrentStep:
-    """One attempt of a running step, as returned by ``current_step()``.
+    """The current attempt of a step, as returned by ``current_step()``.
 
     Attributes:
-        invocation_id: The id of the invocation that called the step.
+        invocation_id: The ID of the invocation that called the step.
         name: The name of the step.
         attempt: The number of this attempt, starting at 1.
-        is_last_attempt: Whether the step fails permanently if this attempt does.
-        is_cancelled: Whether the step should stop, because it was cancelled, killed or timed out.
+        is_last_attempt: Whether the step will fail permanently if this attempt fails.
+        is_cancelled: Whether the step should stop because it was cancelled, killed or timed out.
     """
 
     invocation_id = ""
@@ -42,7 +42,7 @@ class CurrentStep:
 
     @property
     def idempotency_key(self) -> str:
-        """A key for other services. It is the same in every attempt of this call of the step."""
+        """An idempotency key for external services, which stays the same across retries."""
         self._key = self._key or str(uuid4())
         return self._key
 
@@ -52,9 +52,16 @@ class CurrentStep:
         return None if self._last_progress is None else json.loads(self._last_progress)
 
     def progress(self, value: Any) -> None:
-        """Reports a JSON value of up to 1 KiB, which operators see and the next attempt receives.
+        """Reports progress, which is shown to operators and passed to the next attempt.
 
-        Call it as often as you like: only the latest value is sent, at most once a second.
+        You can call this as often as you like. Only the latest value is sent, at most once a
+        second.
+
+        Args:
+            value: A JSON-serializable value of up to 1 KiB, such as a position to resume from.
+
+        Raises:
+            ValueError: The value is too large.
         """
         content = encode_message(value)
         if len(content) > STEP_PROGRESS_BYTES_MAX:
@@ -70,7 +77,11 @@ class CurrentStep:
             raise asyncio.CancelledError
 
     def sleep(self, seconds: Duration) -> None:
-        """Like ``time.sleep``, but raises ``asyncio.CancelledError`` if the step should stop."""
+        """Like ``time.sleep``, but raises ``asyncio.CancelledError`` if the step should stop.
+
+        Args:
+            seconds: How long to sleep.
+        """
         with lock:
             self.raise_if_cancelled()
             wake = self._wake = self._wake or threading.Event()
@@ -90,7 +101,7 @@ running_step: ContextVar[CurrentStep | None] = ContextVar("running_step", defaul
 
 
 def current_step() -> CurrentStep:
-    """Returns the step that is running. Call it from the step's function.
+    """Returns the running step, so that it can report progress and check for cancellation.
 
         @step(timeout=3600)
         def export(pages: int) -> None:
@@ -100,11 +111,11 @@ def current_step() -> CurrentStep:
                 export_page(page)
                 this.progress(page + 1)
 
-    If the function is called outside of a handler, as in a unit test, the step is never cancelled
-    and its progress is discarded.
+    If you call the step outside a handler, for example in a unit test, it is never cancelled and
+    its progress is discarded.
 
     Raises:
-        OutsideStep: a handler calls this directly.
+        OutsideStep: It was called from a handler rather than from a step.
     """
     if is_in_handler():
         raise OutsideStep("current_step() works only inside a step, not in the handler itself")

@@ -33,7 +33,7 @@ def payloads_of(handler: "Handler[..., Any]", payloads: Payloads) -> Payloads:
 def encode_input(
     handler: "Handler[..., Any]", payloads: Payloads, content: bytes, headers: Mapping[str, str]
 ) -> tuple[bytes, Mapping[str, str]]:
-    """Returns the input of a call as the server gets it, and the call's headers."""
+    """Returns a call's input, encoded for the server, and its headers."""
     if not content or payloads_of(handler, payloads).codec is None:
         return content, headers
     if pointers := find_pointers(handler):

@@ -1,26 +1,36 @@
-"""When one run of a handler takes several calls."""
+"""Debouncing and batching, which combine several calls into one invocation."""
 
 import msgspec
 
 from perdure.sdk.options import Duration, check_duration, to_seconds
 
 METADATA = "perdure.gather."
-"""The server reads the settings from fields of a handler's metadata that begin so."""
+"""The prefix of the handler metadata fields from which the server reads these settings."""
 
 
 class Gather(msgspec.Struct, frozen=True, kw_only=True):
-    """When one run takes several calls of a plain service's handler:
+    """Debounces or batches the calls to a service's handler.
+
+    Set ``quiet`` to debounce, so that only the last call in a burst runs. Set ``within`` to batch,
+    in which case the handler takes a list and receives the items of all the calls. Either way,
+    every caller gets the result of the combined invocation.
 
         @search.handler(gather=Gather(quiet="5s", at_most="1m", by="{input:/doc}"))
-        async def reindex(doc: str, reason: str) -> None: ...      # only the last call runs
+        async def reindex(doc: str, reason: str) -> None: ...
 
         @mail.handler(gather=Gather(count=100, within="2s"))
-        async def send(mails: list[Mail]) -> None: ...             # one run has the lists of all
+        async def send(emails: list[Email]) -> None: ...
 
-    ``quiet``: the last call runs, once no other has come for so long, or ``at_most`` after the
-    first. ``within``: one run takes all calls, so long after the first, or when there are
-    ``count``. Its argument is a list, and so is that of each call. ``by``: only calls that have
-    this in common gather. All callers get the result of the run.
+    Durations can be seconds, a ``timedelta`` or a string such as ``"5s"``. Objects and workflows
+    don't support this option.
+
+    Args:
+        quiet: Runs the last call once no further call has arrived for this long. Off by default.
+        at_most: The maximum time that debouncing waits after the first call. Defaults to one hour.
+        within: Runs a batch this long after its first call. Off by default.
+        count: Runs a batch early once it contains this many calls. Defaults to 1,000.
+        by: A template that groups the calls, such as ``"{input:/doc}"``. By default, all calls to
+            the handler are combined.
     """
 
     quiet: Duration | str = ""
@@ -36,7 +46,7 @@ class Gather(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def gather_metadata(gather: Gather) -> dict[str, str]:
-    """Returns the settings as a handler's metadata has them."""
+    """Returns the settings as handler metadata."""
     fields = {
         "quiet": _text(gather.quiet),
         "at-most": _text(gather.at_most),

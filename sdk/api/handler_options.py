@@ -14,14 +14,34 @@ from perdure.sdk.retries import Retry
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """Options of a service or handler, which the server applies. None: the server's own setting.
+    """Keyword options that you can set on a service, object, workflow or individual handler.
 
-    ``retention``: how long results are kept for repeated requests. ``journal_retention``: how long
-    the journal of an ended invocation can be looked at. ``inactivity_timeout``: when a waiting
-    handler pauses and frees its resources. ``abort_timeout``: how long it may take to do so.
-    ``private``: only other handlers can call it. ``retry``: how a failing invocation is tried
-    again; after its last try it is paused, or with ``give_up`` it fails. ``lazy_state``: state is
-    sent when it is read, not with each invocation. Times are seconds, or a ``timedelta``.
+        shop = Service("Shop", private=True)
+
+        @shop.handler(journal_retention=timedelta(days=7))
+        async def buy(item: str) -> str: ...
+
+    A handler's options override those of its service. Options that are left as None use the
+    server's configuration, whose defaults are given below.
+
+    Args:
+        retention: How long a result is retained, so that a repeated request with the same
+            idempotency key receives it. Defaults to one day.
+        journal_retention: How long the journal of a completed invocation is retained for
+            inspection. Defaults to one day.
+        inactivity_timeout: How long a handler may be idle before it is asked to suspend and release
+            its resources. Defaults to one minute.
+        abort_timeout: How long an attempt may stay silent after being asked to suspend, before it
+            is aborted and retried. Defaults to ten minutes.
+        private: If True, calls are accepted from other handlers, but not from clients. Handlers
+            are public by default.
+        metadata: Strings to register with the service or handler, by name. Empty by default.
+        retry: The ``Retry`` policy for errors in the handler itself; steps have their own. By
+            default, the server pauses the invocation after 70 attempts.
+        give_up: If True, the invocation is killed rather than paused when ``retry`` runs out of
+            attempts. It only applies together with ``retry``. Defaults to False.
+        lazy_state: If True, the worker fetches state from the server instead of receiving all of it
+            with each attempt. Off by default.
     """
 
     retention: Duration | None = None
@@ -40,13 +60,18 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
                 check_duration(name, duration)
         if self.retry is not None and self.retry.on:
             raise TypeError(
-                "retry has no `on` here: the server tries a handler again, and doesn't know its "
-                "exceptions. Set `on` for its steps"
+                "Retry(on=...) is only supported for steps, because handlers are retried by the "
+                "server, which can't match exception classes. Set `on` on the steps instead"
             )
 
 
 class ServiceOptions(Options, frozen=True, kw_only=True):
-    """Options of a service. ``concurrency``: how many of its steps each worker runs at once."""
+    """Keyword options for ``Service``, ``Object`` and ``Workflow``, in addition to ``Options``.
+
+    Args:
+        concurrency: The maximum number of this service's steps that each worker runs concurrently.
+            By default, only the worker's overall limit applies.
+    """
 
     concurrency: int | None = None
 
@@ -58,14 +83,25 @@ class ServiceOptions(Options, frozen=True, kw_only=True):
 
 
 class HandlerOptions(Options, frozen=True, kw_only=True):
-    """Options of a handler. ``schedule``: when the server calls it by itself.
+    """Keyword options for ``Service.handler`` and ``handler``, in addition to ``Options``.
 
-    ``gather``: when one run takes several calls. ``pools``: the shared pools that its calls count
-    in, such as ``@model/{input:/tenant}``, or ``Pool`` objects with limits. ``sticky``: all
-    attempts of an invocation run on the same host, so that its steps can share files on a local
-    disk. ``labels``: templates by name, such as ``{"customer": "{input:/customer}"}``.
-    ``deadline``: how long an invocation may take, including all waits and retries, before it is
-    cancelled. ``unique``: a key such as ``{input:/account}``, for which only one invocation runs.
+    Some of these accept templates, in which ``{input:/customer}`` stands for the ``customer``
+    argument of the call.
+
+    Args:
+        schedule: Calls the handler on a schedule, given as a ``Schedule``, a cron expression or an
+            interval. Off by default.
+        gather: Debounces or batches calls, as described by a ``Gather``. Off by default.
+        pools: The pools whose concurrency and rate limits apply to the handler, as ``Pool`` objects
+            or names such as ``"@model/{input:/tenant}"``. Empty by default.
+        sticky: If True, all attempts of an invocation run on the same host, so that its steps can
+            share local files. Defaults to False.
+        unique: Allows only one unfinished invocation per key, given as a ``Unique`` or a template
+            such as ``"{input:/account}"``. Off by default.
+        labels: Labels for each invocation, as strings or templates by name, such as ``{"customer":
+            "{input:/customer}"}``. Empty by default.
+        deadline: How long an invocation may take, including waits and retries, before it is
+            cancelled. Unlimited by default.
     """
 
     schedule: Schedule | Duration | str | None = None

@@ -1,4 +1,4 @@
-"""Services, objects and workflows: what a program declares."""
+"""Declares services, objects, workflows and their handlers."""
 
 import inspect
 import sys
@@ -56,7 +56,21 @@ SERVICE, OBJECT, WORKFLOW = "SERVICE", "VIRTUAL_OBJECT", "WORKFLOW"
 
 
 class Handler(Generic[P, R]):
-    """A function that can be called durably: its caller and itself continue after any crash."""
+    """A durable function, as created by ``@service.handler``.
+
+    From another handler, call it like an async function. The call is recorded in the journal, so
+    both sides survive a crash:
+
+        receipt = await buy("tea")  # waits for the result
+        buy.send("tea")             # doesn't wait
+        buy.using(delay=60).send("tea")
+
+    Outside a handler, pass it to a ``Client`` instead.
+
+    Attributes:
+        function: The undecorated function.
+        name: The name under which the handler is registered.
+    """
 
     has_middleware = True  # False for the test fixture's own handlers
     _has_checked_options = False  # against a server that ignores some of them
@@ -89,11 +103,12 @@ class Handler(Generic[P, R]):
 
     @property
     def service_name(self) -> str:
+        """The name of the service that the handler belongs to."""
         return self.service.service_name
 
     @property
     def target(self) -> "tuple[Handler[P, R], str | None]":
-        """The handler, and the key of its object, if it has one."""
+        """The handler, and the key of its object or None."""
         return self, None
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
@@ -101,7 +116,15 @@ class Handler(Generic[P, R]):
         return CallOptions(self, "")(*args, **kwargs)
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:
-        """Starts the handler without waiting for it."""
+        """Starts the handler from another handler, without waiting for its result.
+
+        Args:
+            args: The handler's positional arguments.
+            kwargs: The handler's keyword arguments.
+
+        Returns:
+            A ``Sent``, which you can use to await, signal or cancel the invocation later.
+        """
         return CallOptions(self, "").send(*args, **kwargs)
 
     def using(
@@ -116,12 +139,25 @@ class Handler(Generic[P, R]):
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
     ) -> CallOptions[P, R]:
-        """Returns the handler with options for one call.
+        """Returns the handler with options applied, ready to be called or sent.
 
-        ``scope`` and ``limit_key``: what the call counts for, if rules limit how many run.
-        ``labels``: added to those that the call inherits. ``deadline``: when the call is cancelled,
-        as a time or as a duration that begins after ``delay``.
-        ``unique``: a key for which only one invocation runs at a time; see ``Unique``.
+            remind.using(delay=timedelta(days=1), labels={"user": user}).send(user)
+
+        Args:
+            delay: How long to wait before starting, or a timezone-aware ``datetime`` to start at.
+                Only ``send`` supports it. By default, the invocation starts immediately.
+            headers: Headers for the called handler, which reads them with ``invocation()``. Empty
+                by default.
+            idempotency_key: Calls with the same key share one invocation and its result. There is
+                none by default, because a replay never repeats a call.
+            scope: The scope of the call, such as a tenant, for concurrency and rate limits.
+                Unscoped by default.
+            limit_key: A key within the scope that limits can match. There is none by default.
+            labels: Labels to add to those that the call inherits from this invocation.
+            deadline: When to cancel the invocation, as a ``datetime`` or as a duration that starts
+                after ``delay``. Defaults to the handler's own ``deadline``.
+            unique: A ``Unique``, or a key, for which only one unfinished invocation may exist.
+                Defaults to the handler's own ``unique``.
         """
         return CallOptions(
             self,
@@ -137,7 +173,7 @@ class Handler(Generic[P, R]):
         )
 
     def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
-        """Like ``perdure.continue_as_new``, with arguments that type checkers can verify."""
+        """Restarts this handler, with type-checked arguments. See ``continue_as_new``."""
         check_is_running(*self.target)
         continue_as_new(*args, **kwargs)
 
@@ -170,14 +206,14 @@ class Handler(Generic[P, R]):
         try:
             result = await self.run_plainly(invocation, *target, **arguments)
             await check_completed(invocation.completed_promises)
-        except BaseException as error:  # bulkhead: it may be a result
+        except BaseException as error:  # bulkhead: it may be a terminal error
             if (continuation := find_continuation(error)) is not None:
                 await check_completed(invocation.completed_promises)
                 invocation.next_declaration = declared_by(self)
                 return continuation.content
             failure = find_result(error, self.final, is_replayed=True)
             if failure is None and isinstance(error, SystemExit):
-                raise RuntimeError("the handler wants to end the process") from error
+                raise RuntimeError("the handler tried to exit the process") from error
             found = failure or without_results(error, self.final, is_replayed=True)
             if found is error:
                 raise
@@ -189,14 +225,14 @@ class Handler(Generic[P, R]):
         raise found
 
     async def run_plainly(self, invocation: Invocation, /, *args: Any, **kwargs: Any) -> Any:
-        """Runs the function within an invocation. Without ``async`` it gets a thread."""
+        """Runs the function within an invocation, in a thread if it is synchronous."""
         call = partial(self.function, *args, **kwargs)
         result = call() if self.is_async else await HandlerThread(invocation, call).run()
         return await result if inspect.isawaitable(result) else result
 
 
 class ServiceLike(Protocol):
-    """A service, object or workflow, as servers and clients see it."""
+    """The interface that servers and clients need from a service, object or workflow."""
 
     service_name: str
     service_kind: str
@@ -207,7 +243,7 @@ class ServiceLike(Protocol):
     async def instance_for(
         self, invocation: Invocation, handler: Handler[..., Any]
     ) -> tuple[Any, ...]:
-        """Returns the first arguments of the handler's function."""
+        """Returns the leading arguments for the handler's function: ``self``, if it is a method."""
         ...
 
 
@@ -219,20 +255,26 @@ class _ServiceDecorator(Protocol):
 
 
 class Service:
-    """Handlers without a key. Any number of their invocations run at once:
+    """A named group of stateless handlers, whose invocations can run concurrently.
 
         shop = Service("Shop")
 
         @shop.handler
         async def buy(item: str) -> str: ...
 
-    Calls have the types of the function: ``await buy("tea")``.
+    Creating a service registers it with the process, so workers that import its module serve it. If
+    you need state, use ``Object`` or ``Workflow`` instead.
+
+    Args:
+        name: The name of the service, which appears in URLs and journals.
+        elsewhere: If True, another program serves this service, and you declare its handlers'
+            signatures only to call them. Defaults to False.
+        options: Any of the ``ServiceOptions``.
     """
 
     service_kind = SERVICE
 
     def __init__(self, name: str, *, elsewhere: bool = False, **options: Any) -> None:
-        """``elsewhere``: another program serves it. Its handlers need only their signatures."""
         self.service_name = name
         self.handlers: dict[str, Handler[..., Any]] = {}
         self.service_options = make_options(ServiceOptions, options)
@@ -252,7 +294,22 @@ class Service:
         self, *, name: str | None = None, final: tuple[type[Exception], ...] = (), **options: Any
     ) -> _ServiceDecorator: ...
     def handler(self, function: Any = None, /, **options: Any) -> Any:  # type: ignore[misc]
-        """Makes a function a handler of this service."""
+        """Decorator that adds a function to this service as a durable handler.
+
+            @shop.handler(final=(ValueError,), deadline=3600)
+            async def buy(item: str) -> str: ...
+
+        Arguments and results are serialized according to the function's type annotations. The
+        function is replayed after a crash, so it must be deterministic and put its side effects in
+        steps.
+
+        Args:
+            function: The function, if you use the decorator without parentheses.
+            name: The name of the handler. Defaults to the name of the function.
+            final: Exception classes that fail the invocation, like ``TerminalError``, instead of
+                causing a retry. Empty by default.
+            options: Any of the ``HandlerOptions``.
+        """
         name, final = options.pop("name", None), options.pop("final", ())
 
         def make(made: Callable[..., Any]) -> Handler[..., Any]:
@@ -270,14 +327,14 @@ class Service:
         return make if function is None else make(function)
 
     def add_handler(self, handler: Handler[..., Any]) -> None:
-        """Adds a handler. It replaces one of the same name, which gives a warning."""
+        """Adds a handler, with a warning if it replaces one of the same name."""
         known = self.handlers.get(handler.name)
-        if known is not None and not hasattr(sys, "ps1"):  # interactive programs do so all the time
+        if known is not None and not hasattr(sys, "ps1"):  # redefinition is normal in a REPL
             places = [describe_function(each.function) for each in (known, handler)]
             if places[0] != places[1]:
                 text = (
-                    f"two handlers of {self.service_name} are named {handler.name}, at "
-                    f"{places[0]} and {places[1]}, so the first is lost. Give one another name"
+                    f"two handlers of {self.service_name} are named {handler.name}, at {places[0]} "
+                    f"and {places[1]}, so the second replaces the first. Rename one of them"
                 )
                 warnings.warn(text, RuntimeWarning, stacklevel=3)
         self.handlers[handler.name] = handler
@@ -289,7 +346,11 @@ class Service:
 
 
 class BoundHandler(Generic[P, R]):
-    """A handler of one object. Within the object's own invocation, a call is a plain call."""
+    """A handler of a specific object or workflow, such as ``Stock("tea").reserve``.
+
+    You call it in the same way as a ``Handler``. The exception is a call through ``self``, which
+    runs as an ordinary method within the current invocation.
+    """
 
     def __init__(self, handler: Handler[P, R], instance: "Object") -> None:
         self._handler = handler
@@ -318,11 +379,11 @@ class BoundHandler(Generic[P, R]):
         return self.using()(*args, **kwargs)
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:
-        """Starts the handler without waiting for it."""
+        """Starts the handler without waiting for its result. See ``Handler.send``."""
         return self.using().send(*args, **kwargs)
 
     def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
-        """Like ``perdure.continue_as_new``, with arguments that type checkers can verify."""
+        """Restarts this handler, with type-checked arguments. See ``continue_as_new``."""
         check_is_running(*self.target)
         continue_as_new(*args, **kwargs)
 
@@ -338,7 +399,7 @@ class BoundHandler(Generic[P, R]):
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
     ) -> CallOptions[P, R]:
-        """Returns the handler with options for one call: see ``Handler.using``."""
+        """Returns the handler with options applied. See ``Handler.using``."""
         return CallOptions(
             self._handler,
             self._instance.key,
@@ -354,7 +415,7 @@ class BoundHandler(Generic[P, R]):
 
 
 class Method(Generic[S, P, R]):
-    """A handler in the body of an ``Object`` or ``Workflow``."""
+    """The descriptor for a handler declared in an ``Object`` or ``Workflow``."""
 
     def __init__(
         self, function: Callable[..., Any], is_shared: bool, options: dict[str, Any]
@@ -389,11 +450,11 @@ class Method(Generic[S, P, R]):
         def target(self) -> NoReturn:
             if self.owner is None:
                 raise TypeError(
-                    f"{self.name} has @handler, but is no method: write "
-                    f'shop = Service("Shop"), and @shop.handler above {self.name}'
+                    f"{self.name} is decorated with @handler, but is not a method. For a function, "
+                    'create a service with `shop = Service("Shop")` and use @shop.handler'
                 )
             raise TypeError(
-                f"{find_user_code()} calls {self.name} without an object: write "
+                f"{find_user_code()} calls {self.name} without an object key. Use "
                 f'{self.owner}("key").{self.name}(...)'
             )
 
@@ -422,9 +483,24 @@ def handler(
     **options: Any,
 ) -> _MethodDecorator: ...
 def handler(function: Any = None, /, *, shared: bool = False, **options: Any) -> Any:
-    """Makes a method of an ``Object`` or ``Workflow`` a handler.
+    """Decorator that makes a method of an ``Object`` or ``Workflow`` a durable handler.
 
-    ``shared``: it may read the state while another handler of the same key writes.
+        class Stock(Object):
+            left = state(10)
+
+            @handler(shared=True)
+            async def count(self) -> int:
+                return self.left
+
+    Args:
+        function: The method, if you use the decorator without parentheses.
+        shared: If True, the handler runs concurrently with other handlers for the same key, and can
+            read state but not write it. Defaults to False. In a workflow, every handler except
+            ``run`` is shared.
+        name: The name of the handler. Defaults to the name of the method.
+        final: Exception classes that fail the invocation, like ``TerminalError``, instead of
+            causing a retry. Empty by default.
+        options: Any of the ``HandlerOptions``.
     """
     if function is None:
         return lambda made: Method(made, shared, options)
@@ -432,7 +508,9 @@ def handler(function: Any = None, /, *, shared: bool = False, **options: Any) ->
 
 
 class Object:
-    """Something with a key and state. Its handlers run one at a time for each key.
+    """Base class for virtual objects, which have durable state for each key.
+
+    Only one handler runs at a time for a given key, unless it is shared, so you don't need locks:
 
         class Stock(Object):
             left = state(10)
@@ -442,7 +520,19 @@ class Object:
                 self.left -= count
                 return self.left
 
-    ``Stock("tea")`` refers to the object with this key; it creates nothing.
+    ``Stock("tea")`` is a reference to the object with that key. Objects don't have to be created
+    first: just call ``await Stock("tea").reserve(2)``.
+
+    Pass options as class keywords, as in ``class Stock(Object, private=True)``.
+
+    Args:
+        name: The name under which the object is registered. Defaults to the name of the class.
+        elsewhere: If True, another program serves this object, and you declare its handlers'
+            signatures only to call them. Defaults to False.
+        options: Any of the ``ServiceOptions``.
+
+    Attributes:
+        key: The key of this object.
     """
 
     service_name: ClassVar[str]
@@ -457,7 +547,6 @@ class Object:
     def __init_subclass__(
         cls, *, name: str | None = None, elsewhere: bool = False, **options: Any
     ) -> None:
-        """``elsewhere``: another program serves it. Its handlers need only their signatures."""
         super().__init_subclass__()
         cls.service_name = name or cls.__name__
         cls.service_options = make_options(ServiceOptions, options)
@@ -493,11 +582,13 @@ class Object:
 
     def __init__(self, key: str) -> None:
         if not isinstance(key, str):
-            raise TypeError(f"the key of {self.service_name} is text, not {type(key).__name__}")
+            raise TypeError(
+                f"the key of {self.service_name} must be a string, not {type(key).__name__}"
+            )
         self._set_up(key, None)
 
     def _set_up(self, key: str, states: States | None) -> None:
-        """``states``: only in the object's own invocation."""
+        """Initializes the instance. ``states`` is None outside the object's own invocation."""
         self._states = states
         vars(self)["key"] = key
 
@@ -511,7 +602,7 @@ class Object:
         return f"{type(self).__name__}({self.key!r})"
 
     def _copy_for_step(self) -> Self:
-        """Returns the object as a step gets it."""
+        """Returns a copy of the object with read-only state, to pass to a step."""
         if not isinstance(self._states, States):
             return self
         made = object.__new__(type(self))
@@ -528,7 +619,10 @@ class Object:
 
 
 class Workflow(Object):
-    """A process that happens once per key: its handler ``run``. The others are shared.
+    """Base class for workflows, whose ``run`` handler executes once per key.
+
+    All other handlers are shared. They run concurrently with ``run``, and can read its state and
+    resolve its promises:
 
         class Signup(Workflow):
             approved = promise(bool)
@@ -541,7 +635,10 @@ class Workflow(Object):
             async def approve(self) -> None:
                 await self.approved.resolve(True)
 
-    ``Signup("ada").run`` starts it. A second call raises ``TerminalError`` with code 409.
+    Start the workflow by calling ``Signup("ada").run``. Calling it again with the same key raises
+    ``TerminalError`` with code 409; use ``Client.lookup`` to get the result of the existing run.
+
+    Workflows accept the same class keywords as objects. See ``Object``.
     """
 
     service_kind = WORKFLOW
@@ -552,4 +649,4 @@ class Workflow(Object):
 
 
 declared: list[Any] = []
-"""All services of this process, in the order of their declaration."""
+"""All services in this process, in declaration order."""

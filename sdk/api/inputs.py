@@ -1,8 +1,8 @@
-"""Reads the input of an invocation, which may have been accepted by earlier code.
+"""Deserializes the input of an invocation, which an earlier version of the code may have accepted.
 
-The server says what the handler had declared when it accepted the call. So an input keeps its
-meaning when one argument becomes two, and only an input that present callers send wrongly is their
-mistake.
+The server reports the handler's signature at the time of the call. This lets an input keep its
+meaning when, for example, one argument becomes two. An invalid input is only blamed on the caller
+if it was sent to the current signature.
 """
 
 from collections.abc import Mapping
@@ -35,16 +35,16 @@ if TYPE_CHECKING:
     from perdure.sdk.runtime.invocation import Invocation
 
 METADATA = "perdure.input"
-"""The server keeps this field of a handler's metadata with the time in which it was declared."""
+"""The handler metadata field whose history the server retains."""
 _PAUSE_S_MAX = 60
 _ENCODED = ENCRYPTED, b'["[encoded item: ', b'"[encoded task: '
 _NO_CODEC = "the input is encrypted, and this worker has no key: pass an AesGcmCodec to its App"
 _PLAIN = f":{crc32(msgspec.json.encode(PLAIN_RULES)):08x}"
-"""Ends the declaration of a single argument of type ``bytes``, whose payload is no JSON."""
+"""The suffix that declares a single ``bytes`` argument, whose payload is not JSON."""
 
 
 class UnreadableInput(RetryLater):
-    """Present code can't read what earlier code has accepted. Later code may."""
+    """The current code can't read an input that earlier code accepted. A later deploy may."""
 
 
 def declare_input(signature: Signature) -> str:
@@ -56,7 +56,7 @@ def declare_input(signature: Signature) -> str:
 
 @lru_cache(maxsize=4096)
 def declared_by(handler: "Handler[..., Any]") -> str:
-    """Returns the same for the arguments of a handler."""
+    """Returns the input declaration of a handler."""
     return declare_input(handler.signature)
 
 
@@ -64,8 +64,8 @@ def read_input(handler: "Handler[..., Any]", invocation: "Invocation") -> dict[s
     """Returns the arguments of an invocation.
 
     Raises:
-        TerminalError: the caller has sent something else than the handler declares.
-        UnreadableInput: the handler has accepted it, before its code was changed.
+        TerminalError: The caller's input doesn't match the handler's signature.
+        UnreadableInput: The input was accepted before the signature changed.
     """
     signature, content = handler.signature, invocation.journal.input
     payload = content if invocation.payloads.codec is None else decode_input(invocation)
@@ -84,12 +84,12 @@ def read_input(handler: "Handler[..., Any]", invocation: "Invocation") -> dict[s
 
 
 def _is_same(declared: str, now: str) -> bool:
-    """Returns whether types are the same. Earlier versions declared no names of fields."""
+    """Returns whether two declarations match. Earlier releases didn't declare field names."""
     return declared == now or (declared.count(":") == 1 and now.startswith(f"{declared}:"))
 
 
 def _read_former(signature: Signature, declared: str, payload: bytes) -> dict[str, Any]:
-    """Returns the arguments in a payload that was accepted by another declaration."""
+    """Deserializes a payload that was accepted under a different declaration."""
     arguments, is_plain = signature.arguments, signature.content_type == BINARY
     quoted, _, types = declared.partition(":")
     names, fields = [unquote(name) for name in quoted.split(",") if name], types.partition(":")[2]
@@ -102,7 +102,7 @@ def _read_former(signature: Signature, declared: str, payload: bytes) -> dict[st
             checked("the body", partial(check_fields, payload, signature.schema(), fields))
         return values
     if is_single:
-        names = [*arguments]  # the name of a single argument isn't in it
+        names = [*arguments]  # the payload doesn't contain a single argument's name
     found: Mapping[str, bytes] = {}
     if was_plain:
         found = {names[0]: msgspec.json.encode(payload)}
@@ -137,6 +137,7 @@ def _unreadable(
     return UnreadableInput(
         pause_s,
         f"{handler.service_name}/{handler.name} ({place}) can't read an input that earlier code "
-        f"has accepted: {failure}. The invocation waits for code that can: keep former arguments "
-        "and types until such calls have ended, and give new arguments and fields a default",
+        f"accepted: {failure}. The invocation will be retried until you deploy compatible code. "
+        "Keep the old arguments and types until such calls have completed, and give new "
+        "arguments and fields a default",
     )

@@ -22,19 +22,20 @@ LabelValues = Mapping[str, str | int | UUID | None]
 
 
 def label(labels: LabelValues | None = None, /, **named: str | int | UUID | None) -> None:
-    """Sets labels of the running invocation. Calls that it makes from now on inherit them.
+    """Sets labels on the current invocation, so that you can search for it later.
 
         label(stage="approval")
 
-    This records nothing in the journal, so you can add it to a handler with running invocations.
+    Calls that the invocation makes afterwards inherit the labels. Nothing is recorded in the
+    journal, so you can safely add this to a handler that has in-flight invocations.
 
     Args:
-        labels: Labels whose names aren't Python identifiers.
-        named: Labels by name. None removes a label.
+        labels: An optional mapping, for labels whose names aren't Python identifiers.
+        named: Labels as keyword arguments. A value of None removes the label.
 
     Raises:
-        ValueError: A name is invalid, or a value is too long.
-        OutsideHandler: It was called in a step, or outside of a handler.
+        ValueError: A name is invalid or a value is too long.
+        OutsideHandler: It was called in a step or outside a handler.
     """
     invocation, changes = current(), to_labels({**(labels or {}), **named})
     journal = invocation.journal

@@ -1,4 +1,4 @@
-"""State with a key for each entry: for many or large values, of which an invocation needs few."""
+"""Mappings: state whose entries are stored and loaded individually."""
 
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
@@ -23,7 +23,11 @@ T = TypeVar("T")
 
 
 class Entries(Generic[T]):
-    """The entries of one mapping during an invocation."""
+    """The entries of a ``mapping`` field, as a handler sees them through ``self``.
+
+    Set an entry with ``self.parts[key] = value``, and remove it with ``del self.parts[key]``.
+    Changes made in place to a value aren't stored until you assign it again.
+    """
 
     def __init__(
         self, invocation: Invocation, prefix: str, codec: Codec, is_writable: bool
@@ -34,7 +38,11 @@ class Entries(Generic[T]):
         self._is_writable = is_writable
 
     async def get(self, key: str) -> T | None:
-        """Returns the value of a key, or None."""
+        """Fetches an entry from the server, and returns None if it doesn't exist.
+
+        Args:
+            key: The key of the entry.
+        """
         journal = self._invocation.journal
         self._invocation.check_open()
         completion = journal.next_completion()
@@ -48,7 +56,7 @@ class Entries(Generic[T]):
         return found
 
     async def keys(self) -> list[str]:
-        """Returns all keys, in their order."""
+        """Returns the keys of all entries."""
         journal = self._invocation.journal
         self._invocation.check_open()
         completion = journal.next_completion()
@@ -68,7 +76,7 @@ class Entries(Generic[T]):
         self._invocation.journal.add(commands.clear_state(self._prefix + key))
 
     def clear(self) -> None:
-        """Removes all state of the object, also that outside of this mapping."""
+        """Removes all of the object's state, including fields outside this mapping."""
         self._check_writable()
         self._invocation.journal.add(commands.clear_all())
 
@@ -76,11 +84,11 @@ class Entries(Generic[T]):
         self._invocation.check_open()
         if not self._is_writable:
             advice = advise_on_writing(self._invocation)
-            raise TypeError(f"a shared handler may only read: {advice}")
+            raise TypeError(f"a shared handler can't modify state: {advice}")
 
 
 class MappingField(Generic[T]):
-    """A mapping in the body of an ``Object``."""
+    """The descriptor for a mapping declared in an ``Object``."""
 
     def __init__(self, kind: type[T], prefix: str | None) -> None:
         self._codec = codec_for(kind, Use.STATE)
@@ -102,15 +110,24 @@ class MappingField(Generic[T]):
 
 
 def mapping(kind: type[T], *, prefix: str | None = None) -> MappingField[T]:
-    """Declares state with a key for each entry.
+    """Declares a state field whose entries are stored individually.
 
-    ``prefix``: begins the names under which the server keeps the entries; by default the name of
-    the field and a slash.
+    Use it instead of a ``dict`` in ``state`` when there are many or large values, and each
+    invocation needs only a few of them:
 
-        parts = mapping(Part)
+        class Warehouse(Object):
+            parts = mapping(int)
 
-        part = await self.parts.get("wheel")
-        self.parts["wheel"] = part
+            @handler
+            async def add(self, part: str) -> None:
+                self.parts[part] = (await self.parts.get(part) or 0) + 1
+
+    In a handler, the field has the methods of ``Entries``.
+
+    Args:
+        kind: The type of the values. Keys are always strings.
+        prefix: The prefix of the state keys under which the entries are stored. Defaults to the
+            field's name followed by a slash.
     """
     return MappingField(kind, prefix)
 

@@ -1,4 +1,4 @@
-"""Names what objects would lose silently: attributes that aren't state, names that clash."""
+"""Reports mistakes that would silently lose an object's data: stray attributes and name clashes."""
 
 import warnings
 from collections.abc import Iterable, Mapping
@@ -18,13 +18,13 @@ _RESERVED = ("key", "handlers", "state_fields")
 
 
 def check_settable(instance: "Object", name: str) -> None:
-    """Checks that an attribute which a program sets is state, or begins with an underscore.
+    """Warns about setting an attribute that is neither state nor private.
 
-    Others last until the handler ends. Some programs keep values of one call in them, so they only
-    give a warning.
+    Such attributes are lost when the handler ends. This is only a warning because some programs use
+    them for temporary values.
 
     Raises:
-        AttributeError: it is a mapping or promise, which has methods of its own for that.
+        AttributeError: The attribute is a mapping or promise, which can't be assigned.
     """
     kind = type(instance)
     if name.startswith("_") or isinstance(getattr(kind, name, None), StateField):
@@ -33,11 +33,11 @@ def check_settable(instance: "Object", name: str) -> None:
         return  # a test replaces the handler of a reference
     member = getattr_static(kind, name, None)
     if isinstance(member, MappingField):
-        cure = f"Write `self.{name}[key] = value`: it is a mapping"
+        cure = f"It is a mapping, so use `self.{name}[key] = value`"
     elif isinstance(member, PromiseField):
-        cure = f"Write `self.{name}.resolve(value)`: it is a promise"
+        cure = f"It is a promise, so use `self.{name}.resolve(value)`"
     else:
-        if not hasattr(type(member), "__set__"):  # a property has it
+        if not hasattr(type(member), "__set__"):  # properties define __set__
             text = _describe(kind, name, _find_cure(kind, name))
             warnings.warn(text, RuntimeWarning, stacklevel=3)
         return
@@ -51,23 +51,23 @@ def _describe(kind: type[Any], name: str, cure: str) -> str:
 
 def _find_cure(kind: type[Any], name: str) -> str:
     if name == "key":
-        return "An object keeps its key"
+        return "An object's key can't be changed"
     if close := get_close_matches(name, kind.state_fields, n=1):
         return f"Did you mean {close[0]}?"
     return (
-        f"Declare `{name} = state(...)` in the class. If only this call needs the value, begin its "
-        "name with an underscore"
+        f"Declare `{name} = state(...)` in the class, or start the name with an underscore if the "
+        "value is temporary"
     )
 
 
 def check_members(kind: type[Any], members: Mapping[str, object], handlers: Iterable[str]) -> None:
-    """Checks what an object's class declares.
+    """Validates the members of an object's class.
 
-    Names that are used twice give a warning. So does an empty list, which was most likely meant as
-    state: it may be a cache.
+    Duplicate names cause a warning. So does an empty collection, which was probably meant as state
+    but may be a cache.
 
     Raises:
-        TypeError: a name is taken.
+        TypeError: A state field uses a reserved name.
     """
     owner = kind.__name__
     for name, each in vars(kind).items():
@@ -75,23 +75,25 @@ def check_members(kind: type[Any], members: Mapping[str, object], handlers: Iter
         if is_own and isinstance(each, list | dict | set) and not each:
             what = type(each).__name__
             text = (
-                f"{owner}.{name} is one {what} for all objects, and lost when the process ends. "
-                f"Write `{name} = state(factory={what})`"
+                f"{owner}.{name} is a single {what} that all objects share, and is lost when the "
+                f"process exits. Use `{name} = state(factory={what})`"
             )
             warnings.warn(text, RuntimeWarning, stacklevel=3)
     fields = {name: each for name, each in members.items() if isinstance(each, StateField)}
     for name in _RESERVED:
         if name in fields:
-            raise TypeError(f"{owner}.{name} can't be state: every object has a {name}. Rename it")
-    _warn_of_twins(f"{owner}: two fields are kept as", [each.name for each in fields.values()])
+            raise TypeError(
+                f"{owner}.{name} can't be state, because the name is reserved. Rename it"
+            )
+    _warn_of_twins(f"{owner}: two fields are stored as", [each.name for each in fields.values()])
     _warn_of_twins(f"{owner}: two handlers are named", handlers)
 
 
 def _warn_of_twins(what: str, names: Iterable[str]) -> None:
-    """Gives a warning for each name that occurs again; ``what`` begins it."""
+    """Warns about each duplicate name, with a message that starts with ``what``."""
     known = set[str]()
     for name in names:
         if name in known:
-            text = f"{what} {name}, so one is lost. Give one another name"
+            text = f"{what} {name}, so one overwrites the other. Rename one of them"
             warnings.warn(text, RuntimeWarning, stacklevel=4)
         known.add(name)

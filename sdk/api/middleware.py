@@ -25,20 +25,20 @@ around_steps: list[Middleware] = []
 
 
 class Attempt:
-    """One attempt of a handler or a step, as middleware sees it.
+    """An attempt of a handler or step, as passed to middleware.
 
     Attributes:
-        invocation_id: The id of the invocation.
+        invocation_id: The ID of the invocation.
         service: The name of the service, object or workflow.
         handler: The name of the handler.
-        key: The key of the object or workflow, or an empty string.
-        step: The name of the step, or an empty string around a handler.
+        key: The key of the object or workflow, or an empty string in a service.
+        step: The name of the step, or an empty string in handler middleware.
         headers: The headers of the call that started the invocation.
-        is_replay: Whether the handler starts by replaying what earlier attempts have recorded.
-        outcome: None before the ``yield``. After it, ``"succeeded"``, ``"failed"``,
-            ``"cancelled"``, ``"suspended"``, ``"continued"`` after ``continue_as_new``, or
-            ``"checked"`` if the journal was only checked.
-        is_final: Whether this attempt of the handler has completed the invocation.
+        is_replay: Whether the handler starts by replaying work that earlier attempts recorded.
+        outcome: None before the ``yield``. Afterwards it is ``"succeeded"``, ``"failed"``,
+            ``"cancelled"``, ``"suspended"``, ``"continued"`` (after ``continue_as_new``) or
+            ``"checked"`` (if the journal was only checked for compatibility).
+        is_final: Whether this attempt of the handler completed the invocation.
     """
 
     outcome: Outcome | None = None
@@ -55,7 +55,9 @@ class Attempt:
 
 
 def handler_middleware(function: M) -> M:
-    """Runs a generator around every attempt of every handler in this process.
+    """Decorator that runs a generator around every attempt of every handler in this process.
+
+    Use it for metrics, error reporting or authorization:
 
         @handler_middleware
         def count(attempt: Attempt) -> Iterator[None]:
@@ -65,23 +67,25 @@ def handler_middleware(function: M) -> M:
                 if attempt.is_final:
                     completed.labels(attempt.service, attempt.outcome).inc()
 
-    It runs outside the journal, so it may read the clock and do I/O, but can't call steps or
-    handlers. The handler's exception is raised at the ``yield``. A suspension raises nothing.
+    Middleware isn't recorded in the journal, so it may read the clock and perform I/O, but it can't
+    call steps or handlers. If the handler raises an exception, it is raised at the ``yield``. A
+    suspension doesn't raise anything.
 
     Args:
-        function: A generator function that takes an ``Attempt`` and yields once.
+        function: A synchronous generator function that takes an ``Attempt`` and yields once.
     """
     _declare(function, around_handlers)
     return function
 
 
 def step_middleware(function: M) -> M:
-    """Runs a generator around every attempt of every step, in the step's own thread or task.
+    """Decorator that runs a generator around every attempt of every step in this process.
 
-    Replays don't run it. With ``process=True``, it runs in the worker, around the step's process.
+    It runs in the step's own thread or task, and is skipped when a step's result is replayed. For a
+    step with ``process=True``, it runs in the worker rather than in the step's process.
 
     Args:
-        function: A generator function that takes an ``Attempt`` and yields once.
+        function: A synchronous generator function that takes an ``Attempt`` and yields once.
     """
     _declare(function, around_steps)
     return function

@@ -1,4 +1,4 @@
-"""Concurrency and rate limits that code declares."""
+"""Concurrency and rate limits that are declared in code."""
 
 import re
 from collections.abc import Sequence
@@ -12,7 +12,7 @@ _PART = re.compile(r"(?:\{[^{}]*\}|[^/])+")  # slashes in braces belong to a JSO
 
 
 class Pool(msgspec.Struct, frozen=True):
-    """A shared pool with default limits, which an operator can override.
+    """A concurrency or rate limit that applies across the cluster to the handlers that share it.
 
         embed = Pool("embed", concurrency=8, rate="100/s")
         per_tenant = Pool("embed/{input:/tenant}", concurrency=2)
@@ -20,13 +20,18 @@ class Pool(msgspec.Struct, frozen=True):
         @search.handler(pools=[embed, per_tenant])
         async def index(tenant: str, text: str) -> None: ...
 
+    The limits that you declare are defaults, which an operator can override.
+
     Args:
-        name: Up to three parts, separated by slashes. If a part is a template, each of its values
-            has separate limits. The leading ``@`` is optional.
-        concurrency: Maximum number of invocations that run at the same time, in the whole cluster.
-        rate: Maximum rate at which invocations start, such as ``"100/s"`` or ``"300/1m"``.
-        burst: How many of those starts may happen at the same moment.
-        queue: Maximum number of waiting invocations. Further calls of clients get status 429.
+        name: Up to three parts separated by slashes, with an optional leading ``@``. If a part is a
+            template, each of its values is limited separately.
+        concurrency: The maximum number of concurrent invocations. Unlimited by default.
+        rate: The maximum rate at which invocations start, such as ``"100/s"`` or ``"300/1m"``.
+            Unlimited by default.
+        burst: How many invocations may start at the same moment under ``rate``. By default, starts
+            are evenly spaced.
+        queue: The maximum number of waiting invocations. Beyond that, calls from clients are
+            rejected with status 429. Unlimited by default.
     """
 
     name: str
@@ -37,7 +42,7 @@ class Pool(msgspec.Struct, frozen=True):
 
     @property
     def pattern(self) -> str:
-        """The pattern of its rule, such as ``@embed/*``."""
+        """The pattern that identifies this pool's limit rule, such as ``@embed/*``."""
         return "/".join("*" if "{" in part else part for part in _parts(self))
 
 

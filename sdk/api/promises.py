@@ -1,4 +1,4 @@
-"""Promises of workflows: values that one handler waits for and another one sets."""
+"""Workflow promises: values that one handler sets and other handlers wait for."""
 
 import asyncio
 import warnings
@@ -24,7 +24,7 @@ _NOTHING = codec_for(None)
 
 
 class Promise(Generic[T]):
-    """A promise of one workflow. Await it for its value."""
+    """A ``promise`` field, as a handler sees it through ``self``. Await it to get its value."""
 
     def __init__(self, name: str, codec: Codec) -> None:
         self._name = name
@@ -34,37 +34,46 @@ class Promise(Generic[T]):
         return self._ask(commands.get_promise, self._codec).__await__()
 
     def peek(self) -> "DurableFuture[T | None]":
-        """Returns a future for the value, or None if there is none yet."""
+        """Returns a future for the current value, which is None if the promise is unresolved."""
         found = self._ask(commands.peek_promise, self._codec)
         watch_value(found, f"promise {self._name}")
         return found
 
     def __bool__(self) -> bool:
-        """Warns that the promise itself is no value, and thus always true."""
+        """Warns about a missing ``await``, because the promise object itself is always true."""
         warnings.warn(
-            f"{find_user_code()} looks at promise {self._name} without `await`, so it is always "
-            f"true. Write `await self.{self._name}`, or `await self.{self._name}.peek()`",
+            f"{find_user_code()} tests promise {self._name} without `await`, so the condition is "
+            f"always true. Use `await self.{self._name}` or `await self.{self._name}.peek()`",
             RuntimeWarning,
             stacklevel=2,
         )
         return True
 
     def resolve(self, value: T) -> "DurableFuture[None]":
-        """Sets the value. Await this: it fails if the promise had one.
+        """Sets the value of the promise, and wakes up every handler that is waiting for it.
 
-        Without ``await`` the handler fails at its end.
+        A promise can only be completed once. If it already was, awaiting the returned future raises
+        ``TerminalError``. If you don't await the future, the error is raised when the handler
+        returns.
+
+        Args:
+            value: The value of the promise.
 
         Raises:
-            TypeError: the promise declares another type.
+            TypeError: The value doesn't match the declared type.
         """
         try:
             content = self._codec.encode(value)
         except (TypeError, ValueError) as error:
-            raise TypeError(f"promise {self._name} can't have this value: {error}") from error
+            raise TypeError(f"invalid value for promise {self._name}: {error}") from error
         return self._complete(current().payloads.encode(content))
 
     def reject(self, error: str | TerminalError) -> "DurableFuture[None]":
-        """Makes the promise raise an error where it is awaited."""
+        """Completes the promise with an error, which is raised wherever it is awaited.
+
+        Args:
+            error: A ``TerminalError``, or the message for one.
+        """
         failed = error if isinstance(error, TerminalError) else TerminalError(error)
         return self._complete(current().payloads.encode_error(failed))
 
@@ -82,15 +91,15 @@ class Promise(Generic[T]):
 
 
 async def check_completed(completed: list[DurableFuture[None]]) -> None:
-    """Waits until promises have their values, at the end of a handler.
+    """Waits for a handler's ``resolve`` and ``reject`` calls to finish before the handler ends.
 
     Raises:
-        TerminalError: one had a value before, and the handler hasn't noticed.
+        TerminalError: A promise was already completed, and the handler didn't await the error.
     """
     for future in completed:
         if not future.done():
             await asyncio.wait([future])
-        if future._log_traceback:  # nothing has asked for the exception
+        if future._log_traceback:  # the exception was never retrieved
             future.result()
 
 
@@ -99,7 +108,7 @@ def _complete(result: Any, completion: int, name: str) -> commands.Command:
 
 
 class PromiseField(Generic[T]):
-    """A promise in the body of a ``Workflow``."""
+    """The descriptor for a promise declared in a ``Workflow``."""
 
     name = ""
 
@@ -118,17 +127,27 @@ class PromiseField(Generic[T]):
             return self
         if instance._states is None:
             raise OutsideHandler(
-                f"{owner.__name__}.{self.name} belongs to another workflow: add a handler that "
-                "resolves it, and call that"
+                f"{owner.__name__}.{self.name} belongs to another workflow and can't be accessed "
+                "directly. Add a handler that resolves it, and call that handler"
             )
         if owner.service_kind != "WORKFLOW":
             raise TypeError(
                 f"{find_user_code()} uses {owner.__name__}.{self.name}, but only workflows have "
-                "promises: derive from Workflow, or wait for an awakeable"
+                "promises. Subclass Workflow, or use an awakeable"
             )
         return Promise(self.name, self._codec)
 
 
 def promise(kind: type[T]) -> PromiseField[T]:
-    """Declares a promise of a workflow, for a value of this type."""
+    """Declares a durable promise in a ``Workflow``: a value that is set once and can be awaited.
+
+        class Signup(Workflow):
+            approved = promise(bool)
+
+    Typically, ``run`` waits with ``await self.approved`` until another handler calls ``await
+    self.approved.resolve(True)``. In a handler, the field has the methods of ``Promise``.
+
+    Args:
+        kind: The type of the value.
+    """
     return PromiseField(kind)

@@ -1,4 +1,4 @@
-"""Context variables that travel with calls, in one header each."""
+"""Propagates context variables across calls, using one header per variable."""
 
 import re
 from collections.abc import Mapping
@@ -16,17 +16,20 @@ propagated: dict[ContextVar[Any], str] = {}
 
 
 def propagate(variable: ContextVar[T]) -> ContextVar[T]:
-    """Makes a context variable travel from clients through calls, into handlers and their steps.
+    """Propagates a context variable from clients to handlers, their steps and their calls.
 
         tenant = propagate(ContextVar("tenant", default=""))
 
-    Call it at the top level of a module that both clients and workers import. Values are strings.
-    They are sent in the header ``x-perdure-context-<name>``, which a codec doesn't encrypt, and
-    which any caller can set.
+    Call it at the top level of a module that both clients and workers import. Values must be
+    strings. They are sent in the ``x-perdure-context-<name>`` header, so note that a codec doesn't
+    encrypt them and that any caller can set them.
 
     Args:
-        variable: The variable, which is also returned. Its name must be unique, and may have up to
-            64 letters, digits, dots, hyphens and underscores.
+        variable: The context variable. Its name must be unique, and is limited to 64 letters,
+            digits, dots, hyphens and underscores.
+
+    Returns:
+        The same variable.
     """
     if not isinstance(variable, ContextVar):
         raise TypeError(f'propagate takes a variable like ContextVar("tenant"), not {variable!r}')

@@ -1,14 +1,4 @@
-"""Shared resources: database engines, HTTP clients. Each is opened once in a process.
-
-@resource
-async def http() -> AsyncIterator[httpx.AsyncClient]:
-    async with httpx.AsyncClient() as client:
-        yield client
-
-@step
-async def charge(card: str, cents: int) -> str:
-    client = await http()
-"""
+"""Resources that the steps of a process share, such as database engines and HTTP clients."""
 
 import asyncio
 import atexit
@@ -31,21 +21,21 @@ _CLOSE_S = 10.0
 
 
 class Resource(Generic[T]):
-    """A value that an ``async`` generator yields, for all steps of a process: ``await http()``.
+    """A resource declared with an async generator. Steps get its value with ``await http()``.
 
-    Clients belong to the event loop in which they are opened. So each loop has its own, and a
-    process with handlers has one loop.
+    Async clients are tied to the event loop that opened them, so each loop gets its own value. A
+    worker normally has only one loop.
     """
 
     def __init__(self, function: Callable[[], AsyncIterator[T]]) -> None:
-        self.stand_in: Callable[[], T] | None = None  # of a test
+        self.stand_in: Callable[[], T] | None = None  # set by a test's stub
         self._open = asynccontextmanager(function)
-        self._context = copy_context()  # of the program, and not of the step that is first
+        self._context = copy_context()  # the program's, not the first calling step's
         self._values: dict[asyncio.AbstractEventLoop, asyncio.Future[T]] = {}
         update_wrapper(self, function)
 
     def __call__(self) -> Coroutine[Any, Any, T]:
-        """Returns the value, which the first call opens."""
+        """Returns the value, opening the resource on first use."""
         _check_caller(self)
         return self._get()
 
@@ -64,7 +54,7 @@ class Resource(Generic[T]):
     async def _keep(self, loop: asyncio.AbstractEventLoop, value: "asyncio.Future[T]") -> None:
         """Opens the resource, and closes it when this task is cancelled.
 
-        One task does both, as libraries with task groups require it.
+        Libraries that use task groups require both to happen in the same task.
         """
         try:
             async with self._open() as opened:
@@ -75,7 +65,7 @@ class Resource(Generic[T]):
             raise
         except BaseException as error:  # bulkhead: the steps that wait for the resource get it
             if value.done():
-                _log.exception("%s failed when it was closed", _describe(self))
+                _log.exception("failed to close %s", _describe(self))
             else:
                 value.set_exception(error)
         finally:
@@ -85,17 +75,17 @@ class Resource(Generic[T]):
 
 
 class SyncResource(Generic[T]):
-    """A value that a generator yields, for all steps of a process: ``engine()``."""
+    """A resource declared with a synchronous generator. Steps get its value with ``engine()``."""
 
     def __init__(self, function: Callable[[], Iterator[T]]) -> None:
-        self.stand_in: Callable[[], T] | None = None  # of a test
+        self.stand_in: Callable[[], T] | None = None  # set by a test's stub
         self._open = contextmanager(function)
         self._owner: _Process | None = None
         self._value: T
         update_wrapper(self, function)
 
     def __call__(self) -> T:
-        """Returns the value, which the first call opens."""
+        """Returns the value, opening the resource on first use."""
         _check_caller(self)
         if self.stand_in is not None:
             return self.stand_in()
@@ -108,7 +98,7 @@ class SyncResource(Generic[T]):
 
 
 class _Process:
-    """The resources that are open in this process. A fork has none, as it can't share them."""
+    """The resources that are open in this process. A forked child starts with none."""
 
     def __init__(self) -> None:
         self.lock = threading.RLock()  # a resource may use another one
@@ -122,12 +112,12 @@ class _Process:
         return self._opened.enter_context(context)
 
     def _end(self) -> None:
-        if self is _process:  # and not a child that inherits this
+        if self is _process:  # not in a forked child
             self._opened.close()
 
 
 _process = _Process()
-_parents = list[_Process]()  # or the collector would close what they have opened
+_parents = list[_Process]()  # prevents garbage collection from closing their resources
 _keeping = list[asyncio.Task[None]]()  # in the order in which their resources were opened
 
 
@@ -142,9 +132,9 @@ if hasattr(os, "register_at_fork"):  # a client on Windows imports the program t
 
 
 async def close_resources() -> None:
-    """Closes the resources of the event loop that runs, the last one first.
+    """Closes the running event loop's resources in reverse order of opening.
 
-    ``asyncio.run`` does it, too, but ends the tasks of libraries at the same time.
+    ``asyncio.run`` would also close them, but it cancels their libraries' tasks at the same time.
     """
     loop = asyncio.get_running_loop()
     if tasks := [task for task in _keeping if task.get_loop() is loop]:
@@ -154,10 +144,10 @@ async def close_resources() -> None:
 
 
 async def _wait_for_end(loop: asyncio.AbstractEventLoop) -> None:
-    """Waits until the task is cancelled, and later resources are closed, which may use this one."""
+    """Waits for cancellation, then for the closing of later resources that may use this one."""
     task = asyncio.current_task()
     assert task is not None
-    _keeping.remove(task)  # those that it has used itself were opened before
+    _keeping.remove(task)  # the resources that this one uses were opened before it
     _keeping.append(task)
     try:
         await loop.create_future()
@@ -168,12 +158,12 @@ async def _wait_for_end(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def _check_caller(found: Resource[Any] | SyncResource[Any]) -> None:
-    """Refuses to open connections in a handler, outside of its steps."""
+    """Rejects the use of a resource in a handler, outside its steps."""
     loop = asyncio._get_running_loop()
     if isinstance(loop, DurableLoop):
         loop.refuse(
-            f"{loop.find_caller()} uses {_describe(found)}: a handler has no connections, because "
-            "a replay would use them again. Put this into a function with @step"
+            f"{loop.find_caller()} uses {_describe(found)} in a handler, where a replay would "
+            "repeat its side effects. Move this code into a function decorated with @step"
         )
 
 
@@ -186,24 +176,35 @@ def resource(function: Callable[[], AsyncIterator[T]], /) -> Resource[T]: ...
 @overload
 def resource(function: Callable[[], Iterator[T]], /) -> SyncResource[T]: ...
 def resource(function: Any, /) -> Any:
-    """Makes a generator a resource that all steps of a process share, such as an HTTP client.
+    """Decorator that turns a generator into a resource shared by all steps in the process.
 
-    It is opened when it is first used, and closed when the process ends.
+    Use it for connection pools and HTTP clients. The resource is opened on first use and closed
+    when the process exits:
 
         @resource
         async def http() -> AsyncIterator[httpx.AsyncClient]:
             async with httpx.AsyncClient() as client:
                 yield client
 
-    Steps write ``client = await http()``. A resource that is declared without ``async`` is called
-    without ``await``. So plain functions can use it, too.
+        @step
+        async def download(url: str) -> str:
+            client = await http()
+            return (await client.get(url)).text
+
+    If the generator is synchronous, call the resource without ``await``, which also works in
+    synchronous steps. Handlers can't use resources directly.
+
+    Args:
+        function: A generator function without parameters that yields the value once.
     """
     is_async = inspect.isasyncgenfunction(function)
     if not is_async and not inspect.isgeneratorfunction(function):
         raise TypeError(
-            f"{describe_function(function)} is no generator: `yield` what steps get, and close it "
-            "in the lines after that"
+            f"{describe_function(function)} is not a generator. A resource must `yield` its value, "
+            "and clean up after the `yield`"
         )
     if has_parameters(function):
-        raise TypeError(f"{describe_function(function)} takes arguments: a resource has none")
+        raise TypeError(
+            f"{describe_function(function)} has parameters, but a resource can't take arguments"
+        )
     return Resource(function) if is_async else SyncResource(function)

@@ -1,4 +1,4 @@
-"""Compensation: undoes what a handler has done if it ends with a failure or is cancelled."""
+"""Sagas, which compensate for completed work when a handler fails or is cancelled."""
 
 import asyncio
 import inspect
@@ -16,16 +16,18 @@ P = ParamSpec("P")
 
 
 class Saga:
-    """Runs what was registered with ``undo``, the last first, if the block fails for good.
+    """A context manager that runs compensations in reverse order if its block fails permanently.
 
         async with Saga() as saga:
-            saga.undo(cancel_flight, trip)  # first: the booking may work without an answer
+            saga.undo(cancel_flight, trip)
             await book_flight(trip)
+            saga.undo(cancel_hotel, trip)
             await book_hotel(trip)
 
-    For good means a cancellation, or an error that ends the handler if it doesn't catch it, such as
-    a ``TerminalError``. After other errors the handler is tried again, and goes on. If it is
-    cancelled instead, the block undoes all, too.
+    Compensations run when the block is cancelled or raises a terminal error, such as
+    ``TerminalError`` or ``StepFailed``, and the error is then re-raised. A retryable error doesn't
+    trigger them, because the handler will resume where it left off, unless it is cancelled in the
+    meantime.
     """
 
     def __init__(self) -> None:
@@ -35,7 +37,16 @@ class Saga:
         )
 
     def undo(self, function: Callable[P, Any], *args: P.args, **kwargs: P.kwargs) -> None:
-        """Registers a step or handler that undoes what comes next, if that was done at all."""
+        """Registers a compensation for the action that follows.
+
+        Register it before the action, because an action can take effect even though it appears to
+        fail. For the same reason, the compensation must be harmless if the action never happened.
+
+        Args:
+            function: The step or handler that reverses the action.
+            args: Its positional arguments.
+            kwargs: Its keyword arguments.
+        """
         self._undo.append(partial(function, *args, **kwargs))
 
     async def __aenter__(self) -> Self:
@@ -53,7 +64,7 @@ class Saga:
                 await result
 
     def take(self, error: BaseException | None) -> Iterator[Callable[[], Any]]:
-        """Yields what has to be undone after an error, the last first."""
+        """Yields the compensations to run after an error, in reverse order."""
         if error is None or not self._undo or find_continuation(error):
             return
         is_final = _is_final(error)
@@ -77,13 +88,14 @@ def _is_final(error: BaseException) -> bool:
     handler = running_invocation().handler
     if handler is None or find_result(error, handler.final, is_replayed=True) is None:
         return False
-    # Earlier versions undid nothing here. If the handler has gone on since, its journal shows it.
+    # Earlier releases didn't compensate here. The journal shows whether the handler has already
+    # continued past this point.
     return current().record_if_new("saga", lambda: b"true") is not None
 
 
 def _is_cancelled() -> bool:
-    """Returns whether the handler was cancelled after it had failed like this, and tries again.
+    """Returns whether a cancellation arrived while the handler was retrying this error.
 
-    It would never get to where it hears that.
+    The handler fails before its next ``await``, so it would otherwise never see the cancellation.
     """
     return is_in_handler() and current().journal.take_cancel()

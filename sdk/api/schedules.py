@@ -1,4 +1,4 @@
-"""When the server calls a handler by itself."""
+"""Schedules on which the server calls a handler."""
 
 from collections.abc import Callable
 from datetime import datetime, timedelta
@@ -22,16 +22,41 @@ Overlap = Literal["skip", "queue-one", "queue-all", "cancel", "kill", "allow"]
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """When the server calls a handler, with what, and what happens if a run takes too long:
+    """A schedule on which the server calls a handler.
 
         nightly = Schedule(cron="0 2 * * *", zone="Europe/Berlin", overlap="queue-one")
 
         @reports.handler(schedule=nightly)
         async def run() -> None: ...
 
-    ``cron``, ``every`` and ``at`` say when; several mean any of them. ``input``: the argument of
-    the handler. ``key``: that of its object. ``{planned-at}`` in it is the time of the run. The
-    other fields are those of every schedule, as the documentation of the server explains them.
+    Set at least one of ``cron``, ``every`` and ``at``. If you set several, the handler runs
+    whenever any of them matches.
+
+    Args:
+        cron: A cron expression, or a list of them.
+        every: An interval, as a duration or a string such as ``"15m"`` or ``"P1M"``.
+        at: A specific time, or a list of them.
+        zone: The time zone for ``cron``, for dates, and for times without an offset. Defaults to
+            UTC.
+        key: The key of the object or workflow to call, in which ``{planned-at}`` is replaced with
+            the scheduled time. Services don't need one.
+        input: The handler's argument, or a dictionary of its arguments if there are several. By
+            default, the handler is called without arguments.
+        scope: The scope of the calls, for concurrency and rate limits. Unscoped by default.
+        limit_key: A key within the scope that limits can match. There is none by default.
+        start: The earliest time to run, from which ``every`` is also counted. Defaults to 1970.
+        until: The latest time to run. By default, the schedule never ends.
+        omitted: Dates (``"2026-12-25"``), date ranges (``"2026-12-24/2027-01-01"``) or cron
+            expressions to skip. Empty by default.
+        jitter: The maximum random delay added to each run. Defaults to zero.
+        overlap: What to do if the previous run hasn't finished. ``"skip"``, the default, drops the
+            new run. ``"queue-one"`` and ``"queue-all"`` queue it, ``"cancel"`` and ``"kill"`` stop
+            the previous run first, and ``"allow"`` runs both.
+        catch_up: How old a missed run may be and still be made up. Defaults to one day.
+        catch_up_most: The maximum number of missed runs to make up, counting from the most recent.
+            Defaults to 1.
+        pause_on_failure: Pauses the schedule after this many consecutive failures. Defaults to 0,
+            which never pauses it.
     """
 
     cron: str | list[str] = ""
@@ -59,10 +84,10 @@ class _Given(msgspec.Struct):
 def check_schedule(
     schedule: Schedule | Duration | str, signature: Signature, function: Callable[..., Any]
 ) -> None:
-    """Checks that a handler takes the input that its schedule gives.
+    """Checks that a handler accepts the input that its schedule provides.
 
     Raises:
-        TypeError: it needs another one, so no run could work.
+        TypeError: The input doesn't match, so every run would fail.
     """
     if problem := _find_problem(schedule, signature):
         raise TypeError(f"{function.__qualname__} ({describe_function(function)}): {problem}")
@@ -72,22 +97,21 @@ def _find_problem(schedule: Schedule | Duration | str, signature: Signature) -> 
     try:
         text = schedule_text(schedule)
     except TypeError as error:
-        return f"the schedule can't be encoded: {error}"
+        return f"the schedule can't be serialized: {error}"
     given = b""
     if text.lstrip().startswith("{"):
         try:
             given = bytes(msgspec.json.decode(text, type=_Given).input)
         except msgspec.MsgspecError as error:
-            return f"the schedule can't be read: {error}"
+            return f"the schedule is not valid JSON: {error}"
     try:
         found = signature.decode(given)
     except TerminalError as failure:
         if given:
-            return f"the `input` of the schedule doesn't fit: {failure}"
+            return f"the schedule's `input` doesn't match the handler's arguments: {failure}"
         return (
-            f"the schedule gives no input, but the handler needs {', '.join(signature.required)}: "
-            'write `schedule=Schedule(cron="0 2 * * *", zone="Europe/Berlin", input=...)`, or a '
-            "default"
+            f"the schedule has no input, but the handler requires {', '.join(signature.required)}. "
+            "Pass `schedule=Schedule(..., input=...)`, or give the arguments default values"
         )
     if given and isinstance(schedule, Schedule):
         was: Any = schedule.input
@@ -96,12 +120,12 @@ def _find_problem(schedule: Schedule | Duration | str, signature: Signature) -> 
             was, now = {name: was[name] for name in found}, found
         for lost in find_differences(was, now):  # such as ``bytes``, which JSON lacks
             if not (lost.is_declared or lost.is_sequence or lost.is_json_form):
-                return f"the `input` of the schedule can't be kept: {lost}"
+                return f"the schedule's `input` doesn't survive serialization: {lost}"
     return ""
 
 
 def schedule_text(schedule: Schedule | Duration | str) -> str:
-    """Returns a schedule as a handler's metadata has it."""
+    """Serializes a schedule for a handler's metadata."""
     if isinstance(schedule, str):
         return schedule
     if not isinstance(schedule, Schedule):

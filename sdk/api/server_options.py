@@ -1,4 +1,4 @@
-"""Options that only perdure 0.6.0 and later applies: their headers, and warnings if it doesn't."""
+"""Options that require perdure 0.6.0: their headers, and warnings when a server is older."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -27,7 +27,7 @@ def add_option_headers(
     deadline: Duration | datetime | None,
     unique: Unique | str | None,
 ) -> dict[str, str]:
-    """Returns the headers of a call, with those for its options.
+    """Returns a call's headers with the headers for its options added.
 
     Raises:
         TypeError, ValueError: An option is invalid.

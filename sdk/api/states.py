@@ -1,4 +1,4 @@
-"""State of objects and workflows: fields of the class, recorded with the invocation."""
+"""The state of objects and workflows, whose reads and writes are recorded in the journal."""
 
 from collections.abc import Callable, Iterable
 from math import inf
@@ -37,10 +37,10 @@ T = TypeVar("T")
 
 
 class StateField(Generic[T]):
-    """A value that an object keeps between invocations."""
+    """The descriptor for a value that an object stores between invocations."""
 
     owner = ""
-    warned_at = -inf  # about its size
+    warned_at = -inf  # when its size was last warned about
 
     def __init__(self, make_default: Callable[[], T], hint: Any, name: str | None) -> None:
         self.name = name or ""
@@ -83,7 +83,12 @@ class StateField(Generic[T]):
 
 
 State = StateField
-"""The type of a state field, for an annotation: ``owner: State[str | None] = state(None)``."""
+"""The type of a state field, for use when the default value doesn't determine the type.
+
+    owner: State[str | None] = state(None)
+
+The field is serialized as the type in brackets.
+"""
 
 
 @overload
@@ -93,24 +98,37 @@ def state(*, factory: Callable[[], T], name: str | None = None) -> StateField[T]
 def state(
     default: Any = None, /, *, factory: Callable[[], Any] | None = None, name: str | None = None
 ) -> Any:
-    """Declares a value that an object keeps for each key.
+    """Declares a durable state field in an ``Object`` or ``Workflow``.
 
-    It has the type of its default. ``factory`` makes the default of lists and the like:
+        class Cart(Object):
+            total = state(0)
+            items = state(factory=list[Item])
+            owner: State[str | None] = state(None)
 
-        left = state(10)
-        items = state(factory=list[Item])
-        owner: State[str | None] = state(None)
+    Each key has its own value, which handlers read and write as an ordinary attribute. Changes,
+    including those made in place, are stored whenever the handler waits or returns. Use ``del
+    self.total`` to reset a field to its default.
 
-    ``name``: the key under which the server keeps it; by default the name of the field.
+    The field's type is inferred from ``default`` or ``factory``, unless you annotate it with
+    ``State``.
+
+    Args:
+        default: The initial value, which must be immutable.
+        factory: A type or function that creates the initial value. Use this instead of ``default``
+            for lists, dictionaries and other mutable values.
+        name: The state key under which the value is stored. Defaults to the name of the field.
+
+    Raises:
+        TypeError: ``default`` is a list, dictionary, set or type.
     """
     if factory is not None:
         is_type = isinstance(factory, type) or get_origin(factory) is not None
         return StateField(factory, factory if is_type else Any, name)
     if isinstance(default, list | dict | set):
-        raise TypeError("a default that can change needs a factory: state(factory=list[...])")
+        raise TypeError("a mutable default needs a factory: use state(factory=list[...])")
     if isinstance(default, type) or get_origin(default) is not None:
         kind = getattr(default, "__name__", default)
-        raise TypeError(f"state takes a value, not a type: write state(factory={kind})")
+        raise TypeError(f"state() takes a default value, not a type: use state(factory={kind})")
     return StateField(lambda: default, type(default), name)
 
 
@@ -124,12 +142,12 @@ class States:
         self._encoded: dict[str, bytes] = {}  # of values that can be changed in place
         self._fields: dict[str, StateField[Any]] = {}
         self._loaded: dict[str, bytes | None] = {}
-        # During development and in tests, changes that a shared handler would lose are looked for.
+        # In development and tests, also detect the changes that a shared handler would lose.
         self._looks_for_changes = is_writable or strict_mode.is_enabled
         invocation.on_idle.append(self._find_changes)
 
     async def load(self, fields: Iterable[StateField[Any]]) -> None:
-        """Asks the server for the fields that it didn't send, because there is too much state."""
+        """Fetches the fields that the server didn't send with the attempt."""
         start, journal = self.invocation.start, self.invocation.journal
         if start.is_state_complete and not journal.is_replaying:
             return
@@ -166,7 +184,7 @@ class States:
         return cast(T, self._values[name])
 
     def look(self, field: StateField[Any]) -> Any:
-        """Returns the value of a field for a step, which isn't recorded."""
+        """Returns the value of a field for a step, without recording the read."""
         if field.name in self._values:
             return self._values[field.name]
         sent = self.invocation.start.state.get(field.name)
@@ -183,11 +201,11 @@ class States:
         self._check_writable(field)
         content, found = encode_state(field.codec, f"{field.owner}.{field.name}", value)
         self._send(field, content)
-        # Text for a date is a date at once. What can be changed in place remains the same object.
+        # Coerce atoms now (a string to a date, say), but preserve the identity of mutable values.
         self._keep(field, found if type(value) in ATOMS else value, content)
 
     def remove(self, field: StateField[Any]) -> None:
-        """Removes a value: the next read gives the default."""
+        """Removes a stored value, so that the next read returns the default."""
         self.invocation.check_open()
         self._check_writable(field)
         self.invocation.journal.add(commands.clear_state(field.name))
@@ -217,7 +235,7 @@ class States:
             self._fields[field.name] = field
 
     def _find_changes(self) -> None:
-        """Writes values that were changed in place, such as a list that got an item."""
+        """Writes values that were mutated in place, such as a list that was appended to."""
         for name, known in self._encoded.items():
             field, value = self._fields[name], self._values[name]
             if _has_content(field.codec, value, known):
@@ -230,7 +248,8 @@ class States:
                 self._send(field, content)
             else:
                 _log.warning(
-                    "the shared handler %s changes %s.%s, which isn't kept: %s, or change a copy",
+                    "the shared handler %s modified %s.%s, but the change won't be stored: %s, "
+                    "or modify a copy",
                     *(self.invocation.handler.name, field.owner, field.name),
                     advise_on_writing(self.invocation),
                 )
@@ -238,15 +257,15 @@ class States:
     def _check_writable(self, field: StateField[Any]) -> None:
         if not self.is_writable:
             raise TypeError(
-                f"{field.owner}.{field.name} is written by a shared handler, which may only read "
+                f"{field.owner}.{field.name} can't be written by a shared handler "
                 f"({find_user_code()}): {advise_on_writing(self.invocation)}"
             )
 
 
 class StatesOfStep:
-    """The state as a step sees it: read-only copies, because a replay doesn't run the step.
+    """Read-only copies of the state for a step. Writes would be lost, as replays skip the step.
 
-    ``before``: the same values, to find changes.
+    ``before`` holds a second copy of each value, which is used to detect mutations.
     """
 
     is_writable = False
@@ -272,13 +291,13 @@ class StatesOfStep:
 
     @property
     def invocation(self) -> NoReturn:
-        """Used by mappings, which ask the server for each entry."""
+        """Always raises. Mappings use this to fetch entries, which a step can't do."""
         self._refuse("uses a mapping")
 
     def _refuse(self, what: str) -> NoReturn:
         raise OutsideHandler(
-            f"{find_user_code()} {what} in a step, which a replay doesn't run again. Do that in "
-            "the handler: pass the step what it needs, and let it return what is new"
+            f"{find_user_code()} {what} in a step, but steps are skipped on replay. Access state "
+            "in the handler instead: pass values to the step, and store what it returns"
         )
 
 
@@ -290,43 +309,43 @@ def _has_content(codec: Codec, value: Any, content: bytes) -> bool:
 
 
 def encode_state(codec: Codec, name: str, value: Any) -> tuple[bytes, Any]:
-    """Returns the payload for a value of the state, and the value as it comes back.
+    """Returns the payload for a state value, and the value after a round trip.
 
     Raises:
-        TypeError: no later handler could read it.
-        NeedsCorrection: it is too large.
+        TypeError: The value can't be serialized, or couldn't be deserialized later.
+        NeedsCorrection: The value is too large.
     """
     try:
         content, found = codec.record(value)
         if not content and value is not None and codec.decode(content) is None:
-            raise ValueError("later handlers would get None")
+            raise ValueError("it would be read back as None")
     except TypeError as error:
         raise TypeError(
-            f"{name} can't be recorded: {error}. Keep values that JSON can carry, such as "
+            f"{name} can't be serialized: {error}. Use JSON-serializable values, such as "
             "dataclasses"
         ) from error
     except ValueError as failure:
         line = find_user_code()
-        where = f"{line} gives" if line != "?" else "the handler has given"
+        where = (f"{line} gives") if line != "?" else ("the handler gave")
         raise TypeError(
-            f"{where} {name} a value that could never be read again: {failure}. Give it another "
-            "one, or declare its type, as in `owner: State[str | None] = state(None)`"
+            f"{where} {name} a value that can't be deserialized: {failure}. Assign a different "
+            "value, or declare the field's type, as in `owner: State[str | None] = state(None)`"
         ) from failure
     return content, found
 
 
 def decode_state(codec: Codec, name: str, content: bytes) -> Any:
-    """Returns a value of the state.
+    """Deserializes a state value.
 
     Raises:
-        ValueError: the code has another type for it than before.
+        ValueError: The stored value doesn't match the field's current type.
     """
     try:
         return codec.decode(content)
     except ValueError as error:
         raise ValueError(
-            f"{name} has a value that earlier code has stored, and its type can't read that: "
-            f"{error}. Let the type allow both, or store new values under another name"
+            f"{name} has a stored value that doesn't match its current type: {error}. Use a type "
+            "that accepts both old and new values, or store new values under another name"
         ) from error
 
 
@@ -336,11 +355,11 @@ def read_state(notification: Notification) -> bytes | None:
 
 
 def states_of(instance: "Object", name: str) -> States | StatesOfStep:
-    """Returns the state of an object. ``name`` is what a handler wants of it."""
+    """Returns an object's state. ``name`` is the field being accessed, for the error message."""
     if instance._states is None:
         raise OutsideHandler(
-            f"{name} belongs to another object: only its own handlers reach it. Add a handler that "
-            "returns it, and call that"
+            f"{name} belongs to another object and can't be accessed directly. Add a handler that "
+            "returns it, and call that handler"
         )
     return instance._states
 

@@ -47,7 +47,7 @@ class Execution(Protocol):
 class StepAttempt(CurrentStep):
     """The runtime's side of ``current_step()``."""
 
-    # Most attempts keep these values.
+    # Class-level defaults, which most attempts never change.
     is_committing = False
     _has_begun = False  # the function has started in its thread
     _outcome: "asyncio.Future[Any] | None" = None  # of the function, while it runs elsewhere

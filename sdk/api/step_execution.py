@@ -80,10 +80,10 @@ _NOTHING: Any = object()
 
 
 class StepResult(DurableFuture[R]):
-    """The result of a step. Cancelling this cancels the step.
+    """The future for a step's result. Cancelling it cancels the step.
 
-    ``returned``: what the step has returned in this attempt, as it comes back from its record. So
-    the handler gets the same as in a replay, and nothing is decoded twice.
+    ``returned`` is the value from this attempt after a serialization round trip. The handler
+    therefore sees the same value as on replay, without decoding it twice.
     """
 
     returned: Any = _NOTHING
@@ -108,13 +108,14 @@ class StepResult(DurableFuture[R]):
 
 
 class StepExecution:
-    """One call of a step, with all its tries in this process.
+    """One call of a step, including all of its retries in this process.
 
-    It outlives its attempt, for instance if the connection breaks. If the next attempt comes to the
-    same call with the same history, it takes this over instead of running the step twice.
+    It can outlive the invocation's attempt, for example if the connection breaks. If the next
+    attempt reaches the same call with the same history, it adopts this execution instead of running
+    the step twice.
     """
 
-    # Most executions keep these values.
+    # Class-level defaults, which most executions never change.
     started_at_ms = slot_taken_at_ms = 0
     give_up_at_ms = 0  # if its retry has a total time
     awaited_limit: Limit | None = None
@@ -148,8 +149,8 @@ class StepExecution:
         self._invocation = invocation  # the attempt that waits for it
         self._step = step
         self._call = call
-        self._given = call  # with copies of the arguments, for one try
-        self._before: partial[Any] | None = None  # the same, to find changes
+        self._given = call  # with copies of the arguments, for one attempt
+        self._before: partial[Any] | None = None  # a second copy, to detect mutations
         self._codec = codec
         self._has_copies = has_copies
         self._context = copy_context()  # of the handler
@@ -310,10 +311,10 @@ class StepExecution:
             live.remove(step)
 
     def _end_at_once(self) -> bool:
-        """Runs a quick function without a task, which would cost more than the function.
+        """Runs a quick function inline, because a task would cost more than the function itself.
 
-        Returns False if it has failed, or has no result that can be recorded: the task goes on with
-        this try.
+        Returns False if the function failed or its result can't be serialized. A task then finishes
+        handling this attempt.
         """
         self._begin_try(tries_before(self._step.options.retry, self._start.retries) + 1)
         try:
@@ -332,7 +333,7 @@ class StepExecution:
             outcome = self._invocation.payloads.encode(content)
             if self._before is not None or len(content) > HANDLER_UNSENT_BYTES_HIGH:
                 outcome, returned = self._encode_checked(value)
-        except Exception:  # bulkhead: _encode says why
+        except Exception:  # bulkhead: _encode reports the reason
             self._early = lambda: value
             return False
         running_step.set(None)
@@ -341,7 +342,7 @@ class StepExecution:
         return True
 
     def _begin_try(self, tries: int) -> None:
-        """Gives the number of the try to the function of the step, and to what it publishes."""
+        """Makes the attempt number available to the step's function and to its streams."""
         retry = self._step.options.retry
         step_pieces.set(self._pieces)
         self._pieces.begin_try()
@@ -374,7 +375,7 @@ class StepExecution:
             self._invocation.end_step(self.completion, outcome)
 
     async def _try_until_done(self) -> bytes | Failure | None:
-        """Returns the result. None: the server tries the step again later, if it has to."""
+        """Returns the result, or None if any further retry is left to the server."""
         options, retry = self._step.options, self._step.options.retry
         tries = tries_before(retry, self._start.retries)
         crash = self._invocation.steps.crash
@@ -393,7 +394,7 @@ class StepExecution:
                     await self._pieces.close_writers()
             except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):
                 raise
-            except BaseException as caught:  # bulkhead: it is retried, also a panic of Rust
+            except BaseException as caught:  # bulkhead: even a Rust panic is retried
                 raised = caught
                 if self._is_cancelled:
                     return None
@@ -493,10 +494,11 @@ class StepExecution:
             self._invocation.report_steps()
 
     def _ask_for_correction(self, error: BaseException, tries: int) -> NeedsCorrection:
-        """Returns the error that pauses the invocation, because no further try heals this one."""
+        """Returns the error that pauses the invocation after a non-retryable exception."""
         made = NeedsCorrection(
-            f"step {self.name} failed {tries} times: {describe_error(error)}. Its retry isn't for "
-            "this error. Correct the code, then resume the invocation"
+            f"step {self.name} failed {tries} times: {describe_error(error)}. This error isn't "
+            "listed in Retry(on=...), so it is treated as a bug. Fix the code, then resume the "
+            "invocation"
         )
         made.__cause__ = error
         return made
@@ -548,7 +550,7 @@ class StepExecution:
             task = asyncio.current_task()
             if self._is_cancelled or task is None or task.cancelling():
                 raise
-            raise RuntimeError("something that it waited for was cancelled") from error
+            raise RuntimeError("something that the step was awaiting was cancelled") from error
         finally:
             attempt.close()
             self._attempt = self.awaited_limit = None
@@ -597,26 +599,26 @@ class StepExecution:
         self._invocation.fail_step(self.completion, error, delay_s, command)
 
     def _encode(self, value: Any) -> bytes | None:
-        """Returns the recorded form of a result.
+        """Serializes a result.
 
-        Without one the invocation is paused: a repetition would do again what the step has done.
+        If that fails, the invocation is paused, because a retry would repeat the side effects.
         """
         if isinstance(value, Recorded):
             return value.content
         try:
             content, self.result.returned = self._encode_checked(value)
             return content
-        except Exception as error:  # bulkhead: people see it
+        except Exception as error:  # bulkhead: pauses the invocation and reports it
             fault = self._ask_for_result("has run, but", error)
             log_fault(self._start.name, fault)
             self._fail_attempt(fault, None)
             return None
 
     def _encode_in_transaction(self, value: Any) -> bytes:
-        """Does the same for a step that hasn't committed. The error rolls its transaction back."""
+        """Serializes the result of a ``once`` step. An error rolls back its transaction."""
         try:
             return self._encode_checked(value)[0]
-        except Exception as error:  # bulkhead: people see it
+        except Exception as error:  # bulkhead: pauses the invocation and reports it
             raise self._ask_for_result("was rolled back:", error) from None
 
     def _ask_for_result(self, outcome: str, error: Exception) -> NeedsCorrection:
@@ -634,18 +636,18 @@ class StepExecution:
         """
         if self._before is not None and (changed := find_change(self._before, self._given, value)):
             raise ValueError(
-                f"it has changed {changed}, which its handler doesn't see: a step gets "
-                "copies, because a replay doesn't run it again. Return the new value"
+                f"it modified {changed}, which the handler won't see. Steps receive copies of "
+                "their arguments, because they are skipped on replay. Return the new value instead"
             )
         try:
             written, returned = self._codec.record(value)
             content = self._invocation.payloads.encode(written)
         except Exception as error:  # bulkhead: codecs and classes may run the program's code
-            usual = "Return what its annotation says, made of types that JSON has"
+            usual = "Return a JSON-serializable value that matches the return annotation"
             advice = advise(
                 self._step.function, ONE_TYPE if isinstance(error, Ambiguous) else usual
             )
-            raise ValueError(f"its result can't be recorded: {error}. {advice}") from error
+            raise ValueError(f"its result can't be serialized: {error}. {advice}") from error
         check_size(content, "its result")
         return content, returned
 
@@ -665,13 +667,13 @@ _on_running: Callable[[list[RunningStep]], None] | None = None
 
 
 def watch_running(on_running: Callable[[list[RunningStep]], None]) -> None:
-    """Passes on the running steps of this process, before each one starts and after it ends."""
+    """Reports this process's running steps to a callback, whenever one starts or finishes."""
     global _on_running
     _on_running = on_running
 
 
 async def pause(seconds: float, step: "Step[Any, Any]", tries: int, error: BaseException) -> None:
-    """Waits for the next try of a step, which has failed so often. Tests replace it."""
+    """Waits before retrying a step that has failed ``tries`` times. Tests replace it."""
     await asyncio.sleep(seconds)
 
 
@@ -685,16 +687,16 @@ async def run_async(work: Coroutine[Any, Any, Any]) -> Any:
 
 
 def on_try(invocation: str, step: str) -> None:
-    """Called before each try, with the id of the invocation. Tests replace it."""
+    """Called with the invocation's ID before each attempt of a step. Tests replace it."""
 
 
 def are_running() -> bool:
-    """Returns whether this process works: on a try of a step, or on a handler in a thread."""
+    """Returns whether this process is running a step, or a handler in a thread."""
     return bool(_trying) or are_computing()
 
 
 def end_all() -> None:
-    """Ends all steps of the event loop that runs, as the end of its process would."""
+    """Stops all steps on the running event loop, as if the process had exited."""
     loop = asyncio.get_running_loop()
     for work in [*_running]:
         if work._task is not None and work._task.get_loop() is loop:
@@ -713,4 +715,4 @@ class _ThreadsOfSteps(HandlerExecutor):
 
 
 IN_HANDLER = _ThreadsOfSteps()
-"""Runs functions in the handler itself, and those of its steps in threads."""
+"""An executor that runs functions inline in a handler, but in threads within a step."""

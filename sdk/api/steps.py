@@ -46,20 +46,29 @@ S = TypeVar("S")
 
 
 class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The options that ``step`` takes. Durations are seconds or a ``timedelta``.
+    """Keyword options for ``step``.
 
     Args:
-        name: The name in the journal. Defaults to the name of the function.
-        retry: How often a failing step is retried, and with which delays.
-        final: Exceptions that fail the step immediately, without a retry.
-        timeout: How long one attempt may run.
-        stall_timeout: How long one attempt may go without calling ``current_step().progress``.
-        stop_grace: How long to wait for the function to end after a cancellation or a timeout.
-        thread: Whether a synchronous function runs in a thread rather than on the event loop.
-        process: Whether each attempt runs in a new process, which can be killed. The function must
+        name: The name under which the step is recorded in the journal. Defaults to the name of the
+            function.
+        retry: The ``Retry`` policy. By default, a failing step is retried forever with exponential
+            backoff.
+        final: Exception classes that fail the step immediately, without a retry. Empty by default;
+            ``TerminalError`` is never retried.
+        timeout: How long each attempt may run before it fails with ``TimeoutError`` and is retried.
+            Unlimited by default.
+        stall_timeout: How long an attempt may run without calling ``CurrentStep.progress`` before
+            it times out. Unlimited by default.
+        stop_grace: How long to wait for the function to stop after a cancellation or timeout.
+            Defaults to 30 seconds.
+        thread: Whether a synchronous function runs in a thread. Defaults to True. Set it to False
+            only for quick functions that never block the event loop.
+        process: If True, each attempt runs in a new process, which can be killed. The function must
             be defined at the top level of a module, and its arguments and result must be picklable.
-        once: Opens a session or connection to your database. The step then commits in the same
-            transaction as your rows, exactly once.
+            It can't be combined with ``once`` or ``thread=False``. Defaults to False.
+        once: A function that opens a session or connection to your database. The step's result is
+            then committed in the same transaction as your own rows, so its writes happen exactly
+            once. Off by default.
     """
 
     name: str | None = None
@@ -74,14 +83,14 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if not isinstance(self.retry, Retry):
-            raise TypeError(f"retry is a Retry such as Retry(tries=5), not {self.retry!r}")
+            raise TypeError(f"retry must be a Retry such as Retry(tries=5), not {self.retry!r}")
         to_exceptions("final", self.final)
         if self.process and (self.once is not None or not self.thread):
             raise TypeError("process=True can't be combined with once or thread=False")
         if self.timeout is not None:
             check_duration("timeout", self.timeout)
             if not self.timeout:
-                raise TypeError("timeout=0 ends each try before it begins. None sets no limit")
+                raise TypeError("timeout=0 would fail every attempt. Use None for no timeout")
         if (
             self.stall_timeout is not None
             and not to_seconds("stall_timeout", self.stall_timeout) > 0
@@ -95,9 +104,13 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Step(Generic[P, R]):
-    """A function that runs once for each time that a handler calls it.
+    """A function whose result is recorded in the journal, as created by ``@step``.
 
-    Await the call for its result. Outside of handlers the function just runs.
+    Call it with the function's arguments and await the result, even if the function itself is
+    synchronous. Outside a handler, the function runs directly, without retries or recording.
+
+    Attributes:
+        name: The name under which the step is recorded.
     """
 
     is_awaited = True
@@ -123,7 +136,7 @@ class Step(Generic[P, R]):
 
     @property
     def function(self) -> Callable[P, Any]:
-        """The function of the user. Tests may replace it."""
+        """The underlying function."""
         return self._function
 
     @function.setter
@@ -151,7 +164,7 @@ class Step(Generic[P, R]):
         self: "Step[Concatenate[S, Q], R]", instance: S, owner: type[Any]
     ) -> "Step[Q, R]": ...
     def __get__(self, instance: Any, owner: type[Any]) -> Any:
-        """Returns the step with its first argument, if it is a method."""
+        """Binds the step to an instance when it is used as a method."""
         if instance is None or not hasattr(self.function, "__get__"):
             return self
         bound = object.__new__(type(self))
@@ -200,7 +213,7 @@ class Step(Generic[P, R]):
         try:
             return read_declared(result, self, self._codec, notification)
         except TerminalError as error:
-            if type(error) is TerminalError:  # a step's own error without a class that travels
+            if type(error) is TerminalError:  # no subclass could be restored
                 raise StepFailed(error.message, code=error.code) from None
             raise
 
@@ -290,19 +303,26 @@ def step(
     stop_grace: Duration = ...,
 ) -> Callable[[Callable[Concatenate[S, P], R]], Step[P, R]]: ...
 def step(function: Any = None, /, **options: Any) -> Any:
-    """Makes a function a step: what it does is done once, and its result is recorded.
+    """Decorator that makes a function a step, whose result is recorded in the journal.
 
-    Use it for every side effect: requests, files, databases, email. By default, a step that fails
-    is retried until it succeeds.
+    Put every side effect in a step: HTTP requests, database queries, files and email. When a
+    handler is replayed, completed steps return their recorded results instead of running again. By
+    default, a failing step is retried until it succeeds.
 
         @step(retry=Retry(tries=5), timeout=10)
         async def charge(card: str, cents: int) -> str: ...
 
-    With ``once``, a step commits with your own rows, exactly once. ``once`` opens a session or
-    connection, which the function gets before its arguments:
+    A step can run more than once if its worker crashes before the result is recorded, so make it
+    idempotent. For writes to your own database, pass ``once`` instead. The function then receives
+    the session or connection as its first argument, and commits exactly once:
 
         @step(once=sessions)
         async def book(db: AsyncSession, item: str) -> int: ...
+
+    Args:
+        function: The function, if you use the decorator without parentheses. It can be async or
+            synchronous, and its result is serialized according to its return annotation.
+        options: Any of the ``StepOptions``.
     """
     settings = make_options(StepOptions, options)
     if function is None:

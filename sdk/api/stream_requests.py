@@ -1,4 +1,4 @@
-"""Publishes by HTTP, at the address of an attempt."""
+"""Publishes stream messages over HTTP, to the current attempt's URL."""
 
 import asyncio
 import ssl
@@ -16,8 +16,8 @@ from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin, StreamFailure
 from perdure.web.whole_response import fetch
 
-# Between two tries, until a new attempt begins. While the server says that the invocation waits for
-# one, they don't count, and the last ones repeat.
+# Retry delays, reset by each new attempt. While the invocation is waiting for an attempt, we retry
+# indefinitely at the longest delays.
 _PAUSES_S = (0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 1.0, 2.0, 2.0, 4.0, 4.0, 8.0, 8.0, 16.0, 32.0, 0.0)
 _WAITING = (b"x-perdure-status", b"waiting")
 _LOOK_S = 0.25  # how often a pause looks for a new attempt
@@ -26,17 +26,20 @@ _BUSY = (429, 500, 502, 503, 504)
 
 
 class StreamClosed(Exception):
-    """A later attempt of the invocation writes the stream. This one should end."""
+    """Raised by a ``StreamWriter`` when a later attempt has taken over the stream.
+
+    The step that receives it is obsolete, and should let the exception propagate.
+    """
 
 
 class StreamRequests:
-    """Appends for one writer, one request after another."""
+    """Sends one writer's messages, one request at a time."""
 
     def __init__(self, writer: Writer, find_address: Callable[[], str]) -> None:
         """``find_address`` returns the current attempt's address."""
         self._find_address = find_address
         self._further = f"/{quote(writer.stream)}" if writer.stream else ""
-        # With its id, the piece goes on if the next attempt takes over a step that still runs.
+        # The ID lets the piece continue if the next attempt adopts a step that is still running.
         tries = f"; try={writer.tries}" if writer.tries else ""
         self._headers: Headers = [
             (b"content-type", b"application/json"),
@@ -55,14 +58,15 @@ class StreamRequests:
         self._http.close()
 
     async def append(self, sequence: int, messages: bytes, is_replaced: Callable[[], bool]) -> bool:
-        """Appends messages. The server drops those that it has got before.
+        """Appends messages. The server discards duplicates.
 
-        Returns False if ``is_replaced`` says after a failure that there is a better way now.
+        Returns:
+            False if a request failed and ``is_replaced`` reports that a channel is now available.
 
         Raises:
-            StreamClosed: a later attempt of the invocation has begun.
-            Unreachable: the server doesn't answer.
-            TerminalError: the server refuses the messages.
+            StreamClosed: A later attempt of the invocation has taken over the stream.
+            Unreachable: The server isn't responding.
+            TerminalError: The server rejected the messages.
         """
         body = b"[%b]" % messages
         headers = [
@@ -86,7 +90,7 @@ class StreamRequests:
                 reason = f"status {answer.status}"
             else:
                 text = answer.body.decode(errors="replace")
-                raise TerminalError(f"the stream refuses a message: {text}", code=answer.status)
+                raise TerminalError(f"the stream rejected a message: {text}", code=answer.status)
             has_moved = await self._pause(_PAUSES_S[tries], address)
             if is_replaced():
                 return False
@@ -95,11 +99,11 @@ class StreamRequests:
             if is_waiting:
                 tries = min(tries, len(_PAUSES_S) - 2)
         if not reason:
-            raise StreamClosed("a later attempt of this invocation writes the stream")
-        raise Unreachable(f"the server takes no messages for the stream: {reason}")
+            raise StreamClosed("a later attempt of this invocation has taken over the stream")
+        raise Unreachable(f"could not publish to the stream: {reason}")
 
     async def _pause(self, seconds: float, address: str) -> bool:
-        """Waits, at most until a new attempt has another address. Returns whether it has."""
+        """Sleeps, but wakes early and returns True if a new attempt changes the address."""
         while seconds > 0 and address == self._find_address():
             await asyncio.sleep(min(seconds, _LOOK_S))
             seconds -= _LOOK_S
@@ -107,7 +111,7 @@ class StreamRequests:
 
 
 def _split(address: str) -> tuple[Origin, str]:
-    """Returns server and path of an address."""
+    """Splits a URL into its origin and path."""
     parts = urlsplit(address)
     is_secure = parts.scheme == "https"
     port = parts.port or (443 if is_secure else 80)

@@ -1,19 +1,4 @@
-"""Publishes messages while a handler runs, so that readers see them at once.
-
-    from perdure import step, streams
-
-    @step
-    async def answer(prompt: str) -> str:
-        text = ""
-        async with streams.open(piece="answer") as out:
-            async for token in model.stream(prompt):
-                text += token
-                await out.send(token)
-        return text
-
-If the step runs again, its first message takes back what the earlier try has published as this
-piece. So readers end with the text of the last try, and nothing is there twice.
-"""
+"""Publishes messages from a running step, so that readers see them immediately."""
 
 import asyncio
 from collections import OrderedDict, deque
@@ -34,7 +19,7 @@ from perdure.sdk.serialization.untyped import encode_message
 
 _BATCH_BYTES = 64 * 1024
 _UNSTORED_BYTES_MAX = 1024 * 1024
-_CONFIRMED_BYTES = 128 * 1024  # the server confirms messages at least so often
+_CONFIRMED_BYTES = 128 * 1024  # the server confirms messages at least this often
 _ATTEMPTS_MAX = 1024
 _ENTROPY = SystemEntropy()
 _pieces: OrderedDict[str, set[str]] = OrderedDict()
@@ -52,16 +37,32 @@ class Context(Protocol):
 
 
 def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "StreamWriter":
-    """Returns the stream of the invocation that runs.
+    """Opens the current invocation's stream for writing. Call it from a step.
 
-    ``ctx``: the context, in handlers of Restate's SDK. ``piece``: what this step writes. It takes
-    the place of what an earlier attempt has written under this name. Without it, all stays.
-    ``name``: a further stream besides the main one.
+        @step
+        async def answer(prompt: str) -> str:
+            text = ""
+            async with streams.open(piece="answer") as out:
+                async for token in model.stream(prompt):
+                    text += token
+                    await out.send(token)
+            return text
+
+    Clients read the messages with ``Started.stream``. To publish from the handler itself, use
+    ``stream``.
+
+    Args:
+        ctx: The handler's context, if you use Restate's Python SDK. Omit it otherwise.
+        piece: A name for this step's output. If the step is retried, the new output replaces what
+            the earlier attempt published under that name. By default, messages from failed attempts
+            remain in the stream.
+        name: The name of an additional stream. Defaults to the main stream.
 
     Raises:
-        OutsideHandler: no invocation runs here, or its server is older than 0.3.
-        OutsideStep: a handler calls this outside of its steps.
-        ValueError: another step of the attempt has written this piece (only with ``ctx``).
+        OutsideHandler: No invocation is running, or the server is older than perdure 0.3.
+        OutsideStep: It was called from a handler rather than from a step.
+        ValueError: You passed ``ctx``, and another step in this attempt has used the same
+            ``piece``.
     """
     pieces = step_pieces.get()
     tries = 0
@@ -69,15 +70,18 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
         found = ctx.request().attempt_headers.get(HEADER, "")
         piece = _claim(found, piece)
     elif is_in_handler():
-        raise OutsideStep("publish in a step: the handler itself is repeated, and its text too")
+        raise OutsideStep(
+            "streams.open() must be called in a step, because a replay would publish the messages "
+            "again. In a handler, use `await stream(...)`"
+        )
     else:
         found = pieces.find_address() if pieces is not None else ""
         if pieces is not None and piece:
             piece, tries = pieces.name(piece)
     if not found:
         raise OutsideHandler(
-            "no invocation runs here that could publish: call this in a step, on a server of "
-            "release 0.3 or later"
+            "there is no running invocation to publish to. Call streams.open() in a step, with "
+            "perdure 0.3 or later as the server"
         )
     writer = Writer(f"{_ENTROPY.bits(64):x}", name, piece, tries)
     if ctx is not None or pieces is None:
@@ -93,10 +97,10 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
 
 
 def _claim(attempt: str, piece: str) -> str:
-    """Returns a piece that the attempt has not begun yet.
+    """Reserves a piece name for the attempt, and returns it.
 
     Raises:
-        ValueError: it has. If only the later step ran again, it would take back both texts.
+        ValueError: The name is taken. Retrying the later step would retract both steps' output.
     """
     if piece:
         known = _pieces.setdefault(attempt, set())
@@ -105,25 +109,25 @@ def _claim(attempt: str, piece: str) -> str:
             _pieces.popitem(last=False)
         if piece in known:
             raise ValueError(
-                f"this invocation has a piece {piece!r} already: give each step its own, such as "
-                f'piece=f"{piece}-{{turn}}"'
+                f"this invocation already has a piece {piece!r}. Give each step a different name, "
+                f'such as piece=f"{piece}-{{turn}}"'
             )
         known.add(piece)
     return piece
 
 
 class _Batch(NamedTuple):
-    """Messages with a number, by which the server knows those that it has got before."""
+    """Messages with a sequence number, which the server uses to discard duplicates."""
 
     sequence: int
     messages: bytes
 
 
 class StreamWriter:
-    """Sends messages to a stream in the background, many at once if the server needs time.
+    """Writes messages to a stream, as returned by ``streams.open``.
 
-    They go through the connection of the attempt if the server takes them there, else by HTTP. The
-    end of the ``async with`` waits until all are stored, and so does the end of the step.
+    Messages are batched and sent in the background. Leaving the ``async with`` block waits until
+    they have all been stored, and so does the end of the step.
     """
 
     def __init__(
@@ -132,7 +136,7 @@ class StreamWriter:
         find_address: Callable[[], str],
         find_channel: Callable[[], StreamChannel | None],
     ) -> None:
-        """``find_address`` and ``find_channel`` return those of the present attempt."""
+        """``find_address`` and ``find_channel`` return the current attempt's URL and channel."""
         self._writer = writer
         self._find_address = find_address
         self._find_channel = find_channel
@@ -168,20 +172,19 @@ class StreamWriter:
             self._close()
 
     async def close(self) -> None:
-        """Waits until all messages are stored. The end of an ``async with`` does it, too.
-
-        Raises:
-            StreamClosed, Unreachable: as ``send``.
-        """
+        """Flushes and closes the writer. You don't need this if you use ``async with``."""
         if not self._is_closed:
             await self.__aexit__(None, None, None)
 
     async def send(self, message: Any) -> None:
-        """Publishes a message. Waits only if the server is slower than the handler.
+        """Publishes a message. It only waits if the server has fallen behind.
+
+        Args:
+            message: A JSON-serializable value.
 
         Raises:
-            StreamClosed: a later attempt of the invocation has begun.
-            Unreachable: the server doesn't answer.
+            StreamClosed: A later attempt of the invocation has taken over the stream.
+            Unreachable: The server isn't responding.
         """
         data = encode_message(message)
         if self._payloads.covers_text:
@@ -195,11 +198,7 @@ class StreamWriter:
             await self._wait()
 
     async def flush(self) -> None:
-        """Waits until all messages are stored.
-
-        Raises:
-            StreamClosed, Unreachable: as ``send``.
-        """
+        """Waits until all messages have been stored. It raises the same errors as ``send``."""
         self._push(is_last=True)
         while self._new or self._unsent or self._sent:
             await self._wait()
@@ -216,7 +215,7 @@ class StreamWriter:
         self._has_progress.set()
 
     def on_refused(self) -> None:
-        """Repeats by HTTP what isn't stored, which also shows the reason."""
+        """Resends unconfirmed messages over HTTP, whose response explains the rejection."""
         self._is_refused = True
         self.on_channel_end()
 
@@ -237,10 +236,10 @@ class StreamWriter:
             asyncio.get_running_loop().call_soon(self.push)
 
     def _push(self, *, is_last: bool = False) -> None:
-        """Sends new messages. ``is_last``: the writer waits until they are stored."""
+        """Sends new messages. With ``is_last``, asks the server to confirm them."""
         self._is_push_due = False
         if self._sending is not None and not self._sending.done():
-            return  # it takes them along
+            return  # the running task will send them
         channel = self._usable_channel()
         self._gather()
         if channel is None:
@@ -267,7 +266,7 @@ class StreamWriter:
         return None if self._is_refused else self._find_channel()
 
     def _gather(self) -> None:
-        """Makes batches of the new messages."""
+        """Groups the new messages into batches."""
         while self._new:
             count = size = 0
             for data in self._new:
@@ -283,7 +282,7 @@ class StreamWriter:
         self._unstored_bytes -= len(batch.messages)
 
     async def _send_requests(self) -> None:
-        """Sends all messages by HTTP, until a later attempt takes them in its connection."""
+        """Sends messages over HTTP until a later attempt provides a channel."""
         if self._requests is None:
             self._requests = StreamRequests(self._writer, self._find_address)
         try:
@@ -300,14 +299,14 @@ class StreamWriter:
             self._has_progress.set()
 
     async def _wait(self) -> None:
-        """Waits until something is stored, or an error shows."""
+        """Waits until a batch is stored or an error occurs."""
         self._check()
         self._has_progress.clear()
         await self._has_progress.wait()
         self._check()
 
     def _check(self) -> None:
-        """Raises the error that has ended the requests, if there is one."""
+        """Raises the error that stopped the HTTP requests, if any."""
         if self._sending is not None and self._sending.done():
             self._sending.result()
 
@@ -322,9 +321,9 @@ class StreamWriter:
 
 
 class _WriterInThread(StreamWriter):
-    """A writer for a step whose thread has an event loop of its own.
+    """A writer for a step that runs its own event loop in a thread.
 
-    It works on the loop of the service, which has the connection to the server.
+    It delegates to the worker's event loop, which owns the connection to the server.
     """
 
     def __init__(

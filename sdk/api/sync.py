@@ -1,25 +1,7 @@
-"""The words of ``perdure`` for handlers without ``await``.
+"""The API for synchronous handlers, which is exported as ``perdure.sync``.
 
-    from perdure.sync import Object, Service, handler, sleep, state, step
-
-    class Stock(Object):
-        left = state(10)
-
-        @handler
-        def reserve(self, count: int) -> int:
-            self.left -= count
-            return self.left
-
-    shop = Service("Shop")
-
-    @shop.handler
-    def buy(items: list[str]) -> int:
-        calls = [Stock(item).reserve.start(1) for item in items]  # all at once
-        sleep(60)
-        return sum(call.result() for call in calls)
-
-Each handler has a thread while it works. ``start`` works in async handlers, too: ``await`` what it
-returns.
+Each handler occupies a thread while it is running. The wrappers here block that thread until the
+corresponding operation of the async API completes.
 """
 
 import asyncio
@@ -52,18 +34,24 @@ T = TypeVar("T")
 
 
 class Pending(Generic[R]):
-    """A call or step that runs."""
+    """A call or step that is in progress, as returned by ``start``.
+
+        calls = [Stock(item).reserve.start(1) for item in items]  # run concurrently
+        total = sum(call.result() for call in calls)
+
+    In an async handler, you can await it instead of calling ``result``.
+    """
 
     def __init__(self, future: Awaitable[R]) -> None:
         self._future = future
-        note_waiting(future)  # `start` says that the handler goes on
+        note_waiting(future)  # with `start`, not waiting for the result is intentional
 
     def result(self) -> R:
-        """Waits for the end, and returns the result."""
+        """Waits for the call or step to complete and returns its result."""
         return wait(self._future)
 
     def cancel(self) -> None:
-        """Cancels the call or step, if it hasn't ended."""
+        """Cancels the call or step, unless it has already completed."""
         assert isinstance(self._future, asyncio.Future)
         self._future.cancel()
 
@@ -72,29 +60,29 @@ class Pending(Generic[R]):
 
 
 class SyncSent(Generic[R]):
-    """An invocation that runs beside this one."""
+    """A synchronous handler's reference to another invocation. See ``Sent``."""
 
     def __init__(self, sent: Sent[R]) -> None:
         self._sent = sent
 
     def id(self) -> str:
-        """Returns the id of the invocation: inv_..."""
+        """Returns the invocation's ID, which starts with ``inv_``."""
         return wait(self._sent.id())
 
     def result(self) -> R:
-        """Waits for the end of the invocation, and returns its result."""
+        """Waits for the invocation to complete and returns its result."""
         return wait(self._sent.result())
 
     def cancel(self) -> None:
-        """Cancels the invocation, if it hasn't ended."""
+        """Cancels the invocation, unless it has already completed."""
         wait(self._sent.cancel())
 
     def signal(self, name: str, value: Any = None) -> None:
-        """Sends a value to ``signal(name, type)`` in the invocation."""
+        """Sends a signal to the invocation. See ``Sent.signal``."""
         wait(self._sent.signal(name, value))
 
     def reject_signal(self, name: str, error: str | TerminalError) -> None:
-        """Makes ``signal(name, type)`` in the invocation raise an error."""
+        """Sends an error in place of a signal. See ``Sent.reject_signal``."""
         wait(self._sent.reject_signal(name, error))
 
 
@@ -102,7 +90,10 @@ class SyncSent(Generic[R]):
 
 
 class SyncCallOptions(Generic[P, R]):
-    """A handler to call, with options for the call."""
+    """A synchronous handler with options applied, as returned by ``using``.
+
+    Call it with the handler's arguments to wait for the result, or use ``start`` or ``send``.
+    """
 
     def __init__(self, options: CallOptions[P, R]) -> None:
         self._options = options
@@ -112,27 +103,32 @@ class SyncCallOptions(Generic[P, R]):
         return wait(self._options(*args, **kwargs))
 
     def start(self, *args: P.args, **kwargs: P.kwargs) -> Pending[R]:
-        """Calls the handler, and goes on."""
+        """Calls the handler and returns a ``Pending``. See ``SyncHandler.start``."""
         return Pending(self._options(*args, **kwargs))
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> SyncSent[R]:
-        """Starts the handler without waiting for it."""
+        """Starts the handler without waiting for its result. See ``Handler.send``."""
         return SyncSent(self._options.send(*args, **kwargs))
 
 
 class SyncHandler(Handler[P, R]):
-    """A handler whose calls return its result."""
+    """A handler declared with ``sync.Service``. Calling it blocks and returns its result."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
         """Calls the handler, and returns its result."""
         return self.using()(*args, **kwargs)
 
     def start(self, *args: P.args, **kwargs: P.kwargs) -> Pending[R]:
-        """Calls the handler, and goes on."""
+        """Calls the handler and returns a ``Pending``, so that calls can run concurrently.
+
+        Args:
+            args: The handler's positional arguments.
+            kwargs: The handler's keyword arguments.
+        """
         return self.using().start(*args, **kwargs)
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> SyncSent[R]:  # type: ignore[override]
-        """Starts the handler without waiting for it."""
+        """Starts the handler without waiting for its result. See ``Handler.send``."""
         return self.using().send(*args, **kwargs)
 
     def using(  # type: ignore[override]
@@ -147,7 +143,7 @@ class SyncHandler(Handler[P, R]):
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
     ) -> SyncCallOptions[P, R]:
-        """Returns the handler with options for one call."""
+        """Returns the handler with options applied. See ``Handler.using``."""
         made = super().using(
             delay=delay,
             headers=headers,
@@ -162,7 +158,10 @@ class SyncHandler(Handler[P, R]):
 
 
 class SyncBoundHandler(BoundHandler[P, R]):
-    """A handler of one object. Within the object's own invocation, a call is a plain call."""
+    """A synchronous handler of a specific object. Calling it blocks and returns its result.
+
+    A call through ``self`` runs as an ordinary method within the current invocation.
+    """
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
         """Calls the handler, and returns its result."""
@@ -172,11 +171,11 @@ class SyncBoundHandler(BoundHandler[P, R]):
         return self.using()(*args, **kwargs)
 
     def start(self, *args: P.args, **kwargs: P.kwargs) -> Pending[R]:
-        """Calls the handler, and goes on."""
+        """Calls the handler and returns a ``Pending``. See ``SyncHandler.start``."""
         return self.using().start(*args, **kwargs)
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> SyncSent[R]:  # type: ignore[override]
-        """Starts the handler without waiting for it."""
+        """Starts the handler without waiting for its result. See ``Handler.send``."""
         return self.using().send(*args, **kwargs)
 
     def using(  # type: ignore[override]
@@ -191,7 +190,7 @@ class SyncBoundHandler(BoundHandler[P, R]):
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
     ) -> SyncCallOptions[P, R]:
-        """Returns the handler with options for one call."""
+        """Returns the handler with options applied. See ``Handler.using``."""
         made = super().using(
             delay=delay,
             headers=headers,
@@ -206,7 +205,7 @@ class SyncBoundHandler(BoundHandler[P, R]):
 
 
 class SyncMethod(Method[S, P, R]):
-    """A handler in the body of an ``Object`` or ``Workflow``."""
+    """The descriptor for a synchronous handler declared in an ``Object`` or ``Workflow``."""
 
     @overload
     def __get__(self, instance: None, owner: type[S]) -> "SyncMethod[S, P, R]": ...
@@ -233,10 +232,7 @@ def handler(
     **options: Any,
 ) -> _MethodDecorator: ...
 def handler(function: Any = None, /, *, shared: bool = False, **options: Any) -> Any:
-    """Makes a method of an ``Object`` or ``Workflow`` a handler.
-
-    ``shared``: it may read the state while another handler of the same key writes.
-    """
+    """Decorator that makes a synchronous method a durable handler. See ``handler``."""
     if function is None:
         return lambda made: SyncMethod(made, shared, options)
     return SyncMethod(function, shared, options)
@@ -247,12 +243,18 @@ class _HandlerDecorator(Protocol):
 
 
 class Service(AsyncService):
-    """Handlers without a key. Any number of their invocations run at once.
+    """A service whose handlers are synchronous functions.
 
-    shop = Service("Shop")
+        from perdure.sync import Service, sleep
 
-    @shop.handler
-    def buy(item: str) -> str: ...
+        shop = Service("Shop")
+
+        @shop.handler
+        def buy(item: str) -> str:
+            sleep(60)
+            return charge(item)
+
+    Each handler occupies a thread while it is running. See ``Service``.
     """
 
     @overload  # type: ignore[override]
@@ -262,7 +264,7 @@ class Service(AsyncService):
         self, *, name: str | None = None, final: tuple[type[Exception], ...] = (), **options: Any
     ) -> _HandlerDecorator: ...
     def handler(self, function: Any = None, /, **options: Any) -> Any:  # type: ignore[misc]
-        """Makes a function a handler of this service."""
+        """Decorator that adds a synchronous handler to this service. See ``Service.handler``."""
         name, final = options.pop("name", None), options.pop("final", ())
 
         def make(made: Callable[..., Any]) -> SyncHandler[..., Any]:
@@ -281,19 +283,24 @@ class Service(AsyncService):
 
 
 class SyncStep(steps.Step[P, R]):
-    """A function that runs once for each time that a handler calls it."""
+    """A step created by ``sync.step``. Calling it blocks and returns its result. See ``Step``."""
 
     is_awaited = False
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
-        """Runs the step, and returns its result. Outside of handlers the function just runs."""
+        """Runs the step and returns its result. Outside a handler, calls the function directly."""
         if is_in_handler():
             return wait(super().__call__(*args, **kwargs))
         result: R = self.function(*args, **kwargs)
         return result
 
     def start(self, *args: P.args, **kwargs: P.kwargs) -> Pending[R]:
-        """Starts the step, and goes on."""
+        """Starts the step and returns a ``Pending``, so that steps can run concurrently.
+
+        Args:
+            args: The step's positional arguments.
+            kwargs: The step's keyword arguments.
+        """
         return Pending(super().__call__(*args, **kwargs))
 
 
@@ -350,7 +357,7 @@ def step(
     stop_grace: Duration = ...,
 ) -> Callable[[Callable[Concatenate[T, P], R]], SyncStep[P, R]]: ...
 def step(function: Any = None, /, **options: Any) -> Any:
-    """Makes a function a step: what it does is done once, and its result is recorded."""
+    """Decorator that makes a function a step for synchronous handlers. See ``step``."""
     settings = make_options(StepOptions, options)
     if function is None:
         return lambda made: SyncStep(made, settings)
@@ -361,27 +368,35 @@ def step(function: Any = None, /, **options: Any) -> Any:
 
 
 def sleep(seconds: Duration) -> None:
-    """Waits durably: the time goes on while no process runs."""
+    """Sleeps using a durable timer, which keeps running across restarts.
+
+    Args:
+        seconds: How long to sleep.
+    """
     wait(asyncio.sleep(to_seconds("seconds", seconds)))
 
 
 def sleep_until(moment: datetime) -> None:
-    """Waits until a moment, which must have a time zone."""
+    """Sleeps until a given time, using a durable timer. See ``sleep_until``."""
     wait(context.sleep_until(moment))
 
 
 def signal(name: str, kind: type[T]) -> T:
-    """Waits for the next signal of this name, and returns its value."""
+    """Waits for the next signal with the given name and returns its value. See ``signal``."""
     return wait(context.signal(name, kind))
 
 
 def stream(*messages: Any, name: str = "") -> None:
-    """Publishes messages between steps: see ``perdure.stream``."""
+    """Publishes messages to the invocation's stream from a handler. See ``stream``."""
     wait(context.stream(*messages, name=name))
 
 
 class Awakeable(Pending[T]):
-    """A value from outside: pass ``id`` on, then ask for the ``result``."""
+    """A value that is delivered from outside the invocation. Call ``result`` to wait for it.
+
+    Attributes:
+        id: The ID to pass to whoever will complete the awakeable.
+    """
 
     def __init__(self, hook: context.Awakeable[T]) -> None:
         super().__init__(hook)
@@ -389,12 +404,12 @@ class Awakeable(Pending[T]):
 
 
 def awakeable(kind: type[T]) -> Awakeable[T]:
-    """Returns an awakeable for a value of this type."""
+    """Creates an awakeable, which another system completes using its ID. See ``awakeable``."""
     return Awakeable(context.awakeable(kind))
 
 
 def running(invocation_id: str, kind: type[T] = object) -> SyncSent[T]:  # type: ignore[assignment]
-    """Returns another invocation by its id, to wait for it, signal or cancel it."""
+    """Returns a reference to another invocation. See ``running``."""
     return SyncSent(context.running(invocation_id, kind))
 
 
@@ -402,17 +417,17 @@ def running(invocation_id: str, kind: type[T] = object) -> SyncSent[T]:  # type:
 
 
 class Entries(Generic[T]):
-    """The entries of one mapping during an invocation."""
+    """The entries of a ``sync.mapping`` field. See ``Entries``."""
 
     def __init__(self, entries: mappings.Entries[T]) -> None:
         self._entries = entries
 
     def get(self, key: str) -> T | None:
-        """Returns the value of a key, or None."""
+        """Fetches an entry, and returns None if it doesn't exist. See ``Entries.get``."""
         return wait(self._entries.get(key))
 
     def keys(self) -> list[str]:
-        """Returns all keys, in their order."""
+        """Returns the keys of all entries."""
         return wait(self._entries.keys())
 
     def __setitem__(self, key: str, value: T) -> None:
@@ -422,12 +437,12 @@ class Entries(Generic[T]):
         del self._entries[key]
 
     def clear(self) -> None:
-        """Removes all state of the object, also that outside of this mapping."""
+        """Removes all of the object's state, including fields outside this mapping."""
         self._entries.clear()
 
 
 class MappingField(mappings.MappingField[T]):
-    """A mapping in the body of an ``Object``."""
+    """The descriptor for a mapping with blocking methods."""
 
     @overload  # type: ignore[override]
     def __get__(self, instance: None, owner: type[Any]) -> "MappingField[T]": ...
@@ -438,35 +453,35 @@ class MappingField(mappings.MappingField[T]):
 
 
 def mapping(kind: type[T], *, prefix: str | None = None) -> MappingField[T]:
-    """Declares state with a key for each entry."""
+    """Declares a state field whose entries are stored individually. See ``mapping``."""
     return MappingField(kind, prefix)
 
 
 class Promise(Generic[T]):
-    """A promise of one workflow."""
+    """A ``sync.promise`` field, as a handler sees it through ``self``."""
 
     def __init__(self, promise: promises.Promise[T]) -> None:
         self._promise = promise
 
     def result(self) -> T:
-        """Waits for the value."""
+        """Waits until the promise is resolved and returns its value."""
         return wait(self._promise)
 
     def peek(self) -> T | None:
-        """Returns the value, or None if there is none yet."""
+        """Returns the current value, or None if the promise is unresolved."""
         return wait(self._promise.peek())
 
     def resolve(self, value: T) -> None:
-        """Sets the value, for every handler of this workflow that waits for it."""
+        """Sets the value of the promise. See ``Promise.resolve``."""
         wait(self._promise.resolve(value))
 
     def reject(self, error: str | TerminalError) -> None:
-        """Makes the promise raise an error where its result is awaited."""
+        """Completes the promise with an error. See ``Promise.reject``."""
         wait(self._promise.reject(error))
 
 
 class PromiseField(promises.PromiseField[T]):
-    """A promise in the body of a ``Workflow``."""
+    """The descriptor for a promise with blocking methods."""
 
     @overload  # type: ignore[override]
     def __get__(self, instance: None, owner: type[Any]) -> "PromiseField[T]": ...
@@ -477,16 +492,18 @@ class PromiseField(promises.PromiseField[T]):
 
 
 def promise(kind: type[T]) -> PromiseField[T]:
-    """Declares a promise of a workflow, for a value of this type."""
+    """Declares a durable promise in a ``Workflow``. See ``promise``."""
     return PromiseField(kind)
 
 
 class Saga(sagas.Saga):
-    """Runs what was registered with ``undo``, the last first, if the block fails for good.
+    """A saga for synchronous handlers, which you use in a plain ``with`` block.
 
-    with Saga() as saga:
-        saga.undo(cancel_flight, trip)
-        book_flight(trip)
+        with Saga() as saga:
+            saga.undo(cancel_flight, trip)
+            book_flight(trip)
+
+    Compensations run in reverse order if the block fails permanently. See ``Saga``.
     """
 
     def __enter__(self) -> Self:

@@ -1,4 +1,4 @@
-"""One run per key."""
+"""Unique invocations: at most one unfinished invocation per key."""
 
 import msgspec
 
@@ -7,7 +7,7 @@ HEADER = "x-perdure-unique"
 
 
 class Unique(msgspec.Struct, frozen=True):
-    """Allows only one unfinished invocation of a handler for each key.
+    """Allows only one unfinished invocation of a handler per key.
 
         @accounts.handler(unique=Unique("{input:/account}"))
         async def sync(account: str, full: bool) -> int: ...
@@ -15,10 +15,10 @@ class Unique(msgspec.Struct, frozen=True):
         await client.using(unique=Unique(post.id, replace=True), delay=3600).send(publish, post)
 
     Args:
-        key: A template in a handler's options, and a literal key in ``using``. Without a key, all
-            calls of the handler conflict, or all calls for the same object.
-        replace: Cancel the unfinished invocation, and start when it has ended. By default, the
-            call joins that invocation instead and receives its result.
+        key: A template if you declare it on a handler, or a literal key if you pass it to
+            ``using``. By default, all calls to the handler share one key, or one key per object.
+        replace: If True, a new call cancels the unfinished invocation and starts once that has
+            ended. By default, the call joins the unfinished invocation and receives its result.
     """
 
     key: str = ""

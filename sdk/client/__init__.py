@@ -1,1 +1,1 @@
-"""Calls handlers from ordinary code, through the ingress of a server."""
+"""Clients that call handlers from ordinary code, through the server's ingress."""

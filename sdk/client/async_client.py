@@ -1,4 +1,4 @@
-"""Calls handlers from outside of them: web applications, scripts, tests."""
+"""The async client, for calling handlers from web applications, scripts and tests."""
 
 import asyncio
 import ssl
@@ -50,10 +50,9 @@ R = TypeVar("R")
 TIMEOUT_S = CLIENT_TIMEOUT_MS / 1000
 _DEFAULT_URL, _DEFAULT_ADMIN_URL = "http://localhost:8080", "http://localhost:9070"
 _TRIES = 3
-_FIRST_SHARE = (
-    1 / 3
-)  # of the timeout. The retry uses another connection, and may reach another node.
-# Responses of proxies whose server is away, and of servers that can't serve now.
+# The share of the timeout for the first attempt. The retry may reach another node.
+_FIRST_SHARE = 1 / 3
+# Returned by a proxy whose server is down, or by a server that is temporarily unavailable.
 _UNAVAILABLE = (502, 503, 504)
 _REFUSED = (401, 403)
 _ERROR_SOURCE = b"x-restate-error-source"  # "invocation" if the handler failed
@@ -61,13 +60,26 @@ _ENTROPY = SystemEntropy()
 
 
 class Client:
-    """Calls handlers through the ingress of a perdure server.
+    """An async client for calling handlers and managing their invocations.
 
         async with Client("http://localhost:8080") as client:
             receipt = await client.call(buy, "tea", "4242")
 
-    Each call has an idempotency key, so it is safe to repeat if the connection breaks.
-    Requests that don't wait for a result raise ``Unreachable`` after ``timeout``: 35 seconds.
+    The client connects on first use. It retries requests if the connection breaks, and gives each
+    call an idempotency key so that the handler still runs only once.
+
+    Args:
+        url: The URL of the server's ingress. Defaults to ``http://localhost:8080``.
+        admin_url: The URL of the admin API, which is needed to list and manage invocations. It
+            defaults to ``http://localhost:9070`` only if you also use the default ``url``.
+        token: An API key or token to send as a bearer token. By default, requests are
+            unauthenticated.
+        codec: The payload codec, which must match the one that your ``App`` uses. There is none by
+            default.
+        timeout: How long to wait for an unresponsive server, including retries, before raising
+            ``Unreachable``. It doesn't apply while waiting for a handler's result. Defaults to 35
+            seconds, and None disables it.
+        http: A connection pool to use. By default, the client creates its own.
     """
 
     def __init__(
@@ -80,25 +92,13 @@ class Client:
         timeout: Duration | None = TIMEOUT_S,
         http: HttpClient | None = None,
     ) -> None:
-        """Creates a client. It connects when it is first used.
-
-        Args:
-            url: The address of the server's ingress.
-            admin_url: The address of the server's admin API, for listing and managing
-                invocations. With the default ``url``, it defaults to ``http://localhost:9070``.
-            token: An API key or token, which is sent as a bearer token.
-            codec: The payload codec of the ``App``, if it has one.
-            timeout: How long to wait for a server that doesn't respond, including retries. It
-                doesn't apply to ``call`` and ``result``. None disables it.
-            http: Connections to use instead of the client's own.
-        """
         self._timeout_s = None if timeout is None else to_seconds("timeout", timeout)
         if self._timeout_s is not None and not self._timeout_s > 0:
             raise ValueError(f"timeout must be positive or None, not {timeout!r}")
         parts = urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname:
             raise ValueError(
-                f"{url!r} is no address of a server: it begins with http:// or https://"
+                f"{url!r} is not a valid server URL: it must start with http:// or https://"
             )
         is_secure = parts.scheme == "https"
         port = parts.port or (443 if is_secure else 80)
@@ -111,7 +111,7 @@ class Client:
         self._token = token
         self._admin_client: Client | None = None
         self._response_count = 0
-        self._buckets: dict[str, int] = {}  # by service: those that the server has advised
+        self._buckets: dict[str, int] = {}  # by service, as recommended by the server
         self.payloads = payloads_for(codec)
 
     async def __aenter__(self) -> Self:
@@ -126,7 +126,7 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Closes all connections to the server."""
+        """Closes the client's connections. You don't need this if you use ``async with``."""
         if self._http is not None:
             self._http.close()
             self._http = None
@@ -146,12 +146,25 @@ class Client:
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
     ) -> "ClientCall":
-        """Returns the client with options for one call.
+        """Applies options to a single call. Follow it with ``call`` or ``send``.
 
-        ``scope`` and ``limit_key``: what the call counts for, if rules limit how many run.
-        ``labels``: names and values to find the invocation by. ``deadline``: when it is cancelled,
-        as a time or as a duration that begins after ``delay``.
-        ``unique``: a key for which only one invocation runs at a time; see ``Unique``.
+            await client.using(idempotency_key="order-17", delay=60).send(buy, "tea", "4242")
+
+        Args:
+            idempotency_key: Calls with the same key share one invocation and its result. Defaults
+                to a random key, which only protects the client's own retries.
+            headers: Headers for the handler, which reads them with ``invocation()``. Empty by
+                default.
+            delay: How long to wait before starting, or a timezone-aware ``datetime`` to start at.
+                Only ``send`` supports it. By default, the invocation starts immediately.
+            scope: The scope of the call, such as a tenant, for concurrency and rate limits.
+                Unscoped by default.
+            limit_key: A key within the scope that limits can match. There is none by default.
+            labels: Labels by which you can find the invocation later. Empty by default.
+            deadline: When to cancel the invocation, as a ``datetime`` or as a duration that starts
+                after ``delay``. By default, only the handler's own ``deadline`` applies.
+            unique: A ``Unique``, or a key, for which only one unfinished invocation may exist.
+                Defaults to the handler's own ``unique``.
         """
         found = add_context(headers or {}, is_limited=True) if propagated else dict(headers or {})
         if labels or deadline is not None or unique is not None:
@@ -166,22 +179,48 @@ class Client:
     async def call(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Calls a handler, and returns its result."""
+        """Calls a handler, waits for it to complete, and returns its result.
+
+        Args:
+            handler: The handler, such as ``buy`` or ``Stock("tea").reserve``.
+            args: The handler's positional arguments.
+            kwargs: The handler's keyword arguments.
+
+        Raises:
+            TerminalError: The handler failed, or the server rejected the request.
+            InvocationPaused: The invocation is paused until its code is fixed.
+            AccessRefused: The token is missing or invalid, or lacks the required permission.
+            Unreachable: The server can't be reached.
+        """
         found: R = await self.using().call(handler, *args, **kwargs)
         return found
 
     async def send(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> Started[R]:
-        """Starts a handler without waiting for it."""
+        """Starts a handler, and returns as soon as the server has durably accepted the call.
+
+        Args:
+            handler: The handler, such as ``buy`` or ``Stock("tea").reserve``.
+            args: The handler's positional arguments.
+            kwargs: The handler's keyword arguments.
+
+        Returns:
+            A ``Started``, which you can use to await, signal or cancel the invocation.
+        """
         return await self.using().send(handler, *args, **kwargs)
 
     def invocation(
         self, handler: Handler[P, R] | BoundHandler[P, R] | Method[Any, P, R], invocation_id: str
     ) -> Started[R]:
-        """Returns an invocation of a handler by its id, which ``send`` has returned earlier.
+        """Returns a reference to an existing invocation, without contacting the server.
 
-        The id implies the key of an object: ``client.invocation(Account.close, id)``.
+            receipt = await client.invocation(buy, order_id).result()
+
+        Args:
+            handler: The handler that was called, which determines the type of the result. For an
+                object, you can omit the key, as in ``Account.close``.
+            invocation_id: The ID of the invocation, such as the ``id`` of a ``Started``.
         """
         started: Started[R] = Started(invocation_id)
         started.__dict__["origin"] = self, handler_of(handler).signature.result
@@ -194,19 +233,21 @@ class Client:
         idempotency_key: str | None = None,
         scope: str | None = None,
     ) -> Started[R]:
-        """Returns an invocation by its workflow key or idempotency key.
+        """Finds an invocation by its workflow key or idempotency key.
 
             run = await client.lookup(Signup("ada").run)
             order = await client.lookup(buy, idempotency_key="order-17")
 
         Args:
-            handler: The handler that was called, with the key of its object or workflow.
-            idempotency_key: The key of the call. A workflow's ``run`` needs none.
+            handler: The handler that was called, including the key of its object or workflow.
+            idempotency_key: The idempotency key of the call. It is required except for a workflow's
+                ``run``.
             scope: The scope of the call, if it had one.
 
         Raises:
-            TerminalError: there is no such invocation (``code`` 404).
-            TypeError: the idempotency key is missing, or a service's handler has a unique key.
+            TerminalError: The invocation doesn't exist (``code`` 404).
+            TypeError: ``idempotency_key`` is missing, or the handler belongs to a service and
+                declares ``unique``.
         """
         declared, key = target_of(handler)
         service = declared.service_name
@@ -239,16 +280,21 @@ class Client:
         return started
 
     def list(self, **filters: "Unpack[Filters]") -> "Selection":
-        """Selects invocations, to iterate over them or to change all of them.
+        """Selects invocations, so that you can iterate over them or change them in bulk.
+
+            await client.list(handler=buy, status="paused").resume()
+
+        All filters are optional, and an invocation must match every one that you pass.
 
         Args:
-            labels: Labels that an invocation must have, all with exactly these values.
+            labels: Labels that the invocation must have, with exactly these values.
             service: A service, an object or workflow class, or its name.
-            handler: A handler or its name. With a handler, results have its declared type.
+            handler: A handler or its name. If you pass a handler, results have its declared type.
             key: The key of an object or workflow.
             status: One or more statuses, such as ``"paused"``, or outcomes, such as ``"failed"``.
-            since: The earliest time of creation, as a ``datetime`` or as a duration before now.
-                If ``status`` has outcomes, it is the earliest time of completion instead.
+                You can't mix statuses and outcomes.
+            since: The earliest creation time, as a ``datetime`` or as a duration before now. If you
+                filter by outcome, it is the earliest completion time instead.
             until: The exclusive upper bound for the same time, in the same form.
         """
         from perdure.sdk.client.selection import Selection  # rarely needed
@@ -264,20 +310,22 @@ class Client:
         compact: bool = False,
         dry_run: bool = False,
     ) -> "Erasure":
-        """Permanently erases everything with a label value, and everything of some objects.
+        """Permanently erases all invocations with a label value, and all data of some objects.
 
             report = await client.erase(labels={"customer": "c1"}, objects=[Cart("c1")])
 
-        Unfinished invocations are killed. It requires the ``own`` permission, and is safe to
-        repeat. Check the report's ``failures``.
+        Unfinished invocations are killed. Erasing requires the ``own`` permission and is safe to
+        repeat, which you should do if the report contains ``failures``.
 
         Args:
-            labels: Exactly one label. All invocations with this value are erased.
-            objects: Objects or workflows to erase with their state, also as ``"Service/key"``.
+            labels: Exactly one label. Every invocation with this value is erased. By default,
+                nothing is selected by label.
+            objects: Objects or workflows to erase along with their state, as references or as
+                ``"Service/key"``. Empty by default.
             scope: The scope of the objects, if they have one.
-            compact: Starts to remove the bytes from all files now instead of within a day. This
-                replaces all retained snapshots.
-            dry_run: Only reports what matches.
+            compact: If True, starts removing the data from disk immediately, which replaces all
+                retained snapshots. By default, this happens within a day.
+            dry_run: If True, only reports what would be erased. Defaults to False.
         """
         from perdure.sdk.client.erasure import erase  # rarely needed
 
@@ -285,9 +333,11 @@ class Client:
         return await erase(self._admin(), labels, objects, scope, compact=compact, dry_run=dry_run)
 
     async def pending_erasure(self) -> dict[str, datetime | None]:
-        """Returns the places that may still hold erased data, each with an estimated end or None.
+        """Reports where erased data may still be on disk.
 
-        The places are ``"tables"``, ``"log"`` and ``"snapshots"``.
+        Returns:
+            The estimated time of removal, or None if it is unknown, for each of ``"tables"``,
+            ``"log"`` and ``"snapshots"`` that may still contain erased data.
         """
         from perdure.sdk.client.erasure import read_pending  # rarely needed
 
@@ -295,13 +345,23 @@ class Client:
         return await read_pending(self._admin())
 
     async def resolve(self, awakeable_id: str, value: Any = None) -> None:
-        """Gives a value to a handler that waits for an awakeable."""
+        """Completes an awakeable with a value, which resumes the handler waiting for it.
+
+        Args:
+            awakeable_id: The ID of the awakeable.
+            value: The value to deliver. Defaults to None.
+        """
         content = self.payloads.encode(encode_untyped(value))
         path = f"/restate/awakeables/{quote(awakeable_id, safe='')}/resolve"
         await self.request("POST", path, content, ENCODED)
 
     async def reject(self, awakeable_id: str, message: str) -> None:
-        """Makes a handler that waits for an awakeable get a ``TerminalError``."""
+        """Completes an awakeable with an error, so that awaiting it raises ``TerminalError``.
+
+        Args:
+            awakeable_id: The ID of the awakeable.
+            message: The message of the error.
+        """
         path = f"/restate/awakeables/{quote(awakeable_id, safe='')}/reject"
         message = self.payloads.encode_error(TerminalError(message)).message
         await self.request("POST", path, message.encode(), {"content-type": "text/plain"})
@@ -315,7 +375,7 @@ class Client:
         *,
         wait_s: float | None = 0,
     ) -> bytes:
-        """Does the same as ``fetch``, and returns the body of the response."""
+        """Like ``fetch``, but returns only the response body."""
         return (await self.fetch(method, path, body, headers, wait_s=wait_s)).body
 
     async def fetch(
@@ -337,10 +397,10 @@ class Client:
                 None disables the timeout.
 
         Raises:
-            InvocationPaused: the handler can't go on until its code is corrected.
-            AccessRefused: the key or token is missing, or lacks the right for this.
-            TerminalError: the handler failed, or the server can't accept the request.
-            Unreachable: no server responds.
+            InvocationPaused: The invocation is paused until its code is fixed.
+            AccessRefused: The token is missing or invalid, or lacks the required permission.
+            TerminalError: The handler failed, or the server rejected the request.
+            Unreachable: The server can't be reached.
         """
         fields = {**self._headers, **headers}
         if tracing.API in sys.modules:
@@ -427,7 +487,7 @@ class Client:
 
 
 class ClientCall:
-    """A client with options for one call: see ``Client.using``."""
+    """A client with options for a single call, as returned by ``Client.using``."""
 
     def __init__(
         self,
@@ -446,9 +506,12 @@ class ClientCall:
     async def call(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Calls the handler, and returns its result."""
+        """Calls a handler and returns its result. See ``Client.call``."""
         if self._delay:
-            raise TypeError("only `send` can be delayed. Its handle waits: `await sent.result()`")
+            raise TypeError(
+                "only `send` can be delayed. To wait for the result, use `await started.result()` "
+                "on what `send` returns"
+            )
         with awaiting_invocation():
             codec, content = await self._request(handler, args, kwargs, is_send=False)
         payloads = self._client.payloads
@@ -460,7 +523,7 @@ class ClientCall:
     async def send(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> Started[R]:
-        """Starts the handler without waiting for it."""
+        """Starts a handler without waiting for its result. See ``Client.send``."""
         codec, content = await self._request(handler, args, kwargs, is_send=True)
         started: Started[R] = Started(msgspec.json.decode(content)["invocationId"])
         started.__dict__["origin"] = self._client, codec
@@ -477,7 +540,7 @@ class ClientCall:
             self._idempotency_key = make_key(_ENTROPY.bits, buckets.get(handler.service_name, 0))
         headers = {**self._headers, "idempotency-key": self._idempotency_key}
         if handler.kind == "WORKFLOW":
-            del headers["idempotency-key"]  # its key does that
+            del headers["idempotency-key"]  # the workflow key already deduplicates
         if self._scope is not None:
             parts = ["restate", "scope", self._scope, "send" if is_send else "call", *parts]
         elif is_send:
@@ -513,7 +576,7 @@ def _is_unused(response: WholeResponse | StreamFailure) -> bool:
 
 
 def _checked(response: WholeResponse | StreamFailure, payloads: Payloads) -> WholeResponse:
-    """Returns a response, or raises the error that it stands for."""
+    """Returns a successful response, and raises the matching exception for any other."""
     if isinstance(response, StreamFailure):
         raise Unreachable(response.message)
     source = dict(response.headers).get(_ERROR_SOURCE)

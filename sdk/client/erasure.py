@@ -17,16 +17,16 @@ _JSON = {"content-type": "application/json"}
 
 
 class Erasure(msgspec.Struct, frozen=True, kw_only=True):
-    """The report of ``Client.erase``.
+    """The report returned by ``Client.erase``.
 
     Attributes:
-        invocations: The number of matching invocations, without their descendants.
-        kept_objects: Service, key and scope of objects whose state the erased invocations could
-            write. It is kept, because other customers may share it.
-        kept_callers: IDs of remaining invocations whose journals contain an erased call.
-        warnings: Other data that may remain.
-        failures: Why the erasure is incomplete. Unless this is empty, repeat it later.
-        pending: The places that may still hold the bytes, as ``Client.pending_erasure`` has them.
+        invocations: The number of matching invocations, not counting their descendants.
+        kept_objects: The service, key and scope of each object whose state the erased invocations
+            could have written. That state is retained, because other customers may share it.
+        kept_callers: The IDs of remaining invocations whose journals contain an erased call.
+        warnings: Descriptions of other data that may remain.
+        failures: The reasons why the erasure is incomplete. If there are any, repeat it later.
+        pending: Where the data may still be on disk, as reported by ``Client.pending_erasure``.
     """
 
     invocations: int

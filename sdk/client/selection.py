@@ -41,14 +41,25 @@ class Filters(TypedDict, total=False):
 
 
 class Page(msgspec.Struct, Generic[T], frozen=True):
-    """A page of a selection. ``cursor`` requests the next page, and is None on the last one."""
+    """One page of a selection.
+
+    Attributes:
+        items: The invocations on this page.
+        cursor: The cursor for requesting the next page, or None on the last page.
+    """
 
     items: list[T]
     cursor: str | None
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """Why ``count`` invocations were not changed. ``example`` is the id of one of them."""
+    """A group of invocations that a bulk operation couldn't change for the same reason.
+
+    Attributes:
+        reason: Why the operation failed.
+        count: The number of affected invocations.
+        example: The ID of one of them.
+    """
 
     reason: str
     count: int
@@ -56,10 +67,14 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 class BulkResult(msgspec.Struct, frozen=True):
-    """How many invocations a bulk operation changed, and why it couldn't change others.
+    """The outcome of a bulk operation on a ``Selection``.
 
-    ``done`` and ``failed`` are counts, and ``failures`` groups the errors by reason. ``skipped``
-    counts the invocations that ``retry`` left out, for example because they were already retried.
+    Attributes:
+        done: The number of invocations that were changed.
+        skipped: The number of invocations that ``retry`` skipped, for example because they had
+            already been retried.
+        failed: The number of invocations that couldn't be changed.
+        failures: The errors, with one ``Refusal`` per reason.
     """
 
     done: int
@@ -69,13 +84,16 @@ class BulkResult(msgspec.Struct, frozen=True):
 
 
 class Selection:
-    """The invocations that match the filters of ``Client.list``, newest first.
+    """The invocations that match the filters passed to ``Client.list``, newest first.
 
         async for run in client.list(labels={"show": "radiolab"}, status="failed"):
             print(run.id, run.error)
 
-    Awaiting a selection returns a list. Each use queries the server again. Bulk operations run on
-    the server, skip invocations whose status doesn't allow them, and return a ``BulkResult``.
+    Iterate over a selection to get ``Listed`` items, or await it to get them as a list. Each use
+    queries the server again.
+
+    Bulk operations run on the server, and skip invocations whose status doesn't allow them. To
+    prevent accidents, they raise ``ValueError`` if there is no filter or a filter is empty.
     """
 
     def __init__(self, client: "Client", filters: Filters) -> None:
@@ -106,11 +124,11 @@ class Selection:
         return collect().__await__()
 
     async def page(self, limit: int = 50, cursor: str | None = None) -> Page[Listed]:
-        """Returns one page, as ``items`` and the ``cursor`` of the next page.
+        """Fetches one page of invocations.
 
         Args:
-            limit: The number of invocations, up to 1,000. Only the last page has fewer.
-            cursor: The cursor of the previous page.
+            limit: The page size, up to 1,000. Only the last page is shorter. Defaults to 50.
+            cursor: The ``cursor`` of the previous page. By default, the first page is returned.
         """
         items: list[Listed] = []
         while True:  # the server limits how long it searches, so its pages can be short
@@ -142,7 +160,7 @@ class Selection:
         return await self._run_job("cancel")
 
     async def kill(self) -> BulkResult:
-        """Ends the selected invocations and their calls immediately, without cleanup."""
+        """Stops the selected invocations and their calls immediately, without cleanup."""
         return await self._run_job("kill")
 
     async def purge(self) -> BulkResult:
@@ -152,13 +170,18 @@ class Selection:
     async def retry(self) -> BulkResult:
         """Reruns the failed invocations, except those that have already been retried.
 
-        ``since`` and ``until`` refer to the time of the failure.
+        For this operation, the ``since`` and ``until`` filters refer to the time of the failure.
         """
         query = {name.replace("created_", "completed_"): text for name, text in self._query.items()}
         return await self._run_job("retry", filter=query)
 
     async def signal(self, name: str, value: Any = None) -> BulkResult:
-        """Sends a value to ``signal(name, type)`` in each unfinished invocation."""
+        """Sends a signal to each unfinished invocation.
+
+        Args:
+            name: The name of the signal.
+            value: The value to deliver. Defaults to None.
+        """
         content = self._client.payloads.encode(encode_untyped(value))
         return await self._run_job("signal", signal={"name": name, "value": content})
 

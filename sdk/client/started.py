@@ -1,4 +1,4 @@
-"""Invocations that run, as clients see them: to wait for, to look at, to cancel, to signal."""
+"""A client's references to invocations, for awaiting, inspecting and managing them."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Mapping
 from datetime import datetime
@@ -18,22 +18,34 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 ENCODED = {"content-type": BINARY}
-"""The header of a value, which a ``PayloadCodec`` may have encrypted."""
+"""The content type for values, which a ``PayloadCodec`` may have encrypted."""
 _TEXT = {"content-type": "text/plain"}
 _BEGINNING = "-1"
 
 
 class Status(msgspec.Struct, frozen=True):
-    """The progress of an invocation. ``error``: with which it has failed, if it has."""
+    """The progress of an invocation, as returned by ``Started.status``.
+
+    Attributes:
+        stage: One of ``"created"``, ``"started"`` and ``"completed"``.
+        error: The ``TerminalError`` with which the invocation failed, or None.
+    """
 
     stage: Literal["created", "started", "completed"]
     error: TerminalError | None = None
 
 
 class Rewind(msgspec.Struct, frozen=True):
-    """Stands in a stream where a step runs again, and has taken messages back.
+    """Yielded by ``Started.stream`` when a retried step retracts its earlier messages.
 
-    ``count``: how many from the beginning still count.
+        async for message in started.stream():
+            if isinstance(message, Rewind):
+                del messages[message.count :]
+            else:
+                messages.append(message)
+
+    Attributes:
+        count: The number of messages, from the start of the stream, that are still valid.
     """
 
     count: int
@@ -71,10 +83,11 @@ class Handle(Generic[R]):
     id: str
 
     async def result(self) -> R:
-        """Waits for the end of the invocation, and returns its result.
+        """Waits for the invocation to complete and returns its result.
 
         Raises:
-            TerminalError: the handler failed, or there is no such invocation (``code`` 404).
+            TerminalError: The handler failed, or the invocation doesn't exist (``code`` 404).
+            InvocationPaused: The invocation is paused until its code is fixed.
         """
         client, codec = self._origin
         with awaiting_invocation():
@@ -92,11 +105,11 @@ class Handle(Generic[R]):
         return Status(found.stage, client.payloads.decode_error(failure))
 
     async def cancel(self) -> None:
-        """Cancels the invocation: its handler may clean up, and gets a ``CancelledError``."""
+        """Cancels the invocation. Its handler receives ``CancelledError`` and can clean up."""
         await self._post("cancel", b"", {})
 
     async def describe(self) -> "Listed":
-        """Returns the invocation's current status, labels, times and error."""
+        """Fetches the invocation's current status, labels, timestamps and error."""
         client, codec = self._origin
         return await client._describe(self.id, codec)
 
@@ -109,7 +122,7 @@ class Handle(Generic[R]):
         await self._change("resume")
 
     async def kill(self) -> None:
-        """Ends the invocation and its calls immediately, without cleanup."""
+        """Stops the invocation and its calls immediately, without cleanup."""
         await self._change("kill")
 
     async def purge(self) -> None:
@@ -120,7 +133,7 @@ class Handle(Generic[R]):
         """Reruns a completed invocation with the latest code, and returns the new run.
 
         Args:
-            from_step: The name of the first step to run again. Earlier steps keep their results.
+            from_step: The name of the first step to run again. Earlier steps retain their results.
                 By default, all steps run again.
         """
         await self._origin[0]._check_release("restart()")  # or every step might be repeated
@@ -131,22 +144,34 @@ class Handle(Generic[R]):
         return run
 
     async def resolve(self, name: str, value: Any = None) -> None:
-        """Sends a value to ``signal(name, type)`` in the handler."""
+        """Sends a signal, which the handler receives with ``signal(name, kind)``.
+
+        Args:
+            name: The name of the signal.
+            value: The value to deliver. Defaults to None.
+        """
         client, _ = self._origin
         content = client.payloads.encode(encode_untyped(value))
         await self._post(f"signals/{quote(name, safe='')}/resolve", content, ENCODED)
 
     async def reject(self, name: str, message: str) -> None:
-        """Makes ``signal(name, type)`` in the handler raise a ``TerminalError``."""
+        """Sends an error in place of a signal, so that awaiting it raises ``TerminalError``.
+
+        Args:
+            name: The name of the signal.
+            message: The message of the error.
+        """
         client, _ = self._origin
         message = client.payloads.encode_error(TerminalError(message)).message
         await self._post(f"signals/{quote(name, safe='')}/reject", message.encode(), _TEXT)
 
     async def stream(self, name: str = "") -> AsyncIterator[Any]:
-        """Yields all messages that the invocation publishes, until it ends.
+        """Yields the messages that the invocation publishes, from the first until it completes.
 
-        If a step runs again, a ``Rewind`` says which messages still count. ``name``: a further
-        stream beside the main one.
+        If a retried step retracts messages, the iterator yields a ``Rewind``.
+
+        Args:
+            name: The name of an additional stream. Defaults to the main stream.
         """
         offset, is_last = _BEGINNING, False
         while not is_last:
@@ -158,12 +183,17 @@ class Handle(Generic[R]):
             offset, is_last = part.next, part.is_last
 
     def events(self, name: str = "", *, after: str | None = None) -> "Events":
-        """Returns the stream as server-sent events, for the ``EventSource`` of a web page.
+        """Returns the stream as server-sent events, for a browser's ``EventSource``.
 
             return StreamingResponse(await order.events(), media_type="text/event-stream")
 
-        ``after``: the header ``last-event-id``, with which a page comes back. With ``await``, an
-        invocation that doesn't exist is an error before the response begins.
+        Awaiting is optional. It checks that the invocation exists, so that you get an error before
+        the response has started.
+
+        Args:
+            name: The name of an additional stream. Defaults to the main stream.
+            after: The ``Last-Event-ID`` header of a reconnecting browser. By default, the events
+                start at the beginning of the stream.
         """
         return Events(self, self._events(name, after))
 
@@ -176,7 +206,7 @@ class Handle(Generic[R]):
 
     @property
     def _origin(self) -> "tuple[Client, Codec]":
-        """The client, and the codec of the result. No field has them, so nothing encodes them."""
+        """The client and the result's codec. They aren't fields, so they are never serialized."""
         found: tuple[Client, Codec] = self.__dict__["origin"]
         return found
 
@@ -214,18 +244,21 @@ class Handle(Generic[R]):
 
 
 class Started(msgspec.Struct, Handle[R], frozen=True, dict=True):
-    """An invocation that a client has started, or knows by its id.
+    """A client's reference to an invocation, for awaiting, signalling or managing it.
 
         order = await client.send(buy, "tea", "4242")
         receipt = await order.result()
 
-    ``client.invocation(buy, id)`` returns the same elsewhere.
+    To get the same reference in another process, pass its ``id`` to ``Client.invocation``.
+
+    Attributes:
+        id: The ID of the invocation.
     """
 
     id: str
 
     async def status(self) -> Status:
-        """Returns how far the invocation is, without waiting."""
+        """Returns the invocation's progress without waiting for it to complete."""
         return await self._read_status()
 
 
@@ -247,18 +280,30 @@ class Details(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
 
 class Listed(Details, Handle[Any], frozen=True):
-    """An invocation as it was when it was listed, with the methods of ``Started``.
+    """A snapshot of an invocation, as returned by ``Client.list`` and ``Started.describe``.
 
-    Its fields are ``id``, ``service``, ``handler``, ``key``, ``status``, ``reason``, ``labels``,
-    ``error``, ``created_at``, ``started_at``, ``completed_at`` and ``deadline``. ``status`` is a
-    string here, such as ``"paused"`` or ``"failed"``, and ``reason`` explains it.
+    It has the same methods as ``Started``, except that ``status`` is an attribute.
+
+    Attributes:
+        id: The ID of the invocation.
+        service: The name of the service, object or workflow.
+        handler: The name of the handler.
+        key: The key of the object or workflow, or None.
+        status: The status, such as ``"paused"``, or the outcome, such as ``"failed"``.
+        reason: A short explanation of the status.
+        labels: The labels of the invocation.
+        error: The message of the final or most recent error, or None.
+        created_at: When the server accepted the call.
+        started_at: When the invocation started, or None.
+        completed_at: When the invocation completed, or None.
+        deadline: When the invocation will be cancelled, or None if it has no deadline.
     """
 
 
 class Events(AsyncIterator[bytes]):
-    """Server-sent events of an invocation.
+    """An async iterator of server-sent events as bytes, as returned by ``Started.events``.
 
-    Await this to check that there is such an invocation.
+    Await it first to check that the invocation exists.
     """
 
     def __init__(self, started: Handle[Any], events: AsyncGenerator[bytes]) -> None:
@@ -278,14 +323,14 @@ class Events(AsyncIterator[bytes]):
         return await anext(self._events)
 
     async def aclose(self) -> None:
-        """Ends the request that waits for events."""
+        """Stops reading events and closes the request."""
         await self._events.aclose()
 
 
 def _to_events(part: _Part, offset: str) -> bytes:
-    """Returns a part in the form that the server itself sends to web pages.
+    """Formats part of a stream as the server-sent events that the server itself would send.
 
-    The id of an event is the offset at which a page continues that has lost its connection.
+    An event's ID is the offset at which a reconnecting browser resumes.
     """
     control: dict[str, Any] = {"streamNextOffset": part.next}
     if part.is_last:

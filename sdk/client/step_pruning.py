@@ -47,16 +47,25 @@ def prune_step_table(
     admin_url: str = "http://localhost:9070",
     token: str | None = None,
 ) -> Any:
-    """Deletes old rows of steps with ``once``, and returns their number.
-
-    It asks the server about each row, and keeps those of invocations that haven't completed.
-    ``connect`` is the function that you pass as ``once``. If it is asynchronous, await the result.
+    """Deletes old rows from the table used by ``once`` steps.
 
         prune_step_table(sessions, older_than=timedelta(days=7))
 
+    It checks each row with the server, and retains the rows of invocations that haven't completed.
+
+    Args:
+        connect: The function that you pass to your steps as ``once``. If it is asynchronous, await
+            the result.
+        older_than: The minimum age of the rows to delete. Defaults to 30 days.
+        admin_url: The URL of the admin API. Defaults to ``http://localhost:9070``.
+        token: An API key or token, if the server requires one.
+
+    Returns:
+        The number of deleted rows.
+
     Raises:
-        AccessRefused: the token can't see the invocations of all services.
-        Unreachable: the server, or one of its partitions, doesn't respond.
+        AccessRefused: The token can't see the invocations of all services.
+        Unreachable: The server or one of its partitions isn't responding.
     """
     seconds = int(to_seconds("older_than", older_than))
     if seconds < 0:

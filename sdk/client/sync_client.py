@@ -51,16 +51,16 @@ class SyncHandle(Generic[R]):
     __slots__ = ()
 
     def result(self) -> R:
-        """Waits for the end of the invocation, and returns its result."""
+        """Waits for the invocation to complete and returns its result."""
         with awaiting_invocation():
             return self._do(self._started.result())
 
     def cancel(self) -> None:
-        """Cancels the invocation: its handler may clean up."""
+        """Cancels the invocation. Its handler can clean up."""
         self._do(self._started.cancel())
 
     def describe(self) -> "SyncListed":
-        """Returns the invocation's current status, labels, times and error."""
+        """Fetches the invocation's current status, labels, timestamps and error."""
         return _bind_listed(self._do(self._started.describe()), self.__dict__["runner"])
 
     def pause(self) -> None:
@@ -72,7 +72,7 @@ class SyncHandle(Generic[R]):
         self._do(self._started.resume())
 
     def kill(self) -> None:
-        """Ends the invocation and its calls immediately, without cleanup."""
+        """Stops the invocation and its calls immediately, without cleanup."""
         self._do(self._started.kill())
 
     def purge(self) -> None:
@@ -80,26 +80,26 @@ class SyncHandle(Generic[R]):
         self._do(self._started.purge())
 
     def restart(self, *, from_step: str | None = None) -> "SyncStarted[R]":
-        """Reruns the invocation, and returns the new run: see ``Started.restart``."""
+        """Reruns a completed invocation and returns the new run. See ``Started.restart``."""
         return _bind(self._do(self._started.restart(from_step=from_step)), self.__dict__["runner"])
 
     def resolve(self, name: str, value: Any = None) -> None:
-        """Sends a value to ``signal(name, type)`` in the handler."""
+        """Sends a signal to the handler. See ``Started.resolve``."""
         self._do(self._started.resolve(name, value))
 
     def reject(self, name: str, message: str) -> None:
-        """Makes ``signal(name, type)`` in the handler raise a ``TerminalError``."""
+        """Sends an error in place of a signal. See ``Started.reject``."""
         self._do(self._started.reject(name, message))
 
     def stream(self, name: str = "") -> Iterator[Any]:
-        """Yields all messages that the invocation publishes: see ``Started.stream``."""
+        """Yields the messages that the invocation publishes. See ``Started.stream``."""
         return self._iterate(self._started.stream(name))
 
     def events(self, name: str = "", *, after: str | None = None) -> Iterator[bytes]:
-        """Returns the stream as server-sent events: see ``Started.events``.
+        """Returns the stream as server-sent events. See ``Started.events``.
 
         Raises:
-            TerminalError: there is no such invocation (``code`` 404).
+            TerminalError: The invocation doesn't exist (``code`` 404).
         """
         self._do(self._started._read_status())
         return self._iterate(self._started.events(name, after=after))
@@ -119,17 +119,17 @@ class SyncHandle(Generic[R]):
 
 
 class SyncStarted(msgspec.Struct, SyncHandle[R], frozen=True, dict=True):
-    """An invocation that ``SyncClient`` has started, with the methods of ``Started``."""
+    """A ``SyncClient``'s reference to an invocation, with blocking methods. See ``Started``."""
 
     id: str
 
     def status(self) -> Status:
-        """Returns how far the invocation is, without waiting."""
+        """Returns the invocation's progress without waiting for it to complete."""
         return self._do(self._started._read_status())
 
 
 class SyncListed(Details, SyncHandle[Any], frozen=True):
-    """An invocation that ``SyncClient`` has listed: see ``Listed``."""
+    """A snapshot of an invocation, with the methods of ``SyncStarted``. See ``Listed``."""
 
 
 _END: Any = object()
@@ -153,13 +153,19 @@ def _bind_listed(listed: Listed, runner: Runner) -> SyncListed:
 
 
 class SyncClient:
-    """Has the methods of ``Client``, and waits for their results.
+    """A blocking client, for Django, Flask, scripts and other code without an event loop.
 
         with SyncClient("http://localhost:8080") as client:
             receipt = client.call(buy, "tea", "4242")
 
-    It makes blocking requests over pooled connections. Threads and greenlets may share a client,
-    and it keeps working in a forked process.
+    It pools its connections, can be shared between threads and greenlets, and keeps working after a
+    fork. Apart from the two below, its arguments are those of the async client. See ``Client``.
+
+    Args:
+        client: An async client to send requests through, in which case the connection arguments are
+            ignored. By default, requests use blocking sockets.
+        runner: An ``asyncio.Runner``, or a similar object, on whose event loop requests run. By
+            default, no event loop is involved.
     """
 
     def __init__(
@@ -173,11 +179,6 @@ class SyncClient:
         client: Client | None = None,
         runner: Runner | None = None,
     ) -> None:
-        """Takes the arguments of ``Client``.
-
-        With ``client`` or ``runner``, requests go through that asynchronous client or that event
-        loop instead of blocking sockets.
-        """
         kind: type[Client] = Client
         if client is None and runner is None:
             kind, runner = _BlockingClient, InlineRunner()
@@ -198,7 +199,7 @@ class SyncClient:
         self.close()
 
     def close(self) -> None:
-        """Closes all connections to the server."""
+        """Closes the client's connections. You don't need this if you use ``with``."""
         self._runner.run(_close(self._client))
         self._runner.close()
 
@@ -214,7 +215,7 @@ class SyncClient:
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
     ) -> "SyncCall":
-        """Returns the client with options for one call."""
+        """Applies options to a single call. See ``Client.using``."""
         if tracing.API in sys.modules:  # the event loop has other context variables
             headers = tracing.add_current(headers or {})
         options = self._client.using(
@@ -232,20 +233,20 @@ class SyncClient:
     def call(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Calls a handler, and returns its result."""
+        """Calls a handler and returns its result. See ``Client.call``."""
         found: R = self.using().call(handler, *args, **kwargs)
         return found
 
     def invocation(
         self, handler: Handler[P, R] | BoundHandler[P, R] | Method[Any, P, R], invocation_id: str
     ) -> SyncStarted[R]:
-        """Returns an invocation of a handler by its id: see ``Client.invocation``."""
+        """Returns a reference to an existing invocation. See ``Client.invocation``."""
         return _bind(self._client.invocation(handler, invocation_id), self._runner)
 
     def send(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> SyncStarted[R]:
-        """Starts a handler without waiting for it."""
+        """Starts a handler without waiting for its result. See ``Client.send``."""
         return self.using().send(handler, *args, **kwargs)
 
     def lookup(
@@ -255,12 +256,12 @@ class SyncClient:
         idempotency_key: str | None = None,
         scope: str | None = None,
     ) -> SyncStarted[R]:
-        """Returns an invocation by its workflow key or idempotency key: see ``Client.lookup``."""
+        """Finds an invocation by its workflow key or idempotency key. See ``Client.lookup``."""
         found = self._client.lookup(handler, idempotency_key=idempotency_key, scope=scope)
         return _bind(self._runner.run(found), self._runner)
 
     def list(self, **filters: "Unpack[Filters]") -> "SyncSelection":
-        """Selects invocations, to iterate over them or to change them: see ``Client.list``."""
+        """Selects invocations to iterate over or change in bulk. See ``Client.list``."""
         from perdure.sdk.client.sync_selection import SyncSelection  # rarely needed
 
         return SyncSelection(self._client.list(**filters), self._runner, _bind_listed)
@@ -274,22 +275,22 @@ class SyncClient:
         compact: bool = False,
         dry_run: bool = False,
     ) -> "Erasure":
-        """Permanently erases a label value and objects: see ``Client.erase``."""
+        """Permanently erases invocations and objects. See ``Client.erase``."""
         erasing = self._client.erase(
             labels=labels, objects=objects, scope=scope, compact=compact, dry_run=dry_run
         )
         return self._runner.run(erasing)
 
     def pending_erasure(self) -> dict[str, datetime | None]:
-        """Returns the places that may still hold erased data: see ``Client.pending_erasure``."""
+        """Reports where erased data may still be on disk. See ``Client.pending_erasure``."""
         return self._runner.run(self._client.pending_erasure())
 
     def resolve(self, awakeable_id: str, value: Any = None) -> None:
-        """Gives a value to a handler that waits for an awakeable."""
+        """Completes an awakeable with a value. See ``Client.resolve``."""
         self._runner.run(self._client.resolve(awakeable_id, value))
 
     def reject(self, awakeable_id: str, message: str) -> None:
-        """Makes a handler that waits for an awakeable get a ``TerminalError``."""
+        """Completes an awakeable with an error. See ``Client.reject``."""
         self._runner.run(self._client.reject(awakeable_id, message))
 
     def request(self, method: str, path: str, body: bytes, headers: Mapping[str, str]) -> bytes:
@@ -298,7 +299,7 @@ class SyncClient:
 
 
 class SyncCall:
-    """A client with options for one call: see ``SyncClient.using``."""
+    """A blocking client with options for a single call, as returned by ``SyncClient.using``."""
 
     def __init__(self, options: ClientCall, runner: Runner) -> None:
         self._options = options
@@ -307,7 +308,7 @@ class SyncCall:
     def call(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Calls the handler, and returns its result."""
+        """Calls a handler and returns its result. See ``Client.call``."""
         with awaiting_invocation():  # the runner's context may be that of an earlier step
             found: R = self._runner.run(self._options.call(handler, *args, **kwargs))
         return found
@@ -315,7 +316,7 @@ class SyncCall:
     def send(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> SyncStarted[R]:
-        """Starts the handler without waiting for it."""
+        """Starts a handler without waiting for its result. See ``Client.send``."""
         started = self._runner.run(self._options.send(handler, *args, **kwargs))
         return _bind(started, self._runner)
 

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class SyncSelection:
-    """The invocations that match the filters of ``SyncClient.list``: see ``Selection``."""
+    """The result of ``SyncClient.list``, which you iterate over with ``for``. See ``Selection``."""
 
     def __init__(
         self, selection: Selection, runner: "Runner", bind: "Callable[[Listed, Runner], SyncListed]"
@@ -28,7 +28,7 @@ class SyncSelection:
             yield from page.items
 
     def page(self, limit: int = 50, cursor: str | None = None) -> "Page[SyncListed]":
-        """Returns one page, as ``items`` and the ``cursor`` of the next page."""
+        """Fetches one page of invocations. See ``Selection.page``."""
         page = self._runner.run(self._selection.page(limit, cursor))
         return Page([self._bind(item, self._runner) for item in page.items], page.cursor)
 
@@ -45,7 +45,7 @@ class SyncSelection:
         return self._runner.run(self._selection.cancel())
 
     def kill(self) -> BulkResult:
-        """Ends the selected invocations and their calls immediately, without cleanup."""
+        """Stops the selected invocations and their calls immediately, without cleanup."""
         return self._runner.run(self._selection.kill())
 
     def purge(self) -> BulkResult:
@@ -57,5 +57,5 @@ class SyncSelection:
         return self._runner.run(self._selection.retry())
 
     def signal(self, name: str, value: Any = None) -> BulkResult:
-        """Sends a value to ``signal(name, type)`` in each unfinished invocation."""
+        """Sends a signal to each unfinished invocation. See ``Selection.signal``."""
         return self._runner.run(self._selection.signal(name, value))

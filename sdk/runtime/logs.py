@@ -31,10 +31,13 @@ _FILTER = ReplayFilter()
 
 
 def logger(name: str) -> logging.Logger:
-    """Returns a logger of ``logging`` whose records aren't repeated by replays.
+    """Returns a standard logger that drops records while a handler is replaying.
 
-    Programs that ``perdure run`` or ``perdure dev`` starts need it only for handlers of the log
-    that they add later.
+    ``perdure run`` and ``perdure dev`` already filter the log handlers that exist at startup, so
+    there you only need this if you add log handlers later.
+
+    Args:
+        name: The name of the logger, as for ``logging.getLogger``.
     """
     found = logging.getLogger(name)
     found.addFilter(_FILTER)

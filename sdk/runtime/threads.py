@@ -137,12 +137,15 @@ _computing = set[HandlerThread]()
 
 
 def wait(awaitable: Awaitable[T]) -> T:
-    """Waits in a handler without ``await``, also for what was written with it.
+    """Blocks a synchronous handler until an awaitable completes, and returns its result.
 
         left = wait(asyncio.gather(Stock("tea").reserve(1), Stock("milk").reserve(1)))
 
+    Args:
+        awaitable: A call, step or future from the async API, or a coroutine that uses it.
+
     Raises:
-        OutsideHandler: the code doesn't run in such a handler.
+        OutsideHandler: It wasn't called from a synchronous handler.
     """
     thread: HandlerThread | None = getattr(_current, "thread", None)
     if thread is not None:

@@ -75,7 +75,7 @@ class AesGcmCodec:
         self.full_coverage: bool = encrypt or getattr(previous, "full_coverage", False)
 
     def encode(self, content: bytes) -> bytes:
-        """Encrypts a payload with the first key."""
+        """Encrypts a payload with the first key. See ``PayloadCodec.encode``."""
         if not self._encrypts:
             return content if self._previous is None else self._previous.encode(content)
         id, key = next(iter(self._keys.items()))
@@ -88,10 +88,10 @@ class AesGcmCodec:
         return head + nonce + cipher.encrypt(nonce, content, None)
 
     def decode(self, content: bytes) -> bytes:
-        """Decrypts a payload.
+        """Decrypts a payload. See ``PayloadCodec.decode``.
 
         Raises:
-            UndecodablePayload: its key is missing or wrong, or it has been modified.
+            UndecodablePayload: The key is missing or wrong, or the payload has been modified.
         """
         if not content.startswith(ENCRYPTED) or len(content) <= _ID_AT:
             return self._decode_other(content)

@@ -25,9 +25,21 @@ class PayloadCodec(Protocol):
     ``decode`` pauses the invocation.
     """
 
-    def encode(self, content: bytes) -> bytes: ...
+    def encode(self, content: bytes) -> bytes:
+        """Returns the bytes that the server should store.
 
-    def decode(self, content: bytes) -> bytes: ...
+        Args:
+            content: A serialized payload.
+        """
+        ...
+
+    def decode(self, content: bytes) -> bytes:
+        """Returns the original payload.
+
+        Args:
+            content: Bytes that ``encode`` returned.
+        """
+        ...
 
 
 def decode_text(text: str, codec: PayloadCodec | None) -> str:
@@ -36,8 +48,11 @@ def decode_text(text: str, codec: PayloadCodec | None) -> str:
         reason = decode_text(event["data"]["failure"]["message"], codec)
 
     Clients and handlers do this automatically. Use it for text from a hook's event, the admin API
-    or SQL. A stream message decodes to JSON text. Anything that the codec can't decode is returned
-    unchanged.
+    or SQL. A stream message decodes to JSON text.
+
+    Args:
+        text: The text to decode. Anything that the codec can't decode is left unchanged.
+        codec: The codec that encoded the text, or None to return it as it is.
     """
     if codec is None:
         return text

@@ -26,11 +26,20 @@ from perdure.sdk.serving.manifest import (
 
 
 class App:
-    """Services and objects that are served together.
+    """A set of services that are served together, with their shared settings.
 
-    Without arguments: all that the program declares. ``identity_keys``: only requests of servers
-    with one of these public keys are answered. ``codec`` encodes payloads, for example to encrypt
-    them: see ``AesGcmCodec`` and ``PayloadCodec``.
+        app = App(shop, Stock, codec=codec)
+
+    You only need one to select services or to set the options below. It is also an ASGI
+    application, so you can serve it with ``uvicorn shop:app``.
+
+    Args:
+        services: The services, objects and workflows to serve. Defaults to everything that the
+            program has declared so far.
+        identity_keys: The public keys of the servers that may call this application. By default,
+            requests aren't verified.
+        codec: A ``PayloadCodec``, such as ``AesGcmCodec``, that encodes payloads before they leave
+            the process. There is none by default.
     """
 
     def __init__(

@@ -15,7 +15,13 @@ Event = dict[str, Any]
 
 
 def aws_lambda(app: App) -> "Function":
-    """Returns the handler for a Lambda function: ``handler = aws_lambda(App(shop, Stock))``."""
+    """Returns an AWS Lambda handler function that serves an application.
+
+        handler = aws_lambda(App(shop, Stock))
+
+    Args:
+        app: The ``App`` to serve.
+    """
     return Function(app)
 
 

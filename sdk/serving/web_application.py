@@ -35,20 +35,28 @@ def connected(
     version: str | None = None,
     replace: bool = False,
 ) -> AbstractAsyncContextManager[None]:
-    """Serves handlers while its block runs, over connections to a server.
+    """An async context manager that connects to a server and serves handlers from this process.
 
         @asynccontextmanager
         async def lifespan(app: FastAPI) -> AsyncIterator[None]:
             async with perdure.connected():
                 yield
 
-    Without ``services``: all that the program declares. ``url``: the ingress of the server, by
-    default ``PERDURE_INGRESS_URL``, or port 8080 of this machine. ``PERDURE_AUTH_TOKEN`` has the
-    API key. The other arguments are the options of ``perdure run --connect``; the ``name`` is that
-    of the module that calls this.
+    If the server requires an API key, set ``PERDURE_AUTH_TOKEN``. Under pytest, it only connects if
+    you have set a URL explicitly, so that tests don't take work from your development server.
 
-    With pytest, it connects only to an address that is given: the server on this machine may have
-    other work than tests.
+    Args:
+        services: The services, objects and workflows to serve, or a single ``App``. Defaults to
+            everything that the program has declared.
+        url: The URL of the server's ingress. Defaults to ``PERDURE_INGRESS_URL``, or to
+            ``http://localhost:8080`` if that isn't set.
+        name: The name of the program. Defaults to the name of the calling module.
+        version: The version of the program. By default, it is derived from the code.
+        replace: If True, takes over services that another program has registered. Defaults to
+            False.
+
+    Raises:
+        ValueError: The program hasn't declared any services.
     """
     app = services[0] if services and isinstance(services[0], App) else App(*services)
     if not app.services:
@@ -71,15 +79,19 @@ def connected(
 
 
 def lifespan(application: Any) -> AbstractAsyncContextManager[None]:
-    """Serves all handlers of the program while a web application runs.
+    """A lifespan for FastAPI, Starlette or Litestar that serves all of the program's handlers.
 
         app = FastAPI(lifespan=perdure.lifespan)
 
-    It works with FastAPI, Starlette and Litestar, and with any number of workers. A lifespan of
-    your own contains ``async with perdure.connected():``.
+    It works with any number of web server processes. If you already have a lifespan, use
+    ``connected`` inside it instead.
+
+    Args:
+        application: The web application, which the framework passes in.
 
     Raises:
-        RuntimeError: a function has made the application, so the program's name isn't known.
+        RuntimeError: The application isn't a global variable of any module, so the program's name
+            can't be determined.
     """
     try:
         module = find_module(application)

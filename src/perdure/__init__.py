@@ -1,4 +1,4 @@
-"""perdure: durable execution for Python, and for every language that has a Restate SDK.
+"""Durable execution for Python, and for every language that has a Restate SDK.
 
     from perdure import Service, step
 
@@ -11,7 +11,8 @@
     async def buy(card: str) -> str:
         return await charge(card, 990)
 
-This folder holds the public names, ``python -m perdure``, and a link to each top-level package.
+If the process crashes, ``buy`` resumes after its last completed step. The public names are
+documented in docs/python/api.md.
 """
 
 from importlib import import_module

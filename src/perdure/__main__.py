@@ -1,6 +1,7 @@
-"""The ``perdure`` command, also as ``python -m perdure``.
+"""The entry point of the ``perdure`` command and of ``python -m perdure``.
 
-``perdure run`` and reloading it work with the base installation. All else needs the server.
+``perdure run`` and ``perdure reload`` work with the base installation. Every other command requires
+the server's dependencies.
 """
 
 import gc
@@ -11,7 +12,7 @@ from perdure.core.extras import ServerMissing, needing_server
 
 
 def main() -> None:
-    """Runs a command, and ends the process with its exit code."""
+    """Runs a command and exits with its exit code."""
     arguments = sys.argv[1:]
     if arguments[:1] == ["run"]:
         from perdure.sdk.serving.command_line import run
@@ -26,7 +27,7 @@ def main() -> None:
         ):
             from perdure.cli.main import main as run_server_command
 
-            gc.freeze()  # or the next collection would search all that was loaded
+            gc.freeze()  # so that garbage collection skips the loaded modules
     except ServerMissing as missing:
         if arguments[:1] == ["reload"]:
             from perdure.sdk.serving.reloading import main as reload

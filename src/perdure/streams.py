@@ -1,4 +1,4 @@
-"""Streams that a handler writes while it runs: ``streams.open``."""
+"""Streaming from a running step to its readers. Start with ``streams.open``."""
 
 from perdure.sdk.api.streams import StreamClosed, StreamWriter, open
 

@@ -1,4 +1,4 @@
-"""The words of ``perdure`` for handlers without ``await``: see docs/python.md."""
+"""The ``perdure`` API for synchronous handlers, which are written without ``await``."""
 
 from perdure.sdk.api.context import changed, invocation, now, reject, resolve, rng, uuid4
 from perdure.sdk.api.continuation import continue_as_new

@@ -1,4 +1,4 @@
-"""Types of the pytest fixtures ``durable`` and ``durable_async``: see docs/python/testing.md."""
+"""Types for the ``durable`` and ``durable_async`` pytest fixtures. See docs/python/testing.md."""
 
 from perdure.embed.testing.async_durable import AsyncDurable
 from perdure.embed.testing.durable import Durable

@@ -317,7 +317,7 @@ def test_plain_tool_that_waits_is_explained(durable: Engine) -> None:
     def ask() -> str:
         return awakeable(str).id
 
-    with pytest.raises(TerminalError, match="is `async`, without @step"):
+    with pytest.raises(TerminalError, match="must be `async` and must not use @step"):
         _ = durable.run(serve(agent), "Hello").result
 
 

@@ -98,7 +98,7 @@ def test_accepted_call_keeps_its_meaning_if_the_handler_gets_an_argument(tmp_pat
 def test_only_one_process_uses_a_folder(tmp_path: Path) -> None:
     async def work() -> None:
         async with Embedded(tmp_path, shop, Stock):
-            said = rf"^\[DIR0001\] [^[]* process {os.getpid()}.*Others call its services with"
+            said = rf"^\[DIR0001\] [^[]* process {os.getpid()}.*use perdure.Client"
             with pytest.raises(DataDirectoryLocked, match=said):
                 await Embedded(tmp_path, shop, Stock).start()
 

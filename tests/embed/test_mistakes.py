@@ -123,9 +123,9 @@ async def _resume(admin_url: str, invocation_id: str) -> None:
 @pytest.mark.parametrize(
     ("declare", "message"),
     [
-        (lambda: Retry(on="OSError"), "on takes exceptions such as"),  # type: ignore[arg-type]
-        (lambda: bank.handler(retry=Retry(on=OSError))(buy), "retry has no `on` here"),
-        (lambda: Service("Wrong", retry=Retry(on=OSError)), "retry has no `on` here"),
+        (lambda: Retry(on="OSError"), "on must be an exception class"),  # type: ignore[arg-type]
+        (lambda: bank.handler(retry=Retry(on=OSError))(buy), "only supported for steps"),
+        (lambda: Service("Wrong", retry=Retry(on=OSError)), "only supported for steps"),
     ],
 )
 def test_wrong_declarations_are_errors(declare: Callable[[], object], message: str) -> None:
@@ -210,7 +210,7 @@ def test_what_others_send_gives_a_warning_without_await(durable: Durable) -> Non
     said = "\n".join(sorted(str(each.message) for each in found))
     assert "asks for promise approved without `await`" in said
     assert "asks for signal paid without `await`" in said
-    assert "looks at promise approved without `await`, so it is always true" in said
+    assert "tests promise approved without `await`" in said
 
 
 def test_task_that_runs_when_the_handler_ends_gives_a_warning(durable: Durable) -> None:

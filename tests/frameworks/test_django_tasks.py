@@ -353,7 +353,7 @@ def test_checks_find_what_cant_work() -> None:
     assert find(OPTIONS={"tries": 0}) == ["OPTIONS: 'tries' must be positive, not 0."]
     assert find(OPTIONS={"tries": True}) == ["OPTIONS: 'tries' takes int, not True."]
     assert find(OPTIONS={"tries": 1, "timeout": 0.5, "token": None}) == []
-    assert "begins with http://" in find(OPTIONS={"url": "localhost:8080"})[0]
+    assert "start with http://" in find(OPTIONS={"url": "localhost:8080"})[0]
     assert find(OPTIONS={"database": "x"}) == ["OPTIONS: DATABASES has no 'x'."]
     assert find(OPTIONS={"outbox": 1}) == ["OPTIONS: 'outbox' takes bool, not 1."]
     assert "needs PostgreSQL, and DATABASES['default'] is SQLite" in find(OPTIONS=OUTBOX)[0]

@@ -80,7 +80,7 @@ def test_variables_of_a_handler_are_its_own(function: Callable[..., Any]) -> Non
 def test_change_of_a_variable_is_an_error_during_development(
     function: Callable[..., Any], name: str
 ) -> None:
-    with pytest.raises(AssertionError, match=f"has changed .*{name}.*, which its handler doesn't"):
+    with pytest.raises(AssertionError, match=f"modified .*{name}.*, which the handler won't"):
         run(make(function), cut=0, close=0)
 
 

@@ -203,7 +203,7 @@ def test_field_that_cannot_travel_stays_behind() -> None:
 
 def test_missing_and_unknown_fields_are_refused() -> None:
     for fields in ({}, {"left": 1, "right": 2}):
-        with pytest.raises(TypeError, match="SoldOut takes left, digest, not"):
+        with pytest.raises(TypeError, match="SoldOut takes left, digest, but got"):
             SoldOut("no tea", **fields)
 
 

@@ -297,7 +297,7 @@ def test_task_cannot_end_the_process() -> None:
     async def main() -> None:
         await asyncio.gather(leave())
 
-    with pytest.raises(AssertionError, match="the handler wants to end the process"):
+    with pytest.raises(AssertionError, match="the handler tried to exit the process"):
         run(main, cut=0, close=0)
 
 

@@ -236,7 +236,7 @@ def test_wrong_id_of_an_awakeable_is_the_callers_mistake() -> None:
         perdure.resolve("sign_1...", True)
 
     failure = run(webhook, cut=0, close=0).failure
-    assert failure.code == 400 and "'sign_1...' is no awakeable" in failure.message
+    assert failure.code == 400 and "'sign_1...' is not an awakeable ID" in failure.message
 
 
 def test_generator_that_outlives_its_handler_is_closed() -> None:

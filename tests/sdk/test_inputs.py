@@ -258,7 +258,7 @@ def test_input_that_was_read_before_is_no_mistake() -> None:
 
 
 def test_state_that_earlier_code_has_stored_is_named() -> None:
-    with pytest.raises(ValueError, match=r"Stock.left has a value that earlier code .*got `str`"):
+    with pytest.raises(ValueError, match=r"Stock.left has a stored value .*got `str`"):
         decode_state(codec_for(int), "Stock.left", b'"5"')
 
 

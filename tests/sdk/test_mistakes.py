@@ -222,11 +222,11 @@ def test_result_that_is_no_json_is_named() -> None:
         (Stock.handlers["deadlock"], r"test_mistakes.py:\d+ in deadlock calls Stock.*self.reserve"),
         (
             Stock.handlers["write"],
-            r"Stock.left is written by a shared.*test_mistakes.py:\d+ in wri",
+            r"Stock.left can't be written by a shared.*test_mistakes.py:\d+ in wri",
         ),
-        (Stock.handlers["keep"], "Stock.items can't be recorded.*object"),
-        (Stock.handlers["tag"], "Stock.tags a value that could never be read again: .*str.*int"),
-        (Stock.handlers["build"], r"in build gives parts/wheel a value .* never be read again"),
+        (Stock.handlers["keep"], "Stock.items can't be serialized.*object"),
+        (Stock.handlers["tag"], "Stock.tags a value that can't be deserialized: .*str.*int"),
+        (Stock.handlers["build"], r"in build gives parts/wheel a value .* can't be deserialized"),
         (Stock.handlers["sell"], r"in sell uses Stock.sold, but only workflows have promises"),
     ],
 )
@@ -251,7 +251,7 @@ def test_numbers_without_json_are_kept() -> None:
 def test_change_by_a_shared_handler_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     run(Stock.handlers["sort"], cut=0, close=0, key="tea")
     (text,) = caplog.messages
-    assert text.startswith("the shared handler sort changes Stock.tags, which isn't kept")
+    assert text.startswith("the shared handler sort modified Stock.tags")
 
 
 def _assign(name: str, value: object) -> str:
@@ -268,7 +268,7 @@ def _assign(name: str, value: object) -> str:
     [
         ("totl", 5, r"test_mistakes.py:\d+ in run sets Order.totl, .* lost .* Did you mean total"),
         ("note", 5, r"sets Order.note, .*Declare `note = state\(...\)`.* underscore"),
-        ("key", "2", "An object keeps its key"),
+        ("key", "2", "key can't be changed"),
         ("run", 1, "Order.run, which isn't state"),
     ],
 )
@@ -284,9 +284,9 @@ def test_value_that_only_one_call_keeps_gives_a_warning(
     [
         ("parts", {}, r"Write `self.parts\[key\] = value`"),
         ("paid", True, r"Write `self.paid.resolve\(value\)`"),
-        ("total", "5", r"in run gives Order.total .* never be read again: .*int.*State\["),
-        ("owner", "ada", "Order.owner .* never be read again: .*None"),
-        ("friend", 5, "Order.friend .* never be read again"),
+        ("total", "5", r"in run gives Order.total .* can't be deserialized: .*int.*State\["),
+        ("owner", "ada", "Order.owner .* can't be deserialized: .*None"),
+        ("friend", 5, "Order.friend .* can't be deserialized"),
     ],
 )
 def test_value_that_would_be_lost_is_refused(name: str, value: object, said: str) -> None:
@@ -322,33 +322,33 @@ def _make_object(**members: Any) -> None:
     [
         (
             lambda: step(charge.function, retry=3),
-            r"retry is a Retry such as .*, not 3",
+            r"retry must be a Retry such as .*, not 3",
         ),
         (
             lambda: step(charge.function, timeout="5s"),
             "a number of seconds or a timedelta",
         ),
-        (lambda: step(charge.function, retries=3), "no option retries: did you mean retry"),
-        (lambda: Service("Shop", elsewhere=True, hidden=True), "no option hidden: .*private"),
-        (lambda: Retry(tries=0), "tries is a number from 1 on"),
-        (lambda: TerminalError("sold out", code="409"), "an HTTP status such as 409, not '409'"),
+        (lambda: step(charge.function, retries=3), "unknown option retries: did you mean retry"),
+        (lambda: Service("Shop", elsewhere=True, hidden=True), "unknown option hidden: .*private"),
+        (lambda: Retry(tries=0), "tries must be an integer of at least 1"),
+        (lambda: TerminalError("sold out", code="409"), "HTTP status code such as 409, not '409'"),
         (lambda: _make_object(key=state("")), "Made.key can't be state"),
         (lambda: _make_object(go=handler(lambda: None)), r"\(test_mistakes.py:\d+\) needs self"),
         (lambda: state(int), r"state\(factory=int\)"),
-        (lambda: step(charge.function, final="no"), "final takes exceptions such as"),
+        (lambda: step(charge.function, final="no"), "final must be an exception class"),
         (
             lambda: Service("Shop", elsewhere=True, retention="1d"),
-            "retention is a number of seconds or a timedelta, not '1d'",
+            "retention must be a number of seconds or a timedelta, not '1d'",
         ),
         (lambda: Service("Shop", elsewhere=True, retention=-1), "retention can't be negative"),
-        (lambda: step(charge.function, timeout=0), "ends each try before it begins"),
-        (lambda: Retry(first=-1), "first can't be negative, as -1 is"),
-        (lambda: Gather(quiet=True), "quiet is a number of seconds"),
+        (lambda: step(charge.function, timeout=0), "would fail every attempt"),
+        (lambda: Retry(first=-1), "first can't be negative, but is -1"),
+        (lambda: Gather(quiet=True), "quiet must be a number of seconds"),
         (lambda: App(charge), "is neither a Service nor an Object"),
-        (lambda: target_of(Stock.reserve), r'calls reserve without an object: write Stock\("key'),
-        (lambda: handler(_open)(), r'_open has @handler, but is no method: .*Service\("Shop"\)'),
-        (lambda: target_of(charge), "calls <step charge>, which is no handler"),
-        (lambda: Stock.reserve(1), r'calls reserve without an object: .*Stock\("key"\).reserve'),
+        (lambda: target_of(Stock.reserve), r'reserve without an object key. Use Stock\("key'),
+        (lambda: handler(_open)(), r'_open .* is not a method.*Service\("Shop"\)'),
+        (lambda: target_of(charge), "calls <step charge>, which is not a handler"),
+        (lambda: Stock.reserve(1), r'calls reserve without an object key.*Stock\("key"\).reserve'),
     ],
 )
 def test_mistake_in_a_declaration(declare: Callable[[], Any], said: str) -> None:
@@ -362,7 +362,7 @@ def test_mistake_in_a_declaration(declare: Callable[[], Any], said: str) -> None
         (_name_twice, r"two handlers of Shop are named buy, at test_mistakes.py:\d+ and test_m"),
         (
             lambda: _make_object(a=state(0, name="x"), b=state(0, name="x")),
-            "two fields are kept as x",
+            "two fields are stored as x",
         ),
     ],
 )

@@ -117,7 +117,7 @@ def test_failure_when_it_is_closed_is_logged(caplog: pytest.LogCaptureFixture) -
         await client()
 
     asyncio.run(use())
-    assert "the resource client failed when it was closed" in caplog.text
+    assert "failed to close the resource client" in caplog.text
     assert "was it open?" in caplog.text
 
 
@@ -187,13 +187,13 @@ def test_process_closes_only_what_it_has_opened() -> None:
 
 def test_mistakes_are_errors_where_they_are_written() -> None:
     here = Path(__file__).name
-    with pytest.raises(TypeError, match=rf"{here}:\d+ is no generator: `yield` what steps get"):
+    with pytest.raises(TypeError, match=rf"{here}:\d+ is not a generator"):
 
         @resource  # type: ignore[arg-type]
         async def client() -> str:
             return "client"
 
-    with pytest.raises(TypeError, match=rf"{here}:\d+ takes arguments"):
+    with pytest.raises(TypeError, match=rf"{here}:\d+ has parameters"):
 
         @resource  # type: ignore[arg-type]
         def engine(url: str) -> Iterator[str]:

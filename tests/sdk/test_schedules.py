@@ -38,16 +38,20 @@ def _report_any(day: str = "today", city: str = "Paris") -> None: ...
 @pytest.mark.parametrize(
     ("schedule", "function", "said"),
     [
-        ("@daily", _report, r"gives no input, but the handler needs day: .*input="),
-        (timedelta(hours=1), _report_on, "needs day, city"),
-        (Schedule(every="1h", input="monday"), _report, "doesn't fit: day: Invalid"),
-        (Schedule(every="1h", input={"day": 5}), _report_on, "doesn't fit: day: Expected `str`"),
-        ('{"every": "1h", "input": 5}', _report, "doesn't fit: day: Expected `date`"),
-        (Schedule(every="1h", input=object()), _report_any, "can't be encoded"),
+        ("@daily", _report, r"has no input, but the handler requires day\. .*input="),
+        (timedelta(hours=1), _report_on, "requires day, city"),
+        (Schedule(every="1h", input="monday"), _report, "handler's arguments: day: Invalid"),
+        (
+            Schedule(every="1h", input={"day": 5}),
+            _report_on,
+            "handler's arguments: day: Expected `str`",
+        ),
+        ('{"every": "1h", "input": 5}', _report, "handler's arguments: day: Expected `date`"),
+        (Schedule(every="1h", input=object()), _report_any, "can't be serialized"),
         (
             Schedule(every="1h", input=b"a"),
             _report_file,
-            "can't be kept: the value is of type bytes",
+            "doesn't survive serialization: the value is of type bytes",
         ),
     ],
 )

@@ -140,7 +140,7 @@ def test_change_that_would_vanish_is_an_error_during_development(
         await work(value)
 
     line = main.function.__code__.co_firstlineno + 2
-    said = rf"step work \(test_step_values.py:\d+\) has run, but it has changed .*:{line} in main"
+    said = rf"step work \(test_step_values.py:\d+\) has run, but it modified .*:{line} in main"
     with pytest.raises(AssertionError, match=said):
         run(main, cut=0, close=0)
 
@@ -292,7 +292,7 @@ def test_state_that_a_step_changes_is_an_error_during_development() -> None:
 @pytest.mark.parametrize("name", ["fail", "fail_to_ask"])
 def test_step_cannot_write_state(name: str) -> None:
     failure = run(Cart.handlers[name], cut=0, close=0, key="a").failure
-    assert re.search(r"test_step_values.py:\d+ in .*Do that in the handler", failure.message)
+    assert re.search(r"test_step_values.py:\d+ in .*Access state in the handler", failure.message)
 
 
 @step

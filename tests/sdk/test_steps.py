@@ -90,7 +90,7 @@ def test_quick_step_whose_result_cannot_be_recorded_runs_once() -> None:
     async def wait() -> None:
         await call()
 
-    with pytest.raises(AssertionError, match="result can't be recorded"):
+    with pytest.raises(AssertionError, match="result can't be serialized"):
         run(wait, cut=0, close=0)
     assert runs == [1]
 

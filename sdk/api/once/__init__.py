@@ -1,1 +1,1 @@
-"""Steps that commit with the rows of the user, exactly once."""
+"""Exactly-once steps, which commit their result in the same transaction as the user's rows."""

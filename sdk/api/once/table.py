@@ -31,9 +31,13 @@ def create_step_table(
     connect: Callable[[], AbstractAsyncContextManager[Any] | Awaitable[Any]],
 ) -> Coroutine[Any, Any, None]: ...
 def create_step_table(connect: Connect) -> Any:
-    """Creates the table for steps with ``once`` and its index, unless they exist.
+    """Creates the ``perdure_steps`` table that ``once`` steps need, unless it already exists.
 
-    ``connect`` is the function that you pass as ``once``. If it is asynchronous, await the result.
+    If you manage your schema with SQLAlchemy or Alembic, use ``step_table`` instead.
+
+    Args:
+        connect: The function that you pass to your steps as ``once``. If it is asynchronous, await
+            the result.
     """
 
     async def create(opener: Opener) -> None:
@@ -43,13 +47,19 @@ def create_step_table(connect: Connect) -> Any:
 
 
 def step_table(metadata: Any, *, schema: str | None = None) -> Any:
-    """Adds the table for steps with ``once`` to SQLAlchemy's ``MetaData``, and returns it.
+    """Adds the ``perdure_steps`` table that ``once`` steps need to your SQLAlchemy metadata.
 
     Alembic and ``metadata.create_all`` then manage it like your own tables:
 
         step_table(Base.metadata)
 
-    Steps find the table through the connection's search path, whatever ``schema`` you pass.
+    Args:
+        metadata: Your ``sqlalchemy.MetaData``.
+        schema: The schema in which to define the table. Defaults to the metadata's schema. Note
+            that steps always find the table through the connection's search path.
+
+    Returns:
+        The ``sqlalchemy.Table``.
     """
     from perdure.sdk.api.once.sqlalchemy import define_table  # only some programs have SQLAlchemy
 

@@ -147,7 +147,7 @@ class _Attempt:
         """Returns the committed result. None: there is none, or the database can't be asked."""
         try:
             rows = await self._opener.use(self._look_up)
-        except Exception:  # bulkhead: the caller raises the first error, which says more
+        except Exception:  # bulkhead: the caller raises the first, more useful error
             return None
         if rows and rows[0][0] is None:
             raise NeedsCorrection(

@@ -86,7 +86,30 @@ class PerdureTask(Task):  # type: ignore[misc]  # Django has no types
 
 
 class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
-    """Tasks run in the processes of ``manage.py perdure``, each as an invocation."""
+    """A backend for Django's Tasks framework that runs each task as a durable invocation.
+
+        INSTALLED_APPS = [..., "perdure.django"]
+        TASKS = {"default": {"BACKEND": "perdure.django.Backend", "OPTIONS": {"tries": 5}}}
+
+    Run the tasks with ``manage.py perdure``. You don't create the backend yourself; configure it
+    with the following keys in ``OPTIONS``.
+
+    Args:
+        url: The URL of the server's ingress. Defaults to ``http://localhost:8080``.
+        admin_url: The URL of the admin API, which ``get_result`` uses. Defaults to
+            ``http://localhost:9070``.
+        token: An API key, if the server requires one.
+        codec: The dotted path of a payload codec that encrypts arguments, results and errors. There
+            is none by default.
+        timeout: How many seconds to wait for an unresponsive server. Defaults to 35.
+        tries: The maximum number of attempts per task. Defaults to 10.
+        database: The only database whose transactions ``enqueue`` waits for, which also holds the
+            outbox. By default, it waits for all databases, and the outbox is in ``default``.
+        outbox: If True, tasks are stored in the caller's PostgreSQL transaction, so a crash after
+            the commit can't lose them. Defaults to False.
+        separate_queues: The queues that can have dedicated workers. Empty by default.
+        send_in_tests: If True, tasks are sent to the server even during tests. Defaults to False.
+    """
 
     task_class = PerdureTask
     supports_defer = supports_async_task = supports_get_result = supports_priority = True
@@ -267,9 +290,17 @@ def send_stored(id: str, stored: str) -> None:
 
 
 def as_call(task: Any, /, *args: Any, **kwargs: Any) -> tuple[Any, Enqueued]:
-    """Returns the handler that runs a task, and its argument.
+    """Converts a task and its arguments to a handler call, for use in handlers and tests.
 
-    With this, handlers and tests call tasks: ``durable.run(*as_call(welcome, "ada@example.com"))``.
+        durable.run(*as_call(welcome, "ada@example.com"))
+
+    Args:
+        task: A function decorated with Django's ``@task``.
+        args: The task's positional arguments.
+        kwargs: The task's keyword arguments.
+
+    Returns:
+        The handler that runs the task, and the argument to call it with.
     """
     call = Enqueued(
         args=to_json_value(args),
