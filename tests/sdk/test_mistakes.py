@@ -282,8 +282,8 @@ def test_value_that_only_one_call_keeps_gives_a_warning(
 @pytest.mark.parametrize(
     ("name", "value", "said"),
     [
-        ("parts", {}, r"Write `self.parts\[key\] = value`"),
-        ("paid", True, r"Write `self.paid.resolve\(value\)`"),
+        ("parts", {}, r"use `self.parts\[key\] = value`"),
+        ("paid", True, r"use `self.paid.resolve\(value\)`"),
         ("total", "5", r"in run gives Order.total .* can't be deserialized: .*int.*State\["),
         ("owner", "ada", "Order.owner .* can't be deserialized: .*None"),
         ("friend", 5, "Order.friend .* can't be deserialized"),
