@@ -20,6 +20,7 @@ from typing import NamedTuple
 _HEAD = """# Python API
 
 <!-- Generated: python -m tests.api_reference > docs/python/api.md -->
+<!-- fmt:off -->
 
 This page documents every public name in perdure's Python SDK. For an introduction, see the
 [Python guide](../python.md).
