@@ -285,7 +285,7 @@ def test_steps_of_an_object_read_copies_of_its_state() -> None:
 def test_state_that_a_step_changes_is_an_error_during_development() -> None:
     with pytest.raises(AssertionError, match=r"modified .*Cart\['items'\].*in add"):
         run(Cart.handlers["add"], cut=0, close=0, key="a")
-    with pytest.raises(AssertionError, match=r"has changed the variable self\['items'\]"):
+    with pytest.raises(AssertionError, match=r"modified the variable self\['items'\]"):
         run(Cart.handlers["add_within"], cut=0, close=0, key="a")
 
 
