@@ -236,8 +236,8 @@ SHARED_POOLS_PER_CALL_MAX = 3
 POOL_RATE_PER_SECOND_MAX = 10_000
 # The longest time in which a rule can allow one start.
 POOL_RATE_PERIOD_MS_MAX = 86_400_000
-# Turns that a pool can have for one of another branch: others wait for so many starts.
 POOL_HOLD_MS_MAX = 3_600_000  # a wrong Retry-After header must not stop a pool for days
+# A pool with this weight gets that many consecutive starts while its siblings wait.
 POOL_WEIGHT_MAX = 100
 # Scopes and limit keys with metrics.
 POOLS_MEASURED_MAX = 200

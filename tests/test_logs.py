@@ -32,7 +32,7 @@ class Event(NamedTuple):
 
 def logged_events() -> Iterator[tuple[str, Event]]:
     """Yields the events of all calls ``log.<level>("event", …)``, with file and line."""
-    for room in ROOMS:
+    for room in sorted(set(ROOMS) - {"sdk"}):  # the SDK uses the standard library's logging
         for path in sorted((ROOT / room).rglob("*.py")):
             place = path.relative_to(ROOT).as_posix()
             for item in nodes(path):
@@ -87,7 +87,7 @@ def test_events_are_sorted() -> None:
 
 def test_loggers_are_named_log() -> None:
     """The other tests find events by this name."""
-    for room in ROOMS:
+    for room in sorted(set(ROOMS) - {"sdk"}):  # the SDK uses the standard library's logging
         for path in sorted((ROOT / room).rglob("*.py")):
             for item in nodes(path):
                 if isinstance(item, ast.Assign) and isinstance(item.value, ast.Call):
