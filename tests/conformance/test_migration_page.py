@@ -54,7 +54,7 @@ PLAIN = (
 
 def table() -> list[tuple[str, str]]:
     """Returns the code of both columns, row by row."""
-    text = PAGE[PAGE.index("| restate-sdk |") : PAGE.index("## What differs")]
+    text = PAGE[PAGE.index("| restate-sdk |") : PAGE.index("## Differences in behaviour")]
     rows = [re.findall(r"`([^`]+)`", line) for line in text.splitlines()[2:] if line]
     return [(row[0], row[1]) for row in rows]
 
