@@ -71,11 +71,11 @@ _KINDS: dict[int, _Kind] = {
     MessageType.GET_LAZY_STATE_KEYS_COMMAND: _Kind((), lambda: "list of state keys"),
     MessageType.GET_EAGER_STATE_KEYS_COMMAND: _Kind((), lambda: "list of state keys"),
     MessageType.GET_PROMISE_COMMAND: _about('wait for promise "{}"'),
-    MessageType.PEEK_PROMISE_COMMAND: _about('look at promise "{}"'),
+    MessageType.PEEK_PROMISE_COMMAND: _about('peek at promise "{}"'),
     MessageType.COMPLETE_PROMISE_COMMAND: _about('result of promise "{}"'),
     MessageType.SLEEP_COMMAND: _Kind((), lambda: "timer"),
     MessageType.CALL_COMMAND: _Kind(
-        (_SERVICE, _HANDLER, _CALL.key), lambda *t: f"call of {_target(*t)}"
+        (_SERVICE, _HANDLER, _CALL.key), lambda *t: f"call to {_target(*t)}"
     ),
     MessageType.ONE_WAY_CALL_COMMAND: _Kind(
         (_SERVICE, _HANDLER, _SEND.key), lambda *t: f"send to {_target(*t)}"
@@ -83,7 +83,7 @@ _KINDS: dict[int, _Kind] = {
     MessageType.SEND_SIGNAL_COMMAND: _about("signal to {}"),
     MessageType.RUN_COMMAND: _Kind((_NAME,), 'step "{}"'.format),
     MessageType.ATTACH_INVOCATION_COMMAND: _about("wait for {}"),
-    MessageType.GET_INVOCATION_OUTPUT_COMMAND: _about("look at {}"),
+    MessageType.GET_INVOCATION_OUTPUT_COMMAND: _about("peek at {}"),
     MessageType.COMPLETE_AWAKEABLE_COMMAND: _about("result of {}"),
 }
 

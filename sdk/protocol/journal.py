@@ -284,13 +284,13 @@ class Journal:
     def _mismatch(self, recorded: str, now: str) -> JournalMismatch:
         name = self.start.name if self.start is not None else "this invocation"
         lines = [
-            f"This code no longer fits what {name} has recorded.",
+            f"This code doesn't match the journal of {name}.",
             f"  recorded #{self._commands}  {recorded}",
             f"  now          {now}",
         ]
         if self.last_place:
             lines.append(f"  before that  #{self._commands - 1}, {self.last_place}")
-        lines.append('Keep old steps, or branch with perdure.changed("...").')
+        lines.append('Restore the old steps, or branch with perdure.changed("...").')
         self.mismatch = JournalMismatch("\n".join(lines))
         return self.mismatch
 

@@ -18,6 +18,7 @@ def check_size(content: bytes, what: str, place: str = "?") -> None:
     if len(content) + _FIELDS_BYTES >= FRAME_BYTES_MAX:
         where = f" ({place})" if place != "?" else ""
         raise NeedsCorrection(
-            f"{what} has {len(content) / _MIB:.1f} MiB, and {FRAME_BYTES_MAX // _MIB} are the most "
-            "that can be recorded. Store it elsewhere, and record where it is" + where
+            f"{what} is {len(content) / _MIB:.1f} MiB, which exceeds the "
+            f"{FRAME_BYTES_MAX // _MIB} MiB limit. Store it elsewhere, such as in object storage, "
+            f"and record only a reference to it{where}"
         )

@@ -66,8 +66,8 @@ class WatchedTask(_Noting, DurableTask[Any]):
         if code is not None and (is_users(code.co_filename) or code.co_filename == _OURS):
             loop.unawaited[hash(self)] = Unawaited(
                 self,
-                f"{find_user_code()} starts a task that runs when the handler ends, so the rest of "
-                "it is lost. Wait for the task, or cancel it",
+                f"{find_user_code()} starts a task that is still running when the handler "
+                "returns, so it will never finish. Await the task, or cancel it",
             )
 
     def cancel(self, msg: Any = None) -> bool:
@@ -87,15 +87,17 @@ def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = F
         f"Write `await {name}(...)`"
     )
     if can_be_sent:
-        text += f", or `{name}.send(...)` to start it and go on"
+        text += f", or `{name}.send(...)` to start it without waiting"
     _watch(future, text)
 
 
 def watch_value(future: DurableFuture[Any], name: str) -> None:
     """Notes a value that others send, for which the handler should wait."""
     if strict_mode.is_enabled:
-        text = f"{find_user_code()} asks for {name} without `await`, so the handler goes on without"
-        _watch(future, f"{text} it. Write `await` before this")
+        text = (
+            f"{find_user_code()} requests {name} without `await`, so the handler continues without"
+        )
+        _watch(future, f"{text} it. Add `await`")
 
 
 def _watch(future: DurableFuture[Any], text: str) -> None:

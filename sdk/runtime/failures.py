@@ -92,9 +92,9 @@ def log_fault(
     """
     fault = find_fault(error)
     is_pause = isinstance(fault, PauseForPeople)
-    outcome = "failed, and isn't tried again" if is_last else "failed, and is tried again"
+    outcome = "failed and won't be retried" if is_last else "failed and will be retried"
     if is_pause:
-        outcome = "is paused until it is resumed"
+        outcome = "is paused until you resume it"
     is_planned = (is_passing and not is_pause) or isinstance(fault, RetryLater)
     place = find_last_line(fault), find_raising_line(error)
     times = _count(subject, type(fault), place, is_planned, outcome)

@@ -36,12 +36,12 @@ _EFFECTS = {
     "socket.sendto": "sends a message",
     "sqlite3.connect": "opens a database",
     "subprocess.Popen": "starts a process",
-    "time.sleep": "sleeps in the process. `await asyncio.sleep(...)` waits durably",
+    "time.sleep": "blocks the process with time.sleep (use `await asyncio.sleep(...)` for a durable sleep)",
 }
 _FILES = {  # events with a path, which count if the user's code causes them
-    "os.chdir": "changes to",
+    "os.chdir": "changes directory to",
     "os.listdir": "lists",
-    "os.mkdir": "makes",
+    "os.mkdir": "creates",
     "os.remove": "removes",
     "os.rename": "renames",
     "os.rmdir": "removes",
@@ -57,8 +57,8 @@ _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT
 _QUIET_MODULES = ("logging", "platform")  # what they do is the same for the handler
 # Functions without an audit event. They also count if the user's code causes them.
 _UNAUDITED = {
-    "access": "looks at",
-    "stat": "looks at",
+    "access": "checks",
+    "stat": "checks",
     "start_new_thread": "starts a thread",
     "start_joinable_thread": "starts a thread",
 }
@@ -134,7 +134,10 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
 def _refuse(audited: str) -> None:
     loop = asyncio._get_running_loop()
     place = loop.find_caller() if isinstance(loop, DurableLoop) else find_user_code()
-    _raise(f"{place} {audited}. A replay would do it again, so put it into a function with @step")
+    _raise(
+        f"{place} {audited}. A replay would repeat this side effect, so move it into a function "
+        "with @step"
+    )
 
 
 def _raise(text: str) -> NoReturn:
@@ -197,20 +200,20 @@ def _watch(frame: FrameType, event: str, function: Any) -> None:
         caller = caller.f_back
     if caller is not None and is_users(caller.f_code.co_filename):
         _raise(
-            f"{find_user_code()} gets another result in each replay. Write "
-            f"`{_REPLACEMENTS[kind]}`, or put it into a function with @step"
+            f"{find_user_code()} is not deterministic: it returns a different value in each "
+            f"replay. Use `{_REPLACEMENTS[kind]}`, or move it into a function with @step"
         )
 
 
 def _check_unaudited(effect: str, caller: FrameType) -> None:
-    if effect != "looks at":
+    if effect != "checks":
         _refuse(effect)
     # The function that looks for the user has the path as its first argument.
     path = next(iter(caller.f_locals.values()), None) if _module(caller) in _FILE_MODULES else None
     if not isinstance(path, str | os.PathLike):
-        _refuse("looks at a file")
+        _refuse("checks a file")
     elif not _is_constant(os.path.abspath(path)):
-        _refuse(f"looks at {os.fspath(path)}")
+        _refuse(f"checks {os.fspath(path)}")
 
 
 def _builds(frame: FrameType) -> bool:

@@ -689,7 +689,7 @@ def current() -> Invocation:
     """
     invocation = current_if_any()
     if invocation is None:
-        raise OutsideHandler("this only works in a handler that perdure runs, and not in its steps")
+        raise OutsideHandler("this only works in a handler that perdure runs, and not in a step")
     return invocation
 
 

@@ -255,8 +255,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
         line = self._find_busy_line()
         ready.clear()  # or the clean-up would never end either
         raise RuntimeError(
-            f"{line} never waits, so nothing that it asks for can arrive. Await "
-            "the result itself, or `asyncio.sleep(1)` instead of `asyncio.sleep(0)`"
+            f"{line} is in a busy loop, so the result that it is polling for can never arrive. "
+            "Await the result itself, or use `asyncio.sleep(1)` instead of `asyncio.sleep(0)`"
         )
 
     def end_tasks(self) -> bool:
@@ -294,7 +294,9 @@ class DurableLoop(asyncio.AbstractEventLoop):
         for future in self.unseen_failures:
             if future._log_traceback:  # the handler has never seen the exception
                 place = future.place or "the handler"
-                _log.error("%s doesn't wait for what failed: %r", place, future.exception())
+                _log.error(
+                    "%s never awaited a step or call that failed: %r", place, future.exception()
+                )
 
     def release(self, main: "asyncio.Task[Any] | None") -> None:
         """Forgets the invocation after its end, so that no cycle is left for the collector."""
@@ -425,8 +427,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
             if place == "?":
                 place = describe_function(function)
             self.refuse(
-                f"{place} needs a thread for {name}: a handler has none, because a replay would "
-                f"run it again. Put @step on {name}"
+                f"{place} needs a thread for {name}, but handlers can't use threads, because a "
+                f"replay would run the function again. Decorate {name} with @step"
             )
         return executor.run(partial(func, *args))
 
@@ -435,8 +437,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
         if asyncio.iscoroutine(future):
             future.close()
         self.refuse(
-            f"{self.find_caller()} waits without `await`, which would block all handlers. Use "
-            "the asynchronous function of the library"
+            f"{self.find_caller()} waits without `await`, which would block all handlers. Use the "
+            "library's async API"
         )
 
     def refuse(self, text: str) -> NoReturn:
@@ -514,8 +516,9 @@ _IO_METHODS = (
 def _refusal(name: str) -> Callable[..., NoReturn]:
     def refuse(loop: DurableLoop, *_: object, **__: object) -> NoReturn:
         loop.refuse(
-            f"{loop.find_caller()} uses loop.{name}: a handler has no network, files, threads or "
-            "processes, because a replay would use them again. Put this into a function with @step"
+            f"{loop.find_caller()} uses loop.{name}, but handlers can't use the network, files, "
+            "threads or processes, because a replay would repeat the side effect. Move this into "
+            "a function with @step"
         )
 
     return refuse

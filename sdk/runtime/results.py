@@ -45,7 +45,9 @@ def read_signal(codec: Codec, name: str, notification: Notification) -> Any:
     try:
         return read_result(codec, notification)
     except ValueError as error:
-        raise ValueError(f"{name} got something else than it declares: {error}") from error
+        raise ValueError(
+            f"{name} received a value that doesn't match its declared type: {error}"
+        ) from error
 
 
 def read_declared(
@@ -64,9 +66,9 @@ def read_declared(
         return read_result(codec, found, payloads)
     except ValueError as error:
         lines = [
-            f"{source.name} returned something else than it declares now.",
+            f"The recorded result of {source.name} doesn't match its current return type.",
             f"  recorded     the result of {source.name}   {describe_function(source.function)}",
             f"  now          {error}   {future.place}",
-            "Correct its annotation: the result is recorded.",
+            "The recorded result can't change, so correct the annotation.",
         ]
         raise JournalMismatch("\n".join(lines)) from None

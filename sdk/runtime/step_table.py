@@ -199,6 +199,6 @@ class StepTable:
         for step in (*self._new.values(), *self._held.values()):
             if step.completion > last_completion and not is_awaited(step.result):
                 raise RuntimeError(
-                    f"{step.place} doesn't wait for step {step.name}, and the handler ends: the "
-                    f"step would never run. Write `await {step.name}(...)`"
+                    f"{step.place} calls step {step.name} without awaiting it before the handler "
+                    f"returns, so the step would never run. Write `await {step.name}(...)`"
                 )

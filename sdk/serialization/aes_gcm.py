@@ -109,8 +109,9 @@ class AesGcmCodec:
             return cipher.decrypt(content[nonce_at:data_at], content[data_at:], None)
         except (self._invalid_tag, ValueError):
             raise UndecodablePayload(
-                f"a payload can't be decrypted with the key {id!r}: its writer has a different key "
-                "with this id, or the payload is corrupt. Check the keys of AesGcmCodec"
+                f"a payload can't be decrypted with the key {id!r}: it was encrypted with a "
+                "different key that has the same id, or it is corrupt. Check the keys of "
+                "AesGcmCodec"
             ) from None
 
     def _decode_other(self, content: bytes) -> bytes:
@@ -118,15 +119,17 @@ class AesGcmCodec:
             return self._previous.decode(content)
         if content and not self._accepts_plaintext:
             raise UndecodablePayload(
-                "a payload isn't encrypted, and AesGcmCodec has accept_plaintext=False. Give its "
-                "sender the codec, or accept plaintext"
+                "a payload isn't encrypted, and AesGcmCodec has accept_plaintext=False. Configure "
+                "the codec in the sender, or set accept_plaintext=True"
             )
         return content
 
 
 def _read_key(id: str, key: bytes | str) -> bytes:
     if not _KEY_ID.fullmatch(id):
-        raise ValueError("a key id consists of 1 to 64 letters, digits, dots, hyphens or '_'")
+        raise ValueError(
+            "a key id must consist of 1 to 64 letters, digits, dots, hyphens or underscores"
+        )
     try:
         found = b64decode(key.strip(), validate=True) if isinstance(key, str) else key
     except ValueError:

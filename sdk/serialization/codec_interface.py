@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 JSON, BINARY = "application/json", "application/octet-stream"
-ONE_TYPE = "Declare one of them"
+ONE_TYPE = "Declare only one of these types"
 """The advice in messages about an ``Ambiguous`` value."""
 
 

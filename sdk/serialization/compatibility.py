@@ -67,7 +67,7 @@ def check_bytes(was: bytes, write: Callable[[], bytes]) -> None:
         return
     now, texts = write(), set(filter(_BASE64_TEXT.fullmatch, _texts(json.loads(was))))
     if texts and not ANY_BASE64.search(now) and texts.issubset(_texts(json.loads(now))):
-        raise ValueError("it was recorded as bytes, and would be their base64")
+        raise ValueError("it was recorded as bytes, and would now be read as base64 text")
 
 
 def encode_names(schema: dict[str, Any] | None) -> str:
@@ -112,7 +112,10 @@ def check_renamed(gone: list[str], new: list[str]) -> None:
         ValueError: they are.
     """
     if gone and new:
-        raise ValueError(f"{', '.join(gone)} is gone and {', '.join(new)} is new")
+        raise ValueError(
+            f"{', '.join(gone)} was removed and {', '.join(new)} was added, which looks like a "
+            "rename"
+        )
 
 
 def _check_names(was: bytes, write: Callable[[], bytes]) -> None:

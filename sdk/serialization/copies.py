@@ -56,12 +56,14 @@ class Items:
     def __init__(self, iterator: Any) -> None:
         if isinstance(iterator, AsyncGeneratorType):
             raise TypeError(
-                "a step can't run an asynchronous generator of its handler: pass a list, such as "
+                "an async generator can't be passed to a step: pass a list instead, such as "
                 "`[item async for item in items]`"
             )
         self._items: list[Any] = [*islice(iterator, STEP_ITEMS_MAX)]
         if len(self._items) == STEP_ITEMS_MAX:
-            raise TypeError("a step got an iterator that seems to have no end: pass a list")
+            raise TypeError(
+                "an iterator passed to a step appears to be infinite: pass a list instead"
+            )
 
     def _copy_for_step(self) -> Iterator[Any]:
         items: list[Any] = copy_value(self._items)

@@ -184,8 +184,8 @@ def check_fields(kind: Any) -> bool:
         is_needed = each.init and each.default is sys.modules["attr"].NOTHING
         if is_needed and each.name.startswith("_"):
             raise LostField(
-                f"{kind.__name__}.{each.name} wouldn't be recorded, as its name begins with an "
-                "underscore. Rename it, or give it a default if it isn't part of the value"
+                f"{kind.__name__}.{each.name} wouldn't be recorded, because its name starts with "
+                "an underscore. Rename it, or give it a default if it isn't part of the value"
             )
     return False
 

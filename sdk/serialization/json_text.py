@@ -61,7 +61,7 @@ def to_builtin(value: Any) -> Any:
         case _ if getattr(value, "dtype", None) == "bool" and not value.shape:
             return bool(value)
     if found is None or (found != value and value == value):
-        raise TypeError(f"JSON has nothing for objects of type {type(value).__name__}")
+        raise TypeError(f"objects of type {type(value).__name__} are not JSON-serializable")
     return found
 
 

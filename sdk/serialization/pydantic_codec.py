@@ -114,7 +114,9 @@ def _with_bytes(hint: Any, codec: Codec) -> Codec:
 
     def read_base64(data: bytes) -> Any:
         if settings.get("val_json_bytes") != "base64":
-            raise ValueError(f"its bytes are in base64, as dataclasses have them. {_IN_BASE64}")
+            raise ValueError(
+                f"its bytes were stored as base64, the format that dataclasses use. {_IN_BASE64}"
+            )
         return binary.decode(b"[%b]" % data)[0]
 
     text = with_marker(codec, TEXT, read_base64)
@@ -166,11 +168,11 @@ def _make_adapter(hint: Any) -> Any:
     except pydantic.errors.PydanticUserError as failure:
         reason = str(failure).partition("\n")[0].partition(". Set ")[0]
         if "not fully defined" in reason:
-            reason = "it names a type that isn't known there. If it has itself as a part, write it "
+            reason = "it refers to an undefined type. If the type is recursive, declare it "
             reason += "as a TypeAliasType"
         raise TypeError(reason) from None
     if is_object:
-        raise TypeError("JSON has no functions, classes or other objects of Python")
+        raise TypeError("functions, classes and arbitrary Python objects are not JSON-serializable")
     return adapter
 
 
@@ -206,7 +208,7 @@ def _explained(contents: Iterator[bytes]) -> Iterator[bytes]:
         if "utf-8" not in str(failure) or "surrogates" in str(failure):
             raise
         raise ValueError(
-            f"pydantic writes bytes as text, which these aren't. {_IN_BASE64}"
+            f"pydantic serializes bytes as text, but these are not valid UTF-8. {_IN_BASE64}"
         ) from failure
 
 

@@ -58,7 +58,7 @@ def with_responses(codec: Codec, declared: type[Any] | None = None) -> Codec:
     def record(value: Any) -> tuple[bytes, Any]:
         kind = type(value)
         if declared is not None and kind is not declared:
-            raise TypeError(f"a Response is declared, and this is of type {kind.__name__}")
+            raise TypeError(f"expected a Response, but got {kind.__name__}")
         if kind.__name__ != "Response" or not is_response(kind):
             return codec.record(value)
         content = _write(value)
@@ -67,7 +67,7 @@ def with_responses(codec: Codec, declared: type[Any] | None = None) -> Codec:
     def decode(data: bytes) -> Any:
         found = _read(data) if data.startswith(HTTP_RESPONSE) else codec.decode(data)
         if declared is not None and type(found) is not declared:
-            raise ValueError(f"it is no Response of {_find_library(declared)}")
+            raise ValueError(f"expected a Response from {_find_library(declared)}")
         return found
 
     return codec._replace(record=record, decode=decode)

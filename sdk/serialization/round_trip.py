@@ -62,7 +62,7 @@ class Difference(NamedTuple):
     def __str__(self) -> str:
         was, now = type(self.was).__name__, type(self.now).__name__
         place = self.place or "the value"
-        return f"{place} is of type {was}, and would come back {_describe(was, now)}"
+        return f"{place} is of type {was}, but would be deserialized {_describe(was, now)}"
 
 
 def make_record(
@@ -120,13 +120,13 @@ def check_same(
     check_names(content)
     for lost in find_differences(value, found):
         if has_both(lost):
-            raise Ambiguous(f"{lost}, because both are declared", content)
+            raise Ambiguous(f"{lost}, because both types are declared", content)
         if lost.is_declared or lost.is_sequence:
             continue
         if not lost.is_json_form:
             raise ValueError(str(lost))
         if strict_mode.is_enabled:
-            raise Untyped(f"{lost}, because no type is declared there", content)
+            raise Untyped(f"{lost}, because no type is declared for it", content)
     return found
 
 
@@ -169,7 +169,7 @@ def _check_pairs(pairs: list[tuple[str, Any]]) -> None:
     names = set[str]()
     for name, _ in pairs:
         if name in names:
-            raise ValueError(f"a dict has two keys that JSON writes alike, as {name!r}")
+            raise ValueError(f"a dict has two keys that both become {name!r} in JSON")
         names.add(name)
 
 
@@ -212,4 +212,4 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
 def _describe(was: str, now: str) -> str:
     if was != now:
         return f"as {now}"
-    return "with other keys" if was == "dict" else "with another content"
+    return "with different keys" if was == "dict" else "with a different value"

@@ -224,7 +224,9 @@ def _missing_types(schema: dict[str, Any]) -> dict[str, Any]:
     _, bracket, arguments = schema.get("ref", "").partition("[")
     if bracket and any(map(variables_of, found.values())) and not _PLAIN.fullmatch(arguments):
         name, fields = kind.__name__, ", ".join(found)
-        raise LostField(f"{name}[...] has {fields} from a generic base. Declare it in {name}, too")
+        raise LostField(
+            f"{name}[...] inherits {fields} from a generic base class. Declare it again in {name}"
+        )
     return found
 
 

@@ -107,7 +107,7 @@ class Signature(NamedTuple):
         except Unreadable as failure:
             return failure.content  # the handler decides, which may be another version of this
         except (TypeError, ValueError) as failure:
-            raise TypeError(f"the argument {name} can't be sent: {failure}") from failure
+            raise TypeError(f"the argument {name} can't be serialized: {failure}") from failure
 
     def decode(self, payload: bytes) -> dict[str, Any]:
         """Returns the arguments in a payload.
@@ -191,18 +191,20 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
     hints = get_type_hints(function, localns=_NO_LOCALS)
     if skips_self and not signature.parameters:
         where = f"{function.__qualname__} ({describe_function(function)})"
-        raise TypeError(f"{where} needs self: it is a method")
+        raise TypeError(f"{where} is a method, so its first parameter must be self")
     found = list(signature.parameters.values())[1 if skips_self else 0 :]
     passed = find_passed(function)
     found = [each for each in found if each.name not in passed or each.default is not each.empty]
     for parameter in found:
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             raise TypeError(
-                f"{function.__qualname__}: *{parameter.name} can't be encoded, name each"
+                f"{function.__qualname__}: *{parameter.name} is not supported. Declare each "
+                "parameter by name"
             )
         if parameter.kind == parameter.POSITIONAL_ONLY:
             raise TypeError(
-                f"{function.__qualname__}: {parameter.name} has to have a name. Remove the `/`"
+                f"{function.__qualname__}: {parameter.name} can't be positional-only. Remove the "
+                "`/`"
             )
     for each in found:
         hint = hints.get(each.name, Any)
@@ -217,8 +219,8 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
     if result.has_secret:
         raise TypeError(
             f"{function.__qualname__} ({describe_function(function)}) returns a secret such as a "
-            "SecretStr, which callers would get without its content. Declare `str` if they need "
-            "it, and another type without it if not"
+            "SecretStr, which callers would receive masked. Declare `str` if they need the value, "
+            "or return a type without the secret"
         )
     return Signature(
         {each.name: each for each in found},
@@ -249,11 +251,15 @@ def encode_result(codec: Codec, function: Callable[..., Any], result: Any) -> by
         where = f"{describe_function(function)}: {function.__name__}"
         if isinstance(error, Unreadable | Ambiguous) and not strict_mode.is_enabled:
             if isinstance(error, Ambiguous):
-                _log.warning("%s has a result that changes for callers: %s", where, error)
+                _log.warning(
+                    "%s returned a value that callers will receive as a different type: %s",
+                    where,
+                    error,
+                )
             return error.content
-        usual = "Return what its annotation says, made of types that JSON can carry"
+        usual = "Return a value that matches the annotation and consists of JSON-serializable types"
         raise TypeError(
-            f"{where} returned a value that can't be encoded: {error}. "
+            f"{where} returned a value that can't be serialized: {error}. "
             f"{ONE_TYPE if isinstance(error, Ambiguous) else f'{usual}, such as dataclasses'}"
         ) from error
 
@@ -294,7 +300,7 @@ def explaining_type(function: Callable[..., Any], name: str) -> Iterator[None]:
         )
         raise TypeError(
             f"{function.__qualname__} ({describe_function(function)}): the type of {name} can't be "
-            f"encoded: {reason}. {advice}"
+            f"serialized: {reason}. {advice}"
         ) from None
 
 
@@ -310,7 +316,7 @@ def advise(function: Callable[..., Any], advice: str) -> str:
     code = getattr(inspect.unwrap(function), "__code__", None)
     if code is not None and is_users(code.co_filename):
         return advice
-    return "Call it in a function of your own, which returns what you need of it"
+    return "Wrap the call in your own function, and return only the data that you need"
 
 
 def checked(name: str, decode: Callable[[], Any]) -> Any:

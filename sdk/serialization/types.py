@@ -69,7 +69,7 @@ def _make(hint: Any) -> Codec:
             is_frozen=True,
         )
     if has_part(hint, has_composed_keys):
-        raise TypeError("a dict has keys that JSON lacks. Write a list of pairs")
+        raise TypeError("a dict has keys that JSON doesn't support. Use a list of pairs instead")
     if has_part(hint, is_of_pydantic) or has_part(hint, has_keys_of_pydantic, lambda _: {}):
         try:
             return _pydantic_codec(hint)
@@ -166,14 +166,14 @@ def with_defaults(value: Any) -> Any:
 
 def _to_bytes(value: Any) -> bytes:
     if not isinstance(value, bytes | bytearray | memoryview):
-        raise TypeError(f"bytes are declared, and this is of type {type(value).__name__}")
+        raise TypeError(f"expected bytes, but got {type(value).__name__}")
     return bytes(value)
 
 
 def _record_bytes(value: Any) -> tuple[bytes, bytes]:
     content = _to_bytes(value)
     if content.startswith(_OPTIONAL) and _read_plain(content) != content:
-        raise Ambiguous("the bytes look like those of `bytes | None`", content)
+        raise Ambiguous("these bytes would be mistaken for a serialized `bytes | None`", content)
     return content, content
 
 

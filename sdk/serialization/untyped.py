@@ -94,8 +94,8 @@ def signal_codec(hint: Any) -> Codec:
     if others := [each for each in members if each not in (plain, NoneType)]:
         names = " or ".join(getattr(each, "__name__", str(each)) for each in others)
         raise TypeError(
-            f"bytes travel as they are, so they can look like {names}. Declare `bytes`, or a "
-            "dataclass with a field for each"
+            f"bytes are sent unchanged, so they can't be distinguished from {names}. Declare "
+            "`bytes`, or a dataclass with a field for each type"
         )
     is_optional = NoneType in members
 

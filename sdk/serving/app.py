@@ -56,12 +56,14 @@ class App:
         found: list[ServiceLike] = list(services) or list(declared)
         for each in found:
             if not hasattr(each, "service_name") or isinstance(each, Handler):
-                raise TypeError(f"{each!r} is neither a Service nor an Object or Workflow class")
+                raise TypeError(f"{each!r} is not a Service, or a subclass of Object or Workflow")
         self.services = {service.service_name: service for service in found}
         if len(self.services) != len(found):
             names = [service.service_name for service in found]
             twice = sorted({name for name in names if names.count(name) > 1})
-            raise ValueError(f"two services are named {', '.join(twice)}: give one another name")
+            raise ValueError(
+                f"more than one service is named {', '.join(twice)}: service names must be unique"
+            )
         self._handlers = dict[tuple[str, str], Handler[..., Any]]()  # those called so far
         self.slots = Slots()
         self.handler_slots = {

@@ -30,7 +30,7 @@ class AsgiAdapter:
             case "lifespan":
                 await self._live(receive, send)
             case kind:
-                raise ValueError(f"perdure serves HTTP, not {kind}")
+                raise ValueError(f"perdure serves only HTTP, not ASGI scopes of type {kind}")
 
     async def _live(self, receive: Receive, send: Send) -> None:
         while True:
@@ -65,7 +65,9 @@ class _Request:
             while is_open:
                 message = await self._response.get()
                 if message is None:
-                    raise ConnectionError("the invocation can't go on")
+                    raise ConnectionError(
+                        "the attempt was aborted before its response was complete"
+                    )
                 await send(message)
                 self._on_sent(len(message.get("body", b"")))
                 is_open = message["type"] == "http.response.start" or message["more_body"]

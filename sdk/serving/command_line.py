@@ -104,7 +104,7 @@ def run(arguments: Sequence[str]) -> int:
     except (UnusableProgram, WorkerFailed) as error:
         return _fail(str(error))
     except OSError as error:
-        return _fail(f"{options.host}:{options.port} can't be used: {error.strerror or error}")
+        return _fail(f"can't listen on {options.host}:{options.port}: {error.strerror or error}")
     except KeyboardInterrupt:
         return _INTERRUPTED
     return 0
@@ -127,14 +127,15 @@ def _find_ignored(options: argparse.Namespace) -> Iterator[str]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         "perdure run",
-        description="Serve the services of a Python program. Register the printed address with "
-        "`perdure deployments register`.",
+        description="Run a worker that serves the handlers of a Python program. With --connect, the "
+        "worker connects to a server and registers itself. Otherwise it listens on a port, "
+        "and you register the printed address with `perdure deployments register`.",
         formatter_class=_Formatter,
     )
     parser.add_argument(
         "program",
         metavar="FILE|MODULE[:APP]",
-        help="a file (shop.py) or a module (shop); it may name an App in it (shop:app)",
+        help="a file (shop.py) or module (shop), optionally followed by an App in it (shop:app)",
     )
     parser.add_argument(
         "--bind-ip",
@@ -142,31 +143,42 @@ def _parser() -> argparse.ArgumentParser:
         dest="host",
         metavar="HOST",
         type=_host,
-        help=f"address to listen at, or * for all of IPv4 (default: {_HOST})",
+        help=f"address to listen on, or * for all IPv4 addresses (default: {_HOST})",
     )
     parser.add_argument(
-        "--port", type=_at_least(int, 0), help=f"port, or 0 for a free one (default: {_PORT})"
+        "--port",
+        type=_at_least(int, 0),
+        help=f"port to listen on, or 0 to pick a free one (default: {_PORT})",
     )
     parser.add_argument(
         "--connect",
         metavar="URL",
         type=_server_url,
-        help="connect to the ingress of a server instead of listening; PERDURE_AUTH_TOKEN has the "
-        "API key",
+        help="connect to the server's ingress at this URL instead of listening on a port; set "
+        "PERDURE_AUTH_TOKEN if it requires an API key",
     )
-    parser.add_argument("--name", help="with --connect: name of the program; that of its file")
-    parser.add_argument("--version", help="with --connect: its version; a digest of its sources")
     parser.add_argument(
-        "--replace", action="store_true", help="with --connect: take over services of others"
+        "--name", help="with --connect: name of the program (default: its file name)"
+    )
+    parser.add_argument(
+        "--version",
+        help="with --connect: version of the program (default: a hash of its source files)",
+    )
+    parser.add_argument(
+        "--replace",
+        action="store_true",
+        help="with --connect: take over services that another program has registered",
     )
     parser.add_argument(
         "--only",
         metavar="SERVICES",
         action="append",
-        help="with --connect: serve only these services, separated by commas",
+        help="with --connect: serve only the services in this comma-separated list",
     )
     parser.add_argument(
-        "--zone", help="with --connect: the workers' zone, whose nodes prefer them (PERDURE_ZONE)"
+        "--zone",
+        help="with --connect: availability zone of the workers; nodes prefer workers in their own "
+        "zone (default: PERDURE_ZONE)",
     )
     parser.add_argument(
         "--processes",
@@ -185,13 +197,14 @@ def _add_worker_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--concurrency",
         type=_at_least(int, 1),
-        help="steps that each process runs at once; without it, 64 threads and any async steps",
+        help="maximum number of concurrent steps per worker (default: 64 synchronous steps, and "
+        "no limit on async steps)",
     )
     parser.add_argument(
         "--grace",
         default=STEP_GRACE_MS / 1000,
         type=_at_least(float, 0),
-        help="seconds that running steps get to finish after SIGTERM",
+        help="grace period in seconds for running steps to finish after SIGTERM",
     )
     parser.add_argument(
         "--max-invocations",
@@ -221,7 +234,7 @@ def _at_least(kind: type[int] | type[float], least: int) -> Callable[[str], floa
     def parse(text: str) -> float:
         number = kind(text)
         if not number >= least:
-            raise argparse.ArgumentTypeError(f"{text} is less than {least}")
+            raise argparse.ArgumentTypeError(f"must be at least {least}, not {text}")
         return number
 
     return parse

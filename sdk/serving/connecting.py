@@ -159,13 +159,13 @@ class Connector:
             except Exception as error:  # bulkhead: this isn't awaited, so a bug is reported, too
                 is_usual = isinstance(error, OSError | Refused)
                 text = str(error) if is_usual else describe_error(error)
-                reason = text or f"no answer from {self._route}"
+                reason = text or f"no response from {self._route}"
                 is_connected = any(each.is_connected for each in self._connections)
                 is_known = self._is_beside and is_connected  # the nodes report it
                 is_reported = not (is_known or self._is_draining)
                 if is_reported and reason != problem and pause > _REPORTED_PAUSE_S:
                     where = " to all nodes" if is_connected else ""
-                    line = f"Not connected{where}, trying again: {escape(reason)}"
+                    line = f"Not connected{where}, retrying: {escape(reason)}"
                     self._report(logging.WARNING, line)
                     problem = reason
                 self.has_tried.set()
@@ -258,7 +258,7 @@ class Connector:
             raise Refused(f"{self._sticky} has sticky=True, which needs server 0.6.0 or later")
         self._deployment = deployment
         for name, owner in elsewhere.items():
-            line = f"{name} stays with {owner}: the option `replace` takes it over"
+            line = f"{name} still belongs to {owner}: use the `replace` option to take it over"
             self._report(logging.WARNING, line)
 
     async def _post(self, version: str, manifest: bytes, *, replaces: bool) -> Answer:
@@ -284,4 +284,4 @@ def check_url(text: str) -> None:
         return
     url = urlsplit(text)
     if url.scheme not in ("http", "https") or not url.hostname:
-        raise ValueError(f"{text} doesn't begin with http://, https:// or unix:")
+        raise ValueError(f"{text} must start with http://, https:// or unix:")

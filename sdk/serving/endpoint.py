@@ -210,7 +210,12 @@ class Endpoint:
         elif is_health:
             exchange.respond(200, [_SERVER], b"")
         else:
-            _refuse(exchange, 404, f"{path} doesn't exist: only a perdure server calls this port")
+            _refuse(
+                exchange,
+                404,
+                f"{path} doesn't exist. This is a worker's port: send requests to the server's "
+                "ingress",
+            )
 
     def _answer_about_steps(self, exchange: Exchange, path: str) -> None:
         """Lists the invocations that have steps here, or stops the steps of one of them."""
@@ -233,14 +238,14 @@ class Endpoint:
         try:
             kind, document = self._app.discover(accept, is_streaming=exchange.is_http2)
         except Exception as error:  # bulkhead: types of users have code that writes their schema
-            _log.exception("the services can't be described")
-            _refuse(exchange, 500, f"the services can't be described: {describe_error(error)}")
+            _log.exception("service discovery failed")
+            _refuse(exchange, 500, f"service discovery failed: {describe_error(error)}")
             return
         exchange.respond(200, [(b"content-type", kind.encode()), _SERVER], document)
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
         """Refuses a request that is too long."""
-        _refuse(exchange, 413, "the request is too long")
+        _refuse(exchange, 413, "the request is too large")
 
     def on_head(self, exchange: Exchange) -> None:
         """Begins an invocation over HTTP/2, whose body arrives as it goes on."""
@@ -271,7 +276,9 @@ class Endpoint:
             _refuse(exchange, 404, message)
             return None
         if version is None:
-            _refuse(exchange, 415, f"{content_type} is not a protocol version that this speaks")
+            _refuse(
+                exchange, 415, f"{content_type} is not a supported version of the service protocol"
+            )
             return None
         attempt = _Attempt(exchange, version, self)
         self._attempts.add(attempt)

@@ -7,7 +7,7 @@ _SCHEME, _TOKEN = b"x-restate-signature-scheme", b"x-restate-jwt-v1"
 _PREFIX = "publickeyv1_"
 _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 _KEY_BYTES = 32
-_INSTALL = "identity keys need more packages: pip install 'perdure[identity]'"
+_INSTALL = "identity keys require extra packages: pip install 'perdure[identity]'"
 
 
 class RequestVerifier:
@@ -45,10 +45,12 @@ class RequestVerifier:
 
 def _read_key(text: str) -> bytes:
     if not text.startswith(_PREFIX):
-        raise ValueError(f"{text!r} is no identity key: one begins with {_PREFIX}")
+        raise ValueError(f"{text!r} is not a valid identity key: it must start with {_PREFIX}")
     number = 0
     for letter in text.removeprefix(_PREFIX):
         if letter not in _BASE58:
-            raise ValueError(f"{text!r} is no identity key: {letter!r} can't be in it")
+            raise ValueError(
+                f"{text!r} is not a valid identity key: {letter!r} is not a base58 character"
+            )
         number = number * 58 + _BASE58.index(letter)
     return number.to_bytes(_KEY_BYTES)

@@ -42,8 +42,8 @@ def load_app(program: str) -> App:
     except SystemExit as end:  # commands would end with its code, as if all was well
         text = end.code if isinstance(end.code, str) else f"exit code {end.code or 0}"
         raise UnusableProgram(
-            f"{find_raising_line(end)} ends the process while {path} is imported: {text}. What "
-            'only a script does belongs below `if __name__ == "__main__":`'
+            f"{find_raising_line(end)} exits the process while {path} is being imported: {text}. "
+            'Move script code under `if __name__ == "__main__":`'
         ) from end
     filter_all_handlers()
     app = getattr(module, name, None) if name else find_app(module)
@@ -51,8 +51,8 @@ def load_app(program: str) -> App:
         raise UnusableProgram(f"{path} has no App named {name}")
     if not app.services:
         raise UnusableProgram(
-            f'{path} declares no services: write shop = Service("Shop"), and @shop.handler above '
-            "a function"
+            f'{path} declares no services: create one with shop = Service("Shop"), and decorate a '
+            "function with @shop.handler"
         )
     return app
 
@@ -86,7 +86,9 @@ def _import_module(name: str) -> object:
     except ModuleNotFoundError as error:
         if error.name != name.partition(".")[0]:
             raise
-        raise UnusableProgram(f"there is no module {name} here: name its file") from error
+        raise UnusableProgram(
+            f"no module named {name} was found: check the name, or pass the path of its file"
+        ) from error
 
 
 def _find_hidden(name: str) -> Path | None:

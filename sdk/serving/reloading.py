@@ -84,13 +84,25 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
         "perdure reload", description="Switch `perdure run --connect` to new code without downtime."
     )
-    parser.add_argument("--pid", type=int, help="default: all that were started in this directory")
-    parser.add_argument("--timeout", type=int, default=HANDLER_READY_MS // 1000, metavar="SECONDS")
+    parser.add_argument(
+        "--pid",
+        type=int,
+        help="process ID to reload (default: all that were started in this directory)",
+    )
+    parser.add_argument(
+        "--timeout",
+        type=int,
+        default=HANDLER_READY_MS // 1000,
+        metavar="SECONDS",
+        help="how long to wait for the new workers to become ready",
+    )
     parser.add_argument("--json", action="store_true", help="print JSON to stdout")
     options = parser.parse_args(arguments)
     try:
         if not (results := reload_supervisors(options.pid, options.timeout)):
-            raise WorkerFailed("no `perdure run --connect` was started here by this user")
+            raise WorkerFailed(
+                "no `perdure run --connect` of this user is running in this directory"
+            )
     except WorkerFailed as error:
         print(f"error: {error}", file=sys.stderr)
         return 1

@@ -131,7 +131,7 @@ def _input_fault(
         read_input(handler, invocation)
     except kinds as error:
         reason = error.__cause__ if isinstance(error, UnreadableInput) else error
-        return f"  recorded #0  the input\n  now          {handler.name} refuses it: {reason}"
+        return f"  recorded #0  the input\n  now          {handler.name} rejects it: {reason}"
     except TerminalError:
         pass  # the caller's mistake, which fails the invocation with any code
     except Exception as error:  # bulkhead: the codec is the program's code
@@ -158,5 +158,5 @@ def _fault(invocation: Invocation, sent: bytes, known: str) -> str:
     if error is None or 8 in found or 9 in found:  # a later retry, or a pause, is no mistake
         return ""
     recorded = invocation.journal.peek()
-    next_one = f"next is {describe(recorded)}" if recorded is not None else "all of it was repeated"
+    next_one = f"next is {describe(recorded)}" if recorded is not None else "nothing further"
     return f"  recorded     {next_one}\n  now          {message}"

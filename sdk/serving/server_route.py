@@ -144,7 +144,8 @@ def refusal(answer: Answer) -> Refused:
     """Returns the error for an unexpected response."""
     return Refused(
         _field(answer, "message")
-        or f"the server answers with status {answer.status}: is it the address of its ingress?"
+        or f"the server responded with status {answer.status}: check that this is the address of "
+        "its ingress"
     )
 
 

@@ -97,8 +97,8 @@ def lifespan(application: Any) -> AbstractAsyncContextManager[None]:
         module = find_module(application)
     except LookupError:
         raise RuntimeError(
-            "no module has this application as a global name, which gives the program its name: "
-            "write a lifespan of your own that contains `async with perdure.connected():`"
+            "can't derive the program's name, because the application is not a global variable of "
+            "any module: write your own lifespan that contains `async with perdure.connected():`"
         ) from None
     return connected(name=name_of_module(module))
 
