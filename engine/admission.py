@@ -1,4 +1,4 @@
-"""Accepts invocations, schedules delayed ones, and queues calls of locked objects."""
+"""Accepts new invocations, and then starts, schedules or queues each one."""
 
 import msgspec
 
@@ -43,7 +43,7 @@ ALREADY_INVOKED = Failure(409, "the workflow method was already invoked")
 def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refused:
     """Creates the invocation, or returns the existing one with its id.
 
-    Calls of clients are refused if they would have to wait in a full queue.
+    A call from a client is rejected if it would have to wait in a full queue.
     """
     known = context.store.invocations.get(command.id)
     if known is not None:
@@ -80,16 +80,17 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refu
         update_indexes(context.store, command.id, spec, None, Status.SCHEDULED)
         context.set_timer(command.execute_at_ms, TimerKind.START, command.id, context.lsn)
     elif command.flow is None and command.target.kind != HandlerKind.EXCLUSIVE:
-        run_first_session(context, command.id, spec, False, None)  # as below, with fewer questions
+        # Fast path for ``start_or_queue``.
+        run_first_session(context, command.id, spec, False, None)
     else:
         start_or_queue(context, command.id, spec, has_attachers=False)
     return Accepted(command.execute_at_ms)
 
 
 def _find_refusal(context: ApplyContext, command: Invoke) -> Refused | None:
-    """Returns why a client's call can't be accepted now.
+    """Returns why a client's call must be rejected, or None if it can be accepted.
 
-    Calls of handlers always wait, because their callers can't undo what led to them.
+    Calls from handlers are never rejected, because the caller can't undo the work that led to them.
     """
     flow = command.flow
     if (
@@ -147,7 +148,7 @@ def _start_or_queue_in_scope(
     has_attachers: bool,
     before: Status | None,
 ) -> None:
-    """Like ``start_or_queue``. The invocation takes its key's lock and its places in one step."""
+    """Like ``start_or_queue``, but acquires the key's lock and the scope's slots atomically."""
     flow, store = spec.flow, context.store
     assert flow is not None
     tree, queue = context.pool_tree(), queue_of(flow, spec.target)
@@ -168,9 +169,9 @@ def start(
     has_attachers: bool,
     before: Status | None,
 ) -> None:
-    """Starts an invocation that has its lock, and its places in its scope.
+    """Starts an invocation that already holds its lock and its slots in its scope.
 
-    If it is a member of shared pools, it first asks them for places.
+    If it belongs to shared pools, it first requests slots from them.
     """
     if spec.flow is not None and spec.flow.pools:
         context.store.invocations.put(target, Inboxed(spec, has_attachers, 0, context.now_ms))
@@ -187,9 +188,9 @@ def run_first_session(
     has_attachers: bool,
     before: Status | None,
 ) -> None:
-    """Starts an invocation that has all it needs.
+    """Starts an invocation that holds its lock and all of its slots.
 
-    Its journal has the Input, or the entries of its prefix.
+    Its journal already contains the input, or the entries of its prefix.
     """
     progress = first_progress(spec, has_attachers, context.now_ms)
     run_session(context, target, Invoked(spec, progress, context.lsn), before)
@@ -204,7 +205,7 @@ def add_early_notification(
 ) -> None:
     """Adds a signal or a result to the entries with which the invocation will start.
 
-    ``entry`` and ``key`` are those of ``JournalWriter.notify``.
+    See ``JournalWriter.notify`` for ``entry`` and ``key``.
     """
     spec = row.spec
     journal = JournalWriter(
@@ -247,7 +248,7 @@ def expires_at_ms(row: Completed) -> int:
 
 
 def describe_existing(store: PartitionStore, id: InvocationId, row: Invocation) -> Existing:
-    """Returns what callers learn of an invocation that exists already."""
+    """Returns what callers are told about an invocation that already exists."""
     if not isinstance(row, Completed):
         return Existing(row.spec.execute_at_ms, None, 0)
     return Existing(row.spec.execute_at_ms, store.results.get(id), expires_at_ms(row))
@@ -270,6 +271,7 @@ def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) 
 
 
 def _is_repeat(command: Invoke, known: Spec) -> bool:
+    # Distinguishes a command that was appended twice from a second request with the same key.
     source = command.source
     if command.idempotency_key is None and command.target.kind != HandlerKind.WORKFLOW_RUN:
         return True  # the id is random, so no other request can have it

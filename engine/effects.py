@@ -47,6 +47,7 @@ _RUN_COMPLETION = int(MessageType.RUN_COMPLETION)
 def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale | NoOutput:
     """Records the effects of an attempt if it belongs to the current session."""
     row = context.store.invocations.get(command.id)
+    # Effects can still arrive after their session has ended, for example after a kill.
     if not isinstance(row, Invoked) or row.session != command.session:
         return Stale()
     context.attempt = command
@@ -99,7 +100,7 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
 
 
 def _may_pin(context: ApplyContext, journal: JournalWriter, pin: Pin) -> bool:
-    """Returns whether an attempt may set the pin: the first one, or another version's."""
+    """Returns whether an attempt may pin the invocation, or move it to another deployment."""
     is_known = context.store.apply_version >= CONNECTED_HANDLERS
     return journal.pin is None or (is_known and bool(pin.deployment_id))
 
@@ -140,6 +141,7 @@ def _terminate(
             lookup = notification_lookup(context.store, target, effect.delivered)
             pending_tree = evaluate(effect.awaiting, lookup)
             if pending_tree is None:
+                # The awaited results arrived while the attempt was suspending, so resume it now.
                 running = Invoked(spec, journal.progress(), context.lsn)
                 start_session(context, target, running, Status.INVOKED)
             else:

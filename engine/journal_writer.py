@@ -118,7 +118,7 @@ class JournalWriter:
     def add_event(
         self, kind: EventKind, failure: AttemptFailure | None, awaiting: Future | None = None
     ) -> None:
-        """Stores an event for people. Only the latest events are kept.
+        """Stores a diagnostic event. Only the most recent events are retained.
 
         If the same failure occurs several times in a row, it is stored once.
         """
@@ -165,9 +165,9 @@ def deliver_notification(
     entry: tuple[int, bytes],
     key: tuple[bytes, bool],
 ) -> None:
-    """Appends a notification, and resumes the invocation if it has waited for it.
+    """Appends a notification, and resumes the invocation if it was waiting for it.
 
-    ``entry`` and ``key`` are those of ``JournalWriter.notify``.
+    See ``JournalWriter.notify`` for ``entry`` and ``key``.
     """
     journal = JournalWriter(context, target, row.progress)
     journal.notify(entry, key)
@@ -202,8 +202,8 @@ def start_session(
 ) -> None:
     """Starts a new session of an invocation that has run before.
 
-    In a scope, the invocation may have to wait for room. ``before`` is its previous status,
-    ``counters``: see ``StartAttempt``.
+    In a scope, the invocation may have to wait for a slot. ``before`` is its previous status. See
+    ``StartAttempt`` for ``counters``.
     """
     spec, store = row.spec, context.store
     flow = spec.flow
@@ -227,9 +227,9 @@ def enter_shared_pools(
     before: Status,
     counters: tuple[int, int] = (0, 0),
 ) -> None:
-    """Starts the session of an invocation that has its places in its scope, if it has one.
+    """Starts the session of an invocation that already holds any slots it needs in its scope.
 
-    If it is a member of shared pools, it first asks them for places.
+    If it belongs to shared pools, it first requests slots from them.
     """
     flow = row.spec.flow
     if flow is None or not flow.pools:
@@ -247,9 +247,9 @@ def run_session(
     before: Status | None,
     counters: tuple[int, int] = (0, 0),
 ) -> None:
-    """Starts a new session of an invocation that has all it needs.
+    """Starts a new session of an invocation that holds its lock and all of its slots.
 
-    ``before`` is its previous status, or None if it is new. ``counters``: see ``StartAttempt``.
+    ``before`` is its previous status, or None if it is new. See ``StartAttempt`` for ``counters``.
     """
     context.store.invocations.put(target, row)
     update_indexes(context.store, target, row.spec, before, Status.INVOKED, row.session)
@@ -324,9 +324,9 @@ def _arrival(suffix: bytes, failed: bool) -> Arrival:
 def notification_lookup(store: PartitionStore, target: InvocationId, delivered: int) -> Lookup:
     """Returns functions that look up notifications of an invocation.
 
-    Signals count only from journal index ``delivered`` on. The same signal may arrive several
-    times, and the attempt has consumed those that it was sent. Otherwise an attempt that waits for
-    the next signal would resume at once, again and again.
+    Signals count only from journal index ``delivered`` onwards. The same signal may arrive several
+    times, and the attempt has already consumed those that it was sent. Counting them would make an
+    invocation that is waiting for the next signal resume in an endless loop.
     """
     rows = store.notifications
 
@@ -349,7 +349,7 @@ def notification_lookup(store: PartitionStore, target: InvocationId, delivered: 
 
 
 def _truncated(failure: AttemptFailure) -> AttemptFailure:
-    """Returns the failure with texts that are short enough to be read."""
+    """Returns the failure with its texts truncated to the size limit for events."""
     limit = EVENT_TEXT_CHARACTERS_MAX
     name = failure.command_name
     longest = max(len(failure.message), len(failure.stacktrace), len(name or ""))

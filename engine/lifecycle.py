@@ -1,4 +1,4 @@
-"""Ends invocations, and applies the requests of operators: cancel, kill, pause and so on.
+"""Completes invocations, and applies operators' requests such as cancel, kill and pause.
 
 ``MATRIX`` in tests/engine/test_lifecycle.py lists the result of each request in each status.
 """
@@ -87,12 +87,13 @@ def finish(
     result: Result,
     before: Status = Status.INVOKED,
 ) -> None:
-    """Ends an invocation that is in no queue: sends its result, and applies its retention."""
+    """Completes an invocation that isn't queued: sends its result and applies its retention."""
     store = context.store
     if spec.deadline_ms and _is_cancelled_by_deadline(context, target, spec, result):
         result = DEADLINE_EXCEEDED
     _send_result(context, target, spec, progress.has_attachers, result)
-    if progress.journal_length != progress.command_count:  # each notification is an entry, too
+    # Any entry that isn't a command is a notification.
+    if progress.journal_length != progress.command_count:
         store.notifications.clear(target)
     keeps_journal = spec.journal_retention_ms > 0 and spec.completion_retention_ms > 0
     if not keeps_journal:
@@ -127,7 +128,7 @@ def finish(
 
 
 def release_lock(context: ApplyContext, spec: Spec, holder: InvocationId) -> None:
-    """Gives the key's lock to the next invocation in the inbox. Applies state changes before it."""
+    """Passes the key's lock to the next invocation, applying any state changes queued before it."""
     store = context.store
     group = context.object_of(spec)
     lock = store.locks.get(group)
@@ -135,7 +136,7 @@ def release_lock(context: ApplyContext, spec: Spec, holder: InvocationId) -> Non
         lock is not None and lock.holder == holder, "only the holder releases a lock", lock=lock
     )
     assert lock is not None
-    if spec.flow is not None and spec.flow.scope:  # the next invocation also needs room
+    if spec.flow is not None and spec.flow.scope:  # the next invocation also needs a slot
         store.locks.put(group, Lock(FREE, context.now_ms, lock.head, lock.tail))
         context.pool_tree().freed_locks.append(group)
         return
@@ -144,7 +145,7 @@ def release_lock(context: ApplyContext, spec: Spec, holder: InvocationId) -> Non
         waiting = store.inbox.get(group, sequence_suffix(head))
         head += 1
         if waiting is None:
-            continue  # canceled or killed while it was waiting
+            continue  # cancelled or killed while it was waiting
         store.inbox.delete(group, sequence_suffix(head - 1))
         if isinstance(waiting, WaitingMutation):
             apply_mutation(context, group, waiting)
@@ -224,7 +225,7 @@ def deliver_cancel(context: ApplyContext, target: InvocationId, row: Started) ->
 
 
 def kill(context: ApplyContext, target: InvocationId, ending: Failure = KILLED) -> OperatorResult:
-    """Ends an invocation immediately, and all invocations that it called.
+    """Kills an invocation immediately, along with every invocation that it called.
 
     With ``ERASED``, the erasure takes care of the children.
     """
@@ -249,11 +250,11 @@ def kill(context: ApplyContext, target: InvocationId, ending: Failure = KILLED) 
 
 
 def apply_answer(context: ApplyContext, command: AnswerPlace) -> None:
-    """Applies the answer of a shared pool to an invocation that has asked it for a place."""
+    """Applies a shared pool's response to an invocation's request for a slot."""
     store, target = context.store, command.id
     ticket, row = store.pool_tickets.get(target), store.invocations.get(target)
     if ticket is None or ticket.number != command.ticket:
-        return  # it has given back the place already
+        return  # it has already released the slot
     invariant(isinstance(row, Inboxed | Queued), "only waiting ones get answers", id=target)
     assert isinstance(row, Inboxed | Queued)
     if command.is_granted:
@@ -271,9 +272,10 @@ def apply_answer(context: ApplyContext, command: AnswerPlace) -> None:
 def purge(
     context: ApplyContext, target: InvocationId, *, is_expired: bool = False
 ) -> OperatorResult:
-    """Deletes a completed invocation. With a workflow run, state and promises are deleted too.
+    """Deletes a completed invocation and, for a workflow run, its state and promises.
 
-    ``is_expired``: its retention has ended. Streams have their own.
+    ``is_expired`` means that its retention has ended. Its streams are then left alone, because they
+    have their own retention.
     """
     row = context.store.invocations.get(target)
     if row is None:
@@ -322,7 +324,7 @@ def expire(context: ApplyContext, target: InvocationId, kind: TimerKind, accepte
 def pause(context: ApplyContext, target: InvocationId) -> OperatorResult:
     """Pauses an invocation until an operator resumes it.
 
-    A running attempt ends first, so that the steps which its service has executed are recorded.
+    A running attempt is allowed to finish first, so that the steps it has executed are recorded.
     """
     row = _find_started(context, target)
     match row:
@@ -402,7 +404,7 @@ def children(
 ) -> Iterator[InvocationId]:
     """Yields all invocations that were called, including one-way calls.
 
-    Gathered calls are left out, because their runs may have other callers.
+    Debounced and batched calls are omitted, because their runs may have other callers.
     """
     for index in range(1, progress.journal_length):
         entry = context.store.journal.get(target, index_suffix(index))
@@ -412,7 +414,7 @@ def children(
 
 
 def withdraw(context: ApplyContext, target: InvocationId, row: Scheduled | Inboxed) -> None:
-    """Keeps an invocation from starting: deletes its timer, or takes it out of its queue."""
+    """Prevents an invocation from starting, by deleting its timer or removing it from its queue."""
     if isinstance(row, Scheduled):
         context.store.timers.delete(timer_key(row.spec.execute_at_ms, TimerKind.START, target, 0))
         if row.group:
@@ -427,6 +429,8 @@ def _is_cancelled_by_deadline(
     is_cancelled = (
         isinstance(result, Failure) and ending_of(result.code, result.message) == "cancelled"
     )
+    # The deadline's timer is deleted when it fires, so its absence means that the deadline has
+    # passed.
     return is_cancelled and context.store.timers.get(deadline_key(spec.deadline_ms, target)) is None
 
 
@@ -448,7 +452,7 @@ def _refusal_for(row: Completed | None) -> OperatorResult:
 
 
 def joined_runs(context: ApplyContext, target: InvocationId) -> list[InvocationId]:
-    """Returns the gathered runs that have calls of an invocation."""
+    """Returns the debounced or batched runs that include calls from this invocation."""
     found = context.store.notifications.scan(target)
     return [run for suffix, _ in found if (run := run_of_suffix(suffix)) is not None]
 
@@ -464,6 +468,7 @@ def _send_result(
 ) -> None:
     if spec.deadline_ms:
         context.store.timers.delete(deadline_key(spec.deadline_ms, target))
+    # To hooks, unique keys and traces, a rejected or erased invocation never existed.
     existed = result is not QUEUE_FULL and result is not ERASED
     if spec.unique:
         _release_key(context, target, spec.unique)

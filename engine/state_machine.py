@@ -1,6 +1,6 @@
-"""The engine: a pure function from tables and a record to changed tables and actions.
+"""The engine: a pure function from the tables and a record to updated tables and actions.
 
-Replicas that apply the same records have the same tables, byte for byte (I-16).
+Replicas that apply the same records have byte-for-byte identical tables (I-16).
 """
 
 from typing import assert_never
@@ -107,7 +107,7 @@ class Origin(msgspec.Struct, frozen=True):
 class StateMachine:
     """Applies the records of one partition.
 
-    ``known_version`` is the latest apply version that this node knows.
+    ``known_version`` is the latest apply version that this node supports.
     """
 
     def __init__(
@@ -130,30 +130,31 @@ class StateMachine:
         Returns the outcome for its proposer, and actions for the leader.
 
         Raises:
-            InvariantViolation: tables and record contradict each other. The partition must halt.
-            DataDirectoryTooNew: the record begins an apply version that this release doesn't know.
+            InvariantViolation: The record contradicts the tables, so the partition must halt.
+            DataDirectoryTooNew: The record starts an apply version that this release doesn't
+                support.
         """
         store = self._store
         if isinstance(command, RaiseApplyVersion):
             check_known(self._partition, command.version, command.release, self._known_version)
         if lsn != store.applied_lsn + 1 or epoch < store.applied_epoch:
             _refuse_order(store, lsn, epoch)
-        # The clocks of two leaders may differ, but the partition's time never goes back. An
-        # exception is a clock that was far ahead. Its time would extend the retention of all
-        # further invocations.
+        # Leaders' clocks may differ, but the partition's time never goes backwards. The exception
+        # is after a clock that was far ahead, because keeping its time would extend the retention
+        # of all later invocations.
         was_ahead = store.time_ms - now_ms > CLOCK_BACK_MS_MAX
         if not was_ahead and now_ms < store.time_ms:
             now_ms = store.time_ms
         context = ApplyContext(store, self._partition, self._partition_count, lsn, now_ms)
-        if was_ahead and store.apply_version != FLOW_CONTROL:  # which has no rates
-            pools.on_rules_changed(context)  # rates would wait until that time
+        if was_ahead and store.apply_version != FLOW_CONTROL:  # that version has no rate limits
+            pools.on_rules_changed(context)  # or rate limits would block until that future time
         outcome: Outcome = None
         if origin is None or self._is_next(context, origin):
             if isinstance(command, Effects):
                 outcome = apply_effects(context, command)
             else:
                 outcome = _dispatch(context, command)
-            for message in context.local_messages:  # further messages may be added meanwhile
+            for message in context.local_messages:  # the list may grow during the loop
                 _dispatch(context, message)
             if context.pools is not None:
                 _start_waiting(context, context.pools)
@@ -169,6 +170,7 @@ class StateMachine:
     def _is_next(self, context: ApplyContext, origin: Origin) -> bool:
         counter = inbound_counter(origin.partition)
         last = self._store.sequences.get(counter) or 0
+        # Duplicates are acknowledged too, because the first acknowledgement may have been lost.
         context.actions.append(MessageApplied(origin.partition, max(last, origin.sequence)))
         if origin.sequence <= last:
             return False
@@ -189,7 +191,7 @@ def _refuse_order(store: PartitionStore, lsn: int, epoch: int) -> None:
 
 
 def _start_waiting(context: ApplyContext, tree: PoolTree) -> None:
-    """Starts what pools have room for, and applies the messages that this sends."""
+    """Starts the invocations that pools now have slots for, and applies any resulting messages."""
     messages = context.local_messages
     applied = len(messages)
     pools.start_waiting(context, tree)
@@ -306,7 +308,7 @@ def _raise_apply_version(store: PartitionStore, command: RaiseApplyVersion) -> N
 def _trim_outbox(context: ApplyContext, command: TrimOutbox) -> None:
     store = context.store
     sequence = command.sequence
-    # Messages are deleted from the oldest on, so the first missing one ends the loop.
+    # Messages are trimmed oldest first, so everything before a missing one is gone already.
     while sequence > 0 and store.outbox.get(outbox_key(command.partition, sequence)) is not None:
         store.outbox.delete(outbox_key(command.partition, sequence))
         sequence -= 1

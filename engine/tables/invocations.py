@@ -1,4 +1,4 @@
-"""Invocations: target, caller and state.
+"""The rows that describe invocations: their targets, callers and statuses.
 
 | table | key | row |
 | --- | --- | --- |
@@ -53,7 +53,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SourceKind(IntEnum):
-    """The kind of a caller. ``SERVICE_OF_HOOK``: a service that a hook has called."""
+    """The kind of caller. ``SERVICE_OF_HOOK`` is a service that was itself called by a hook."""
 
     INGRESS = 0
     SERVICE = 1
@@ -66,7 +66,8 @@ class SourceKind(IntEnum):
 
 FROM_SERVICES = frozenset({SourceKind.SERVICE, SourceKind.SERVICE_OF_HOOK})
 FROM_HOOKS = frozenset({SourceKind.HOOK, SourceKind.SERVICE_OF_HOOK})
-"""Invocations that a hook has led to, directly or by calls. They make no events."""
+"""Invocations caused by a hook, directly or indirectly. They fire no hooks, to avoid loops.
+"""
 
 SourceName = Literal["ingress", "service", "restart_as_new", "schedule", "hook", "subscription"]
 SOURCE_NAMES: dict[int, SourceName] = {
@@ -82,13 +83,13 @@ SOURCE_NAMES: dict[int, SourceName] = {
 
 
 class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Origin of an invocation.
+    """The origin of an invocation.
 
-    - ``invocation``: the caller, or the invocation that was restarted.
-    - ``target``: the target of that invocation, the name of the schedule, or
-      the id of the subscription.
-    - ``request``: random number of an ingress request whose command may arrive twice. 0 if the
-      invocation id is sufficient to detect that.
+    Attributes:
+        invocation: The caller, or the invocation that was restarted.
+        target: That invocation's target, the schedule's name, or the subscription's ID.
+        request: A random number that identifies an ingress request whose command may be appended
+            twice, or 0 if the invocation ID is enough to detect that.
     """
 
     kind: int
@@ -98,9 +99,9 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SinkType(IntEnum):
-    """Receivers of results that are no invocations. They only learn whether the call has failed.
+    """Receivers of results other than invocations. They learn only whether the call failed.
 
-    Other sinks have the type code of a completion, which is smaller.
+    All other sinks use the type code of a completion, which is always smaller.
     """
 
     SCHEDULE = 0x10000
@@ -125,13 +126,14 @@ URGENCY_LAST = 7
 
 
 class Flow(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Properties that decide when an invocation may run.
+    """The properties that determine when an invocation may run.
 
-    - ``scope``: "" if it has none.
-    - ``limit_key``: "" or one or two parts, such as ``a/b``.
-    - ``lateness``: its urgency less the default, so that most rows end in empty fields. Rows of
-      apply version 3 lack them.
-    - ``pools``: shared pools, such as ``@openai/acme``, in the order in which they are entered.
+    Attributes:
+        scope: The scope, or "" if there is none.
+        limit_key: Either "", or one or two segments, such as ``a/b``.
+        lateness: The priority minus the default, so that most rows end in empty fields. Rows from
+            apply version 3 lack these fields.
+        pools: Shared pools, such as ``@openai/acme``, in the order in which they are entered.
     """
 
     scope: str
@@ -141,12 +143,12 @@ class Flow(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def urgency(self) -> int:
-        """From 0, which goes first, to 7."""
+        """The priority, from 0 (highest) to 7 (lowest)."""
         return URGENCY_DEFAULT + self.lateness
 
 
 def make_flow(scope: str, limit_key: str, urgency: int, pools: tuple[str, ...] = ()) -> Flow:
-    """Returns the flow of an invocation with an urgency."""
+    """Builds a flow from an absolute priority."""
     return Flow(scope, limit_key, urgency - URGENCY_DEFAULT, pools)
 
 
@@ -158,12 +160,12 @@ class Pin(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Journal entries that an invocation begins with, and their number of commands.
+    """Describes the journal entries that an invocation starts with.
 
-    They are those of a restart, or the Input and signals that arrived before the start.
+    They are either copied by a restart, or are the input and any signals that arrived early.
 
-    ``seed_of``: the invocation whose random seed it uses. ``host``: where those entries' steps ran,
-    if the handler is sticky.
+    ``seed_of`` is the invocation whose random seed it uses. For a sticky handler, ``host`` is where
+    the steps in those entries ran.
     """
 
     journal_length: int
@@ -176,10 +178,10 @@ class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Properties that are fixed when an invocation is accepted.
 
-    Times are milliseconds since the epoch, or 0 if unset. ``accepted_lsn`` is unique. Ids that are
-    derived from keys may be used again, an LSN is not. ``random_seed`` is 0 if it follows from the
-    id alone, as before apply version 2. ``flow`` is None outside of scopes. ``labels`` can change
-    later, through ``relabel``.
+    Times are in milliseconds since the epoch, or 0 if unset. ``accepted_lsn`` identifies the
+    invocation uniquely, whereas an ID that is derived from a key can be reused. ``random_seed`` is
+    0 if the seed is derived from the ID alone, as it was before apply version 2. ``flow`` is None
+    outside of scopes. Only ``labels`` can change later, through ``relabel``.
     """
 
     accepted_lsn: int
@@ -225,9 +227,10 @@ class RunningSteps(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Progress of an invocation that has started.
 
-    ``journal_length`` counts all entries, ``command_count`` only commands, including the Input.
-    ``modified_at_ms`` changes when entries are stored, and when the invocation is pinned, suspended
-    or resumed. ``host``: where all attempts of a sticky invocation run, or empty.
+    ``journal_length`` counts all entries, while ``command_count`` counts only commands, including
+    the input. ``modified_at_ms`` changes when entries are stored, and when the invocation is
+    pinned, suspended or resumed. ``host`` is where all attempts of a sticky invocation run, and is
+    otherwise empty.
     """
 
     journal_length: int
@@ -244,7 +247,8 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Scheduled(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
     """The invocation waits for its execution time.
 
-    ``group``: of the calls that it gathers until then (``gathering.py``), or empty.
+    ``group`` identifies the calls that it debounces or batches until then, if any. See
+    ``gathering.py``.
     """
 
     spec: Spec
@@ -255,7 +259,7 @@ class Scheduled(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
 class Inboxed(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     """The invocation waits for its key's lock, at position ``sequence`` of the key's inbox.
 
-    In a scope, it also waits for room, and ``sequence`` is its position in a queue of ``pools``.
+    In a scope it also waits for a slot, and ``sequence`` is its position in a queue in ``pools``.
     """
 
     spec: Spec
@@ -267,8 +271,9 @@ class Inboxed(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
 class Invoked(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
     """The invocation runs, or waits for its next attempt.
 
-    ``session`` is the LSN of the record that started it. Effects with another session are rejected.
-    ``is_pausing``: an operator requested a pause, which begins when the current attempt ends.
+    ``session`` is the LSN of the record that started the session. Effects from any other session
+    are rejected. ``is_pausing`` means that an operator has requested a pause, which takes effect
+    when the current attempt ends.
     """
 
     spec: Spec
@@ -280,7 +285,8 @@ class Invoked(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
 class Suspended(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
     """The invocation waits for ``awaiting``. ``delivered`` entries were sent to the service.
 
-    ``resumes_on_failure``: any failure resumes it, because ``awaiting`` is only a sample.
+    If ``awaiting`` is only a sample of a larger tree, ``resumes_on_failure`` is set, and any
+    failure resumes the invocation.
     """
 
     spec: Spec
@@ -300,7 +306,8 @@ class Paused(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
 class Completed(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
     """The invocation has ended. While retained, its result is in ``results``.
 
-    ``journal_length`` is 0 if the journal was deleted. ``rerun_as``: its latest rerun or restart.
+    ``journal_length`` is 0 if the journal was deleted. ``rerun_as`` is the invocation's latest
+    rerun or restart.
     """
 
     spec: Spec
@@ -311,10 +318,11 @@ class Completed(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
 
 
 class Queued(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """The invocation has run, and waits for room in its scope to continue.
+    """The invocation has already run, and is waiting for a slot in order to continue.
 
-    ``sequence``: its position in the queue. ``retry_at_ms``: end of a retry delay, before which it
-    isn't in the queue; else 0. ``retries`` and ``failures``: the counters of its next session.
+    ``sequence`` is its position in the queue. If ``retry_at_ms`` isn't 0, the invocation is backing
+    off, and joins the queue only at that time. ``retries`` and ``failures`` carry over to its next
+    session.
     """
 
     spec: Spec
@@ -367,7 +375,7 @@ class Success(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Result of an invocation: a terminal error. ``code`` has 16 bits."""
+    """Result of an invocation: a terminal error. ``code`` fits in 16 bits."""
 
     code: int
     message: str
@@ -409,9 +417,9 @@ def split_status_key(key: bytes) -> tuple[Status, int, InvocationId]:
 
 
 def filed_service(service: str, flow: Flow | None) -> str:
-    """Returns the service name under which the rows of an object are filed.
+    """Returns the service name under which an object's rows are stored.
 
-    Each scope has its own objects and workflows. No name of a service has the separator.
+    Each scope has its own objects and workflows. Service names can't contain the separator.
     """
     if flow is None or not flow.scope:
         return service
@@ -425,7 +433,7 @@ def split_filed_service(name: str) -> tuple[str, str | None]:
 
 
 def object_of(spec: Spec) -> bytes:
-    """Returns the group of the rows of the object or workflow that an invocation calls."""
+    """Returns the key prefix for the rows of the object or workflow that an invocation calls."""
     return object_group(filed_service(spec.target.service, spec.flow), spec.target.key or "")
 
 
@@ -437,7 +445,7 @@ def lock_of(spec: Spec) -> bytes:
 def target_key(target: Target, created_at_ms: int, invocation: InvocationId) -> bytes:
     """Returns an invocation's key in ``targets``, which sorts by target, then by time.
 
-    A plain service has the same keys as its object without a key.
+    A plain service is indexed like an object with an empty key.
     """
     group = object_group(target.service, target.key or "")
     return group + created_at_ms.to_bytes(8) + invocation
@@ -450,5 +458,5 @@ def split_target_key(key: bytes) -> tuple[bytes, int, InvocationId]:
 
 
 def attacher_suffix(caller: InvocationId, completion_id: int) -> bytes:
-    """Returns the suffix of a waiting caller below the invocation that it waits for."""
+    """Returns the key suffix of a waiting caller in ``attachers``."""
     return caller + completion_id.to_bytes(4 if completion_id < 1 << 32 else 8)

@@ -1,8 +1,9 @@
 """The ingress: passes HTTP requests to partitions, and their results to clients.
 
-A request needs no task. It is parsed and proposed, and gets its response in a callback, when its
-command is applied or its invocation ends. So a response "accepted" means that the command is
-committed and applied. If a client disconnects, only the waiting ends, not the invocation.
+Requests are handled in callbacks rather than tasks. Each one is parsed and proposed, and is
+answered when its command has been applied or its invocation has finished. An "accepted" response
+therefore means that the command is committed and applied. If a client disconnects, the invocation
+continues without it.
 """
 
 import asyncio
@@ -94,7 +95,8 @@ P = TypeVar("P", bound=Pending)
 class IngressOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Options of the ingress.
 
-    ``concurrent_requests_max`` None: no limit. ``cors``: web pages of any origin may call handlers.
+    ``concurrent_requests_max`` is None for no limit. If ``cors`` is set, web pages from any origin
+    may call handlers.
     """
 
     body_bytes_max: int = MESSAGE_BYTES_MAX
@@ -121,7 +123,7 @@ class IngressApplication:
         connect: "Callable[[], ConnectEndpoint] | None" = None,
         audit: "Callable[[], AuditLog | None]" = lambda: None,
     ) -> None:
-        """``connect`` and ``audit`` return what programs connect to, and the audit log, if any."""
+        """``connect`` and ``audit`` lazily return the endpoint for workers and the audit log."""
         self.body_bytes_max = options.body_bytes_max
         self._gateway = gateway
         self._catalogue = catalogue
@@ -141,7 +143,7 @@ class IngressApplication:
         self._accepts_calls = True
         self._is_draining = False
         self.find_missing_handlers: Callable[[], str] = str
-        """Returns why the program beside this node isn't connected, or nothing."""
+        """Returns why this node's own workers aren't connected, or "" if they are."""
         self.has_started: Callable[[], bool] = lambda: True
         self.is_machine_serving: Callable[[], bool] = lambda: True
         self.is_machine_ready: Callable[[], bool] = lambda: True
@@ -164,7 +166,7 @@ class IngressApplication:
     # --- Called by the HTTP server --------------------------------------------------------------
 
     def on_head(self, exchange: Exchange) -> None:
-        """Identifies the caller before the body is kept."""
+        """Authenticates the caller before the body is buffered."""
         try:
             self._gate.admit(exchange)
         except PerdureError as error:
@@ -175,7 +177,8 @@ class IngressApplication:
 
     def on_exchange(self, exchange: Exchange) -> None:
         """Handles a complete request."""
-        if exchange.caller is None:  # a client of this process: no server has called ``on_head``
+        # An in-process client, for which nothing has called ``on_head``.
+        if exchange.caller is None:
             self.on_head(exchange)
             if exchange.is_finished:
                 return
@@ -205,7 +208,7 @@ class IngressApplication:
                     clean_up()
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
-        """Refuses a request with a body that exceeds the limit."""
+        """Rejects a request whose body exceeds the limit."""
         error = BodyTooLarge(f"the body exceeds {self.body_bytes_max} bytes")
         self._refuse(exchange, error)
 
@@ -217,7 +220,7 @@ class IngressApplication:
         await self._wait_until_idle(limit_ms)
 
     async def finish_calls(self, limit_ms: int) -> None:
-        """Refuses new requests. Returns when no caller waits any longer, or after a time."""
+        """Rejects new requests, and waits up to ``limit_ms`` for pending ones to finish."""
         self._is_stopping = self._is_draining = True
         await self._wait_until_idle(limit_ms)
 
@@ -227,7 +230,7 @@ class IngressApplication:
                 await self._idle.wait()
 
     async def drain(self, limit_ms: int) -> None:
-        """As ``finish_calls``. The remaining callers are then asked to retry."""
+        """Like ``finish_calls``, but then asks the remaining callers to retry."""
         if self.streams is not None:
             self.streams.drain()
         await self.finish_calls(limit_ms)
@@ -321,7 +324,7 @@ class IngressApplication:
             if not caller.may_partly(Right.CALL, name):
                 check_right(caller, Right.CALL, name)
             service = catalogue.service(name)
-            if service is None and self.find_missing_handlers():  # they may have it
+            if service is None and self.find_missing_handlers():  # the missing workers may serve it
                 raise HandlersMissing("the server's program is not connected yet: try again")
             return service.type if service is not None else None
 
@@ -362,7 +365,7 @@ class IngressApplication:
             self._propose(command, command.id, signal, signal.on_applied)
 
     def _find_blocker(self) -> str:
-        """Returns why the node isn't ready, or nothing. Anyone may ask, so it gives no details."""
+        """Returns why the node isn't ready, or "". The route is public, so this omits details."""
         if self._is_stopping:
             return "the node is stopping"
         if self.find_missing_handlers():
@@ -413,6 +416,8 @@ class IngressApplication:
             pending = self._track(PendingCall, exchange, call.service, "call")
             pending.expect(command.id, command.target.kind, route.handler.output)
         pending.has_options = has_options
+        # If the client generated the idempotency key, that key determines the partition. The
+        # response then advises the client on which keys to generate next.
         advise = self._gateway.advise
         if advise is not None and (key := command.idempotency_key) is not None:
             is_placed_by_key = call.key is None and call.scope is None and command.gather is None
@@ -480,7 +485,7 @@ class IngressApplication:
 
         if exchange.caller.may(Right.COMPLETE):
             self._propose(command, invocation, pending, pending.on_applied)
-        else:  # the caller may complete only those of some services
+        else:  # the caller's permission is limited to some services, so find out which one this is
             self._gateway.look_up(invocation, on_looked_up)
 
     def _propose(
@@ -499,7 +504,7 @@ class IngressApplication:
                 is_awaited=isinstance(pending, PendingCall),
             )
         except PerdureError as error:
-            pending.id = None  # nothing was accepted, so the response names no invocation
+            pending.id = None  # nothing was accepted, so the response has no invocation ID
             pending.refuse(error)
 
     def _change(self, exchange: Exchange) -> None:
@@ -515,7 +520,7 @@ class IngressApplication:
         self._gate.throttle.begin(exchange.caller)
         pending = kind(self, exchange, self._clock.monotonic(), service, kind_name)
         self._pending.add(pending)
-        exchange.body = b""  # already parsed; the request may wait for long
+        exchange.body = b""  # already parsed, and the request may wait for a long time
         self._idle.clear()
         return pending
 

@@ -1,7 +1,7 @@
-"""Creates the Invoke command for an HTTP request, or the error that refuses it.
+"""Validates an HTTP request, and builds the ``Invoke`` command for it.
 
-The order of the checks is part of the interface: it determines the error of a request with several
-faults.
+The order of the checks is part of the interface, because it determines which error a request with
+several problems receives.
 """
 
 from collections.abc import Callable, Mapping
@@ -79,7 +79,8 @@ def make_invoke(
 ) -> Invoke:
     """Returns the command that starts the invocation.
 
-    ``rule``: the handler gathers calls. ``place``: as for ``new_invocation_id``.
+    ``rule`` is set if the handler debounces or batches its calls. ``place`` chooses the partition
+    key, as in ``new_invocation_id``.
 
     Raises:
         NotFound, BadRequest, MethodNotAllowed: the first check that fails.
@@ -141,7 +142,7 @@ def _source(kind: int, entropy: Entropy) -> Source:
 
 
 def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Returns the headers that the handler gets: the path, and fields of the request."""
+    """Returns the headers that the handler receives: the request's path and its own headers."""
     path = normalize(target)
     if not path.isascii():
         path = decode_text(path.encode("latin-1"))
@@ -149,13 +150,13 @@ def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str],
 
 
 def _urgency(flow: Flow | None, fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Keeps the header if no flow records the urgency. It orders the wait for a worker's slot."""
+    """Keeps the priority header if no flow records it, since it orders waits for worker slots."""
     if flow is None and URGENCY_HEADER in fields:
         return ((URGENCY_HEADER, fields[URGENCY_HEADER]),)
     return ()
 
 
-@lru_cache(maxsize=1024)  # clients send the same names again and again
+@lru_cache(maxsize=1024)  # clients keep sending the same header names
 def _is_forwarded(name: str) -> bool:
     return name not in _NOT_FORWARDED and not name.startswith(_RESERVED_PREFIXES)
 

@@ -1,12 +1,12 @@
-"""An attempt on its request stream: connects the protocol with the service and the log.
+"""Runs one attempt over its HTTP stream, connecting the service to the partition's log.
 
-Entries are read from the journal as fast as the service reads them. So a slow service costs a
-cursor, not memory. Effects are proposed as they arrive. Reading pauses while too much of a
-connection's data is not yet in the log.
+Journal entries are read only as fast as the service consumes them, so a slow service costs a cursor
+rather than memory. Effects are proposed as they arrive, and reading pauses while too much of a
+connection's data has yet to reach the log.
 
-The command of a run is held for a moment, because the service waits only for its result. Command
-and result are then recorded together, so a durable step costs one record and one sync. If the node
-dies before that, the service runs the step again, as with any missing result.
+A step's run command is held back briefly, since the service is waiting only for its result. The
+command and the result are then recorded together, so a step costs one record and one sync. If the
+node dies before that, the service runs the step again, as it would for any missing result.
 """
 
 import asyncio
@@ -65,7 +65,7 @@ _CALL = int(MessageType.CALL_COMMAND)
 
 
 class AttemptStream:
-    """An attempt on its request stream; listens to the stream's events."""
+    """An attempt on its request stream, and the listener for that stream's events."""
 
     # Instances are slower to create and use if they have a dictionary with over 30 keys.
     __slots__ = (
@@ -155,7 +155,7 @@ class AttemptStream:
         self._unfinished_bytes = 0
         self._held_since = 0.0
         self._is_pumping = False
-        self.worker = ""  # the one that the attempt has to go to, and later the one that it went to
+        self.worker = ""  # the worker that the attempt must go to or, later, that it went to
         self._has_steps = False  # its worker has reported a running step
         self._worker_seen_at = 0.0
         self._has_response = False
@@ -166,7 +166,7 @@ class AttemptStream:
             failures = session.retry_state.failures_since_command
             self.trace = tracer.start_attempt(session.id, row.spec, store, route, version, failures)
             self._resolver = self.trace.resolver(self._resolver)
-        # Later attempts have greater numbers, also at the next leader.
+        # Later attempts always have higher numbers, even after a change of leader.
         count = session.ports.attempt_stats.started & 0xFFFF_FFFF
         self.number = (session.ports.store.applied_epoch << 32) | count
 
@@ -175,7 +175,7 @@ class AttemptStream:
     def open(self, step_report: bytes | None = None) -> None:
         """Opens the stream; sends Start and as much of the journal as the stream accepts.
 
-        ``step_report``: as for ``start_frame``.
+        ``step_report`` is passed to ``start_frame``.
         """
         if step_report is not None:
             self.protocol.takes_reports = True
@@ -209,7 +209,7 @@ class AttemptStream:
 
     @property
     def is_unsent(self) -> bool:
-        """True while the request waits for room on a worker's connections."""
+        """True while the request is waiting for capacity on a worker's connections."""
         stream = self._stream
         is_queued = isinstance(stream, RequestStream) and stream.is_queued
         return is_queued and self.route.origin.is_connected
@@ -236,7 +236,7 @@ class AttemptStream:
 
     @property
     def can_suspend(self) -> bool:
-        """True if the handler only waits, and this node owes it nothing."""
+        """True if the handler is only waiting, and this node has nothing more to send it."""
         return (
             self._has_response
             and self.protocol.can_suspend
@@ -253,9 +253,9 @@ class AttemptStream:
     def pump(self, opening: bytes = b"") -> None:
         """Sends ``opening`` and further entries, while the stream accepts them.
 
-        Each write is an event for the service and costs more than its bytes, so writes are few.
-        There is one per turn of the loop: the service starts on the first while the next is
-        collected.
+        A write costs the service far more than its bytes, so entries are combined into one write
+        per iteration of the event loop. The service can start on the first chunk while the next is
+        being collected.
         """
         protocol = self.protocol
         if self._is_half_closed or self._has_ended:
@@ -486,7 +486,7 @@ class AttemptStream:
                 self.session.propose([HoldBack(each.pool, duration_ms)], lambda outcome: None)
 
     def _publish(self, size: int) -> int:
-        """Publishes what has arrived for streams; returns how many bytes belong to the rest."""
+        """Publishes the stream messages received, and returns the size of the remaining data."""
         found, self.protocol.publications = self.protocol.publications, []
         assert self._stream_writers is not None
         for each in found:
@@ -508,7 +508,7 @@ class AttemptStream:
             self._check_settled()
 
     def _propose(self, effects: list[Effect], flags: list[bool], size: int) -> bool:
-        """Appends effects, which took ``size`` bytes, to the log; False if it refuses them."""
+        """Proposes effects that arrived in ``size`` bytes. Returns False if they are rejected."""
         self._in_flight += 1
         done = partial(self._on_recorded, effects, flags, size)
         if not self.session.propose(effects, done):
@@ -591,9 +591,10 @@ class AttemptStream:
         self._check_settled()
 
     def _confirm(self, effects: list[Effect], flags: list[bool], outcome: Recorded) -> bool:
-        """Sends what follows from recorded effects at once, as in most steps.
+        """Acknowledges recorded effects directly. This is the fast path that most steps take.
 
-        Returns False if something else comes first. Then ``pump`` sends it from the journal.
+        Returns False if other entries must be sent first, in which case ``pump`` sends everything
+        from the journal.
         """
         if self._is_half_closed or not self._is_bidirectional or self.trace is not None:
             return False
@@ -635,7 +636,8 @@ class AttemptStream:
         on_settled, self._on_settled = self._on_settled, None
         if on_settled is not None:
             on_settled()
-        # These refer to this object. Without cycles, the garbage collector has nothing to find.
+        # These refer back to this object. Breaking the cycles frees it without the garbage
+        # collector.
         self._timer = self._hold_timer = None
         self._stream = CLOSED_STREAM
 
@@ -649,8 +651,8 @@ class AttemptStream:
         effective = self.route.effective
         is_replaying = self.protocol.is_replaying
         if self._has_steps:
-            # Silence says nothing about a running step. Only a worker that stops answering pings
-            # loses it, after both timeouts.
+            # A running step may be silent for any length of time. It is aborted only if its worker
+            # stops answering pings for both timeouts combined.
             if self.session.is_worker_responsive():
                 self._worker_seen_at = now
             frozen_ms = min(idle_ms, (now - self._worker_seen_at) * 1000)
@@ -672,7 +674,7 @@ class AttemptStream:
                 remaining_ms = effective.abort_timeout_ms
         else:
             remaining_ms = effective.abort_timeout_ms - idle_ms
-            # A service with half a journal can't even suspend.
+            # A service that has received only part of the journal can't suspend yet.
             if is_replaying or self._is_suspending_early:
                 remaining_ms += self._inactivity_ms
             if remaining_ms <= 0:
@@ -697,8 +699,8 @@ def _streams_header(url: str, id: InvocationId, token: str) -> tuple[bytes, byte
 def _protocol_headers(id: InvocationId, object_key: str | None, version: int) -> Headers:
     """Returns the headers that the service protocol defines.
 
-    A long object key is left out. Services read it from the Start message, and a server may end the
-    connection, with all attempts on it, because of large headers.
+    A long object key is omitted. Services read the key from the Start message anyway, and oversized
+    headers can make an HTTP server close the connection, along with every attempt on it.
     """
     content_type = content_type_of(version).encode()
     headers: Headers = [

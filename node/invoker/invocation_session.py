@@ -1,11 +1,12 @@
-"""One session of an invocation: its attempts one after another, and the waits between them.
+"""Runs one session of an invocation: its consecutive attempts and the delays between them.
 
 A session starts when the invocation becomes ``Invoked``, and ends when it suspends, pauses,
 completes or is aborted. It runs in callbacks on the event loop. Attempts that need a particular
 worker or host are placed by ``placement.py``.
 
-Effects of an attempt are proposed in the order in which they arrived. The next attempt starts only
-when all of them are applied and the old stream is closed. So effects of two attempts never mix.
+An attempt's effects are proposed in the order in which they arrived. The next attempt starts only
+once all of them have been applied and the old stream is closed, so the effects of two attempts
+never interleave.
 """
 
 import asyncio
@@ -64,10 +65,10 @@ from perdure.node.registry.catalogue import Route
 from perdure.proto.step_reports import StepFailure, StepReport
 
 log = logger("invoker")
-NEEDS_CORRECTION = 572  # the code with which an SDK reports a mistake in the user's code
+NEEDS_CORRECTION = 572  # the code with which an SDK reports a bug in the user's code
 
 _REFUSED_RETRY_MS = 1_000.0
-# Longest time between looks at the clock during a back-off.
+# The longest interval between checks of the clock during a backoff.
 _TIMER_SECONDS_MAX = 5.0
 NO_PIN = Pin("", 0)
 """The pin of effects that store no entry."""
@@ -77,15 +78,16 @@ _RECOVERED_MS = 300_000
 
 
 def _ignore(_: Outcome) -> None:
-    """Ignores the outcome of effects that others follow."""
+    """Ignores the outcome of effects that aren't the attempt's last."""
 
 
 class InvocationSession:
-    # Most sessions keep these values. Python handles objects with up to 30 attributes faster.
+    # These are class-level defaults, because most sessions never change them, and CPython is faster
+    # with objects that have at most 30 instance attributes.
     _slot_wait: QueuedStart | None = None
     _limiter_wait: QueuedStart | None = None
     missing_host = ""  # the host that a sticky invocation is waiting for
-    _step_failure: StepFailure | None = None  # that the worker is retrying
+    _step_failure: StepFailure | None = None  # the failure of a step that the worker is retrying
     _step_failed_at_ms = 0
     _last_server: str | None = None
     _needs_memory = False  # for a message that exceeded the receive budget
@@ -105,8 +107,8 @@ class InvocationSession:
     ) -> None:
         """Creates a session without an attempt; ``start`` begins the first one.
 
-        ``on_back_off``: the session backs off and needs no slot. ``on_retry_due``: it needs a slot
-        again, to be started.
+        ``on_back_off`` is called when the session starts waiting and no longer needs its slot, and
+        ``on_retry_due`` when it needs a slot again.
         """
         self.handler = handler
         self.id = invocation
@@ -118,15 +120,15 @@ class InvocationSession:
         self.next_retry_at_ms = 0
         self.attempt_count = 0
         self.last_start_at_ms = 0
-        self.failed_attempts: list[tuple[int, int]] = []  # the last ones: beginning and end in ms
+        self.failed_attempts: list[tuple[int, int]] = []  # start and end of the latest ones, in ms
         self._loop = asyncio.get_running_loop()
         self._on_end = on_end
         self._on_attempt = on_attempt
         self._on_back_off = on_back_off
         self._on_retry_due = on_retry_due
         self.has_slot = False  # set by the invoker
-        self.lacks_process = False  # waits until a process of the service is connected
-        self.misfits: set[str] = set()  # deployments whose code doesn't fit the journal
+        self.lacks_process = False  # waiting for a worker of the service to connect
+        self.misfits: set[str] = set()  # deployments that are incompatible with the journal
         self._attempt: AttemptStream | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.queued_start: QueuedStart | None = None  # at the origin's limiter, or at the fence
@@ -174,7 +176,7 @@ class InvocationSession:
 
     @property
     def is_misfit(self) -> bool:
-        """True if the next attempt waits for a version whose code fits the journal."""
+        """True if the next attempt is waiting for a version that is compatible with the journal."""
         return self.lacks_process and bool(self.misfits) and not self.missing_host
 
     @property
@@ -236,10 +238,12 @@ class InvocationSession:
     def start(
         self, is_admitted: bool = False, row: Invocation | None = None, has_turn: bool = False
     ) -> None:
-        """Begins the next attempt, now or when the origin's limiter allows it.
+        """Starts the next attempt, either now or when the origin's limiter allows it.
 
-        ``is_admitted``: the limiter has allowed it. ``row``: the invocation's, if it was just read.
-        ``has_turn``: it has waited for a worker's slot, and is next.
+        Args:
+            is_admitted: Whether the limiter has already allowed it.
+            row: The invocation's row, if the caller has just read it.
+            has_turn: Whether it has waited for a worker's slot and is next in line.
         """
         self._timer = self.queued_start = None
         row = row or self.ports.store.invocations.get(self.id)
@@ -327,7 +331,7 @@ class InvocationSession:
         has_turn: bool,
         host: str | None = None,
     ) -> None:
-        """Opens an attempt once its service has a process, isn't busy, and has a free slot.
+        """Opens an attempt once its service has a worker, isn't busy, and has a free slot.
 
         ``host`` is None unless the invocation is sticky.
         """
@@ -365,7 +369,7 @@ class InvocationSession:
         else:
             worker = slots.choose_on(host, self.handler, has_turn)
         if worker is None and has_unanswered_cancel(self.ports.store, self.id, row.progress):
-            worker = "" if host is None else slots.any_on(host)  # it doesn't wait for the backlog
+            worker = "" if host is None else slots.any_on(host)  # cancellations skip the backlog
         if worker is not None:
             return worker
         rank = rank_of(self.ports.store, self.id, row.spec)
@@ -431,7 +435,7 @@ class InvocationSession:
     def wait_for_process(
         self, row: Invoked, wait: Callable[[Callable[[], None]], QueuedStart]
     ) -> None:
-        """Waits for a process whose code fits, or ends if no handler can react to a cancel."""
+        """Waits for a compatible worker, or ends the invocation if a cancellation needs one."""
         failed = self.last_failure
         store = self.ports.store
         if self.misfits and failed and has_unanswered_cancel(store, self.id, row.progress):
@@ -442,7 +446,7 @@ class InvocationSession:
         self._on_back_off(self)
 
     def _on_process(self) -> None:
-        """Continues, because a process of the service is connected."""
+        """Continues now that a worker of the service has connected."""
         self.queued_start = None
         self.lacks_process, self.missing_host = False, ""
         self._resume()
@@ -470,14 +474,14 @@ class InvocationSession:
             self._wait_until(0.0)
 
     def retry_anew(self) -> None:
-        """Ends the wait as an operator asks for it. Code that didn't fit is tried again."""
+        """Retries now at an operator's request, even on deployments that had a journal mismatch."""
         self.misfits.clear()
         self.retry_now()
 
     def wind_down(self) -> None:
         """Prepares the pause that an operator asked for.
 
-        A running attempt may finish by itself. No other attempt starts.
+        A running attempt is allowed to finish, but no new one starts.
         """
         if self._timer is not None or self.queued_start is not None or not self.has_slot:
             self._stop_waiting()
@@ -496,7 +500,8 @@ class InvocationSession:
         if self._attempt is not None:
             self._attempt.journal_grew(journal_length)
             if self._attempt.is_deaf and not self._is_winding_down:
-                self.abort_attempt(retry_ms=0.0)  # the next attempt adopts the step, and hears this
+                # The next attempt adopts the step and gets the entry.
+                self.abort_attempt(retry_ms=0.0)
         elif cancelled_at(self.ports.store, self.id) == journal_length - 1:
             if self.lacks_worker_slot:
                 self._stop_waiting()
@@ -507,8 +512,8 @@ class InvocationSession:
     def can_send(self) -> bool:
         """Returns whether the attempt may send to the service now.
 
-        It may not while another node may be the leader, because that node may have recorded other
-        steps. When this node's leadership is confirmed, sending continues.
+        It must not send while another node might be the leader, because that node may have recorded
+        different steps. Sending resumes once this node's leadership is confirmed.
         """
         fence = self.ports.fence()
         if fence is None or fence.is_fresh():
@@ -536,14 +541,14 @@ class InvocationSession:
             self._attempt.pump()
 
     def abort(self) -> None:
-        """Ends the session at once: the invocation no longer runs, or not on this node."""
+        """Ends the session immediately, because the invocation no longer runs on this node."""
         self._count_end(AttemptEnd.ABORTED)
         if self._attempt is not None:
             self._attempt.abort()
         self._end()
 
     def finish_attempt(self, terminal: Terminal, effects: list[Effect]) -> None:
-        """Records the last effects of an attempt, and what follows from its end."""
+        """Records an attempt's last effects, along with how it ended."""
         match terminal:
             case Ended():
                 assert self._route is not None
@@ -572,9 +577,9 @@ class InvocationSession:
         return True
 
     def abort_attempt(self, retry_ms: float = _REFUSED_RETRY_MS) -> None:
-        """Drops the attempt, because the log or the memory budget accepts nothing; retries later.
+        """Aborts the attempt and retries later, for example because the log or memory is full.
 
-        What the service sent was never acknowledged, so it sends it again.
+        Nothing is lost: the service will resend whatever wasn't acknowledged.
         """
         self._count_end(AttemptEnd.ABORTED)
         if self._attempt is not None:
@@ -661,9 +666,10 @@ class InvocationSession:
         return self.ports.clock.now_ms() - row.progress.modified_at_ms
 
     def _is_misfit(self, failed: Failed) -> bool:
-        """Returns whether the code of another version than before can't continue the journal.
+        """Returns whether the invocation moved to a version that doesn't match its journal.
 
-        Nothing was done then, and nothing is counted: the invocation waits for a version that fits.
+        Such an attempt had no effect, so it doesn't count against the retry policy. The invocation
+        waits for a compatible version instead.
         """
         row = self.ports.store.invocations.get(self.id)
         pin = row.progress.pin if isinstance(row, Invoked) else None
@@ -673,7 +679,7 @@ class InvocationSession:
     def _is_cancelled_in_vain(
         self, failed: Failed, decision: Retry | GiveUp, effects: list[Effect]
     ) -> bool:
-        """Returns whether the handler was cancelled, and fails again before it waits."""
+        """Returns whether a cancelled handler keeps failing before it can see the cancellation."""
         row = self.ports.store.invocations.get(self.id)
         has_waited = self._attempt is not None and self._attempt.protocol.awaiting_on is not None
         if effects or has_waited or failed.is_connection_loss or not isinstance(row, Invoked):
@@ -737,7 +743,7 @@ class InvocationSession:
                 self._attempt.trace.end(end.value, error)
 
     def _retry_when_settled(self, delay_ms: float) -> None:
-        """Starts the next attempt when the old one is settled and the delay is over."""
+        """Starts the next attempt once the old one has settled and the delay has passed."""
         if self._attempt is not None:
             self._attempt.when_settled(partial(self._retry_in, delay_ms))
         else:
@@ -759,7 +765,7 @@ class InvocationSession:
             self._on_back_off(self)
 
     def _wait_until(self, due: float) -> None:
-        """Ends the back-off at ``due``. Timers stand still while the machine is suspended."""
+        """Ends the backoff at ``due``. It rechecks often, as timers stop while a machine sleeps."""
         remaining = max(due - self.ports.clock.monotonic(), 0.0)
         if remaining > _TIMER_SECONDS_MAX:
             self._timer = self._loop.call_later(_TIMER_SECONDS_MAX, self._wait_until, due)

@@ -1,7 +1,8 @@
 """Leads a partition: the only place where applied records have effects outside the tables.
 
-``act`` passes actions to the invoker, the timers, the outbox sender, and callers that wait for a
-result. Actions are only hints: a new leader finds all unfinished work by scanning the tables.
+``act`` passes actions to the invoker, the timers, the outbox sender, and callers that are waiting
+for a result. Actions are only hints, so losing one in a crash is harmless: a new leader finds all
+unfinished work by scanning the tables.
 """
 
 import asyncio
@@ -86,11 +87,13 @@ _NO_LOG = SegmentLogStatistics(0, 0, 0, 0, 0)
 
 
 class LeaderStatistics(msgspec.Struct, frozen=True):
-    """State of a leader at one moment.
+    """A snapshot of a leader's state.
 
-    ``waiting``: invocations with callers that wait for the result. ``timers``: due times held in
-    memory, including those that delete expired results. ``outbox_in_flight``: messages sent and not
-    yet acknowledged. ``outbox_sent``: messages sent since the node started.
+    Attributes:
+        waiting: Invocations whose result a caller is waiting for.
+        timers: Timers held in memory, including those that delete expired results.
+        outbox_in_flight: Messages that were sent but not yet acknowledged.
+        outbox_sent: Messages sent since the node started.
     """
 
     is_leading: bool
@@ -119,7 +122,7 @@ class Leader:
         make_invoker: Callable[["Leader"], Invoker],
     ) -> None:
         self._processor = processor
-        # Set while disk space is short. It raises DiskFull for commands that have to wait.
+        # Set while disk space is low. It raises DiskFull for commands that have to wait.
         self.check_space: Callable[[Command], None] | None = None
         self._clock = clock
         self._route_message = route_message
@@ -202,9 +205,9 @@ class Leader:
     ) -> None:
         """Begins a term by proposing the announcement to the segment that this node opened.
 
-        ``on_decided`` is called once the announcement is applied and this node leads. It is also
-        called if the partition is halted, and then this node doesn't lead. ``fence``: needed only
-        if other nodes can take over. ``lost_epoch``: epoch of the last segment that was closed with
+        ``on_decided`` is called once the announcement has been applied and this node leads, or once
+        the partition has halted, in which case it doesn't. A ``fence`` is needed only if other
+        nodes can take over. ``lost_epoch`` is the epoch of the last segment that was closed with
         data loss.
         """
         if self._log is not None:
@@ -232,10 +235,10 @@ class Leader:
         ``on_lost`` is called instead if this node can no longer learn the outcome.
 
         Raises:
-            PartitionUnavailable: this node doesn't lead the partition, or the partition is halted.
-            DiskFull, Overloaded: the log accepts nothing now.
-            RecordTooLarge: the log never accepts this command.
-            ReadOnly: the node is in read-only mode.
+            PartitionUnavailable: This node doesn't lead the partition, or the partition is halted.
+            DiskFull, Overloaded: The log can't accept records at the moment.
+            RecordTooLarge: The command exceeds the maximum record size.
+            ReadOnly: The node is in read-only mode.
         """
         processor = self._processor
         # Testing the fields here saves a method call on every request.
@@ -261,12 +264,12 @@ class Leader:
     def receive(self, source: int, sequence: int, message: Outgoing) -> int:
         """Appends a message from another partition's outbox.
 
-        A repeated message is only acknowledged again. Returns 0, or the missing sequence if earlier
-        messages have not arrived. Then nothing is appended, and the source resends all
-        unacknowledged messages.
+        A duplicate is just acknowledged again. Normally this returns 0. If earlier messages are
+        missing, it appends nothing and returns the first missing sequence number, and the source
+        resends all unacknowledged messages.
 
         Raises:
-            PerdureError: as ``propose``. The source resends then, too.
+            PerdureError: See ``propose``. The source resends in this case too.
         """
         if not self._is_leading or not self._is_accepting:
             raise PartitionUnavailable("this node doesn't lead the partition")
@@ -301,8 +304,8 @@ class Leader:
     def skip_messages(self, source: int, sequence: int) -> None:
         """Skips messages that their source has deleted, if data loss explains the gap.
 
-        ``sequence`` is the last deleted message. Without data loss nothing is missing here, and
-        nothing is done.
+        ``sequence`` is the last deleted message. Without data loss there can be no gap, so this
+        does nothing.
 
         Raises:
             PerdureError: as ``propose``.
@@ -320,8 +323,8 @@ class Leader:
         """Calls ``waiter`` with the invocation's result; returns a function that cancels the wait.
 
         Raises:
-            PartitionUnavailable: this node doesn't lead the partition, or the partition is halted.
-            InvocationPaused: the invocation can't end before its code is corrected.
+            PartitionUnavailable: This node doesn't lead the partition, or the partition is halted.
+            InvocationPaused: The invocation can't end before its code is corrected.
         """
         if not self._is_leading:
             self._processor.check_available()
@@ -341,11 +344,11 @@ class Leader:
         return forget
 
     def check(self, on_checked: Callable[[PartitionUnavailable | None], None]) -> None:
-        """Reports None if the tables have everything that was acknowledged before this call.
+        """Confirms that the tables contain all writes acknowledged so far, by reporting None.
 
-        A node that was paused or cut off may have been replaced without knowing it. Its tables then
-        lack what the new leader has acknowledged. If no other node can lead, the answer comes at
-        once.
+        A node that was paused or cut off may have been replaced without knowing it, and its tables
+        would then lack what the new leader has acknowledged. If no other node can lead,
+        ``on_checked`` is called immediately.
         """
 
         def answer(is_confirmed: bool) -> None:
@@ -364,7 +367,7 @@ class Leader:
         """Returns once ``check`` has reported None.
 
         Raises:
-            PartitionUnavailable: another node may lead.
+            PartitionUnavailable: Another node may lead.
         """
         checked: asyncio.Future[PartitionUnavailable | None] = self._loop.create_future()
         self.check(lambda error: None if checked.done() else checked.set_result(error))
@@ -421,17 +424,18 @@ class Leader:
                     self.duties.act(action)
 
     def raise_apply_version(self, version: int) -> None:
-        """Appends the record that raises the apply version, unless the partition has it already.
+        """Appends the record that raises the apply version, unless it is already that high.
 
-        All nodes must know the version. If the log accepts nothing now, call this again later.
+        All nodes must support the version. If the log is rejecting records, this does nothing, so
+        call it again later.
         """
         if self._is_leading and self._is_accepting:
             self._versions.raise_to(version, self._propose_own)
 
     def _drop_workflow(self, dropped: WorkflowDropped) -> None:
-        """Clears the state on replicas whose release keeps it. There are no later changes yet.
+        """Clears a dropped workflow's state on replicas whose older release would keep it.
 
-        The next run of the workflow can only start after this: its effects come later in the log.
+        This can't erase the state of the workflow's next run, whose effects come later in the log.
         """
         with suppress(PerdureError):
             self._propose_own(PatchState(dropped.service, dropped.key, False, None, ()))
@@ -557,14 +561,14 @@ class _VersionGate:
         self._version = 1
 
     def start(self, version: int) -> None:
-        """Begins with the version of the tables, when this node starts to lead."""
+        """Starts from the tables' version when this node becomes the leader."""
         self._version = version
 
     def check(self, command: Command) -> None:
-        """Checks that all replicas know the command.
+        """Checks that all replicas can apply the command.
 
         Raises:
-            PartitionUnavailable: the partition's version will be raised, or a node is too old.
+            PartitionUnavailable: The partition's version will be raised, or a node is too old.
         """
         if self._version < APPLY_VERSION and self._version < (needed := needed_version(command)):
             raise PartitionUnavailable(
@@ -573,9 +577,9 @@ class _VersionGate:
             )
 
     def raise_to(self, version: int, propose: Callable[[Command], None]) -> None:
-        """Proposes the record that raises the version, unless the partition has it already.
+        """Proposes the record that raises the version, unless it is already that high.
 
-        If the log accepts nothing now, call this again later.
+        If the log is rejecting records, this does nothing, so call it again later.
         """
         if version <= self._version:
             return

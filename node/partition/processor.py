@@ -1,9 +1,9 @@
 """Applies a partition's log to its tables in LSN order, and flushes the tables to disk.
 
-Replay after a restart, following another leader, and leading all use this path. Only a leader also
-gets outcomes and actions. If memory is full, applying waits for a flush.
+The same code path serves for replaying after a restart, for following and for leading. Only a
+leader also uses the outcomes and actions. If the memtable is full, applying waits for a flush.
 
-A broken invariant halts the partition. Changes of the record that broke it are never flushed.
+A broken invariant halts the partition, and the offending record's changes are never flushed.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ _FLUSH_RETRY_SECONDS = 1.0
 _FLUSH_DELAY_SECONDS = 0.05
 
 OnApplied = Callable[[Outcome], None]
-"""Gets a command's outcome once its record is committed and applied."""
+"""Called with a command's outcome once its record is committed and applied."""
 
 OnLost = Callable[[PerdureError], None]
 """Called instead if this node can no longer learn the outcome."""
@@ -58,14 +58,16 @@ class Proposed(msgspec.Struct, frozen=True):
 
 
 _Committed = tuple[int, int, Proposal | Record, Proposed]
-"""A committed record that is not applied yet: its LSN, its epoch, what it says, and its context."""
+"""A committed record that is waiting to be applied: its LSN, epoch, content and callbacks."""
 
 
 class ProcessorStatistics(msgspec.Struct, frozen=True):
-    """State of a processor at one moment. ``applied_lsn`` and ``durable_lsn`` are inclusive.
+    """A snapshot of a processor's state. ``applied_lsn`` and ``durable_lsn`` are inclusive.
 
-    ``applied_count``: records applied since the start, including replay. ``backlog``: committed
-    records that are not applied yet. ``is_unwritable``: the disk rejects the last flush.
+    Attributes:
+        applied_count: Records applied since startup, including replayed ones.
+        backlog: Committed records that haven't been applied yet.
+        is_unwritable: Whether the last flush failed with a disk error.
     """
 
     applied_count: int
@@ -89,9 +91,11 @@ class LeaderDuties(Protocol):
 class Processor:
     """Applies records of one partition replica.
 
-    ``storage`` is the thread that writes tables. ``on_durable`` gets the durable LSN after each
-    flush. ``on_failure`` gets errors that stop the node. ``known_version`` is the latest apply
-    version that this node knows.
+    Args:
+        storage: The thread that writes the tables.
+        on_durable: Called with the durable LSN after each flush.
+        on_failure: Called with errors that must stop the node.
+        known_version: The latest apply version that this node supports.
     """
 
     def __init__(
@@ -126,7 +130,7 @@ class Processor:
         self._applied_count = 0
         self._flush_timer: asyncio.TimerHandle | None = None
         self._is_flush_near = False
-        self.flush_error: OSError | None = None  # why the disk rejects the last flush
+        self.flush_error: OSError | None = None  # the disk error from the last flush
         self._is_closed = False
         self._flush_waiters: list[tuple[int, Callable[[], None]]] = []
         self._apply_waiters: list[Callable[[], None]] = []
@@ -145,7 +149,7 @@ class Processor:
         partition, as it does while the partition is led.
 
         Raises:
-            DataDirectoryTooNew: the log has records that this release can't apply.
+            DataDirectoryTooNew: The log has records that this release can't apply.
         """
         count = 0
         for record in records:
@@ -224,8 +228,8 @@ class Processor:
         """Checks that the partition is not halted and its tables can be written.
 
         Raises:
-            PartitionUnavailable: the partition was halted; the text has the reason.
-            DiskFull: the tables can't be written. Applied changes would pile up in memory.
+            PartitionUnavailable: The partition is halted. The message gives the reason.
+            DiskFull: The tables can't be written, so applied changes would pile up in memory.
         """
         if self.halted is not None:
             raise self._halted_error(self.halted)
@@ -236,9 +240,9 @@ class Processor:
             )
 
     def pause(self) -> None:
-        """Stops applying until ``resume``. Callers wait for their outcomes meanwhile.
+        """Stops applying until ``resume``. In the meantime, callers wait for their outcomes.
 
-        Use it only for a moment: a leader continues to accept proposals.
+        Keep the pause short, because a leader continues to accept proposals.
         """
         self._is_paused = True
 
@@ -256,7 +260,8 @@ class Processor:
         if self._is_paused or self._is_comparison_due:
             return
         if self._is_applying:
-            return  # called from a callback of the loop below, which continues
+            # Re-entered from a callback of the loop below, which will pick up the new records.
+            return
         self._is_applying = True
         try:
             while self._committed and self.halted is None and not self._is_paused:
@@ -338,9 +343,10 @@ class Processor:
     # --- Comparing ------------------------------------------------------------------------------
 
     def _freeze_for_comparison(self) -> None:
-        """Flushes the tables as of the last applied record. ``on_comparison`` then gets them.
+        """Flushes the tables as of the last applied record, and passes them to ``on_comparison``.
 
-        Applying waits for an earlier flush. If flushes are held or fail, nothing is compared.
+        If an earlier flush is still running, applying waits for it. If flushes are held or failing,
+        the comparison is skipped.
         """
         if self._is_held or self._is_closed or self.flush_error is not None:
             self._is_comparison_due = False

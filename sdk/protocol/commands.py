@@ -47,7 +47,7 @@ class Command(NamedTuple):
 
 
 class _Kind(NamedTuple):
-    """Fields that identify a command of one type, and its description by their texts."""
+    """The fields that identify a command of one type, and a function that describes them."""
 
     identity: tuple[int, ...]
     describe: Callable[..., str]
@@ -114,8 +114,8 @@ def describe(command: Command) -> str:
     return kind.describe(*_identity(command, kind))
 
 
-def tell_apart(recorded: Command, now: Command) -> tuple[str, str]:
-    """Returns both commands in words, with their values if nothing else differs."""
+def describe_difference(recorded: Command, now: Command) -> tuple[str, str]:
+    """Describes two commands, including their values if nothing else distinguishes them."""
     texts = describe(recorded), describe(now)
     if texts[0] != texts[1]:
         return texts
@@ -128,10 +128,10 @@ def _show(command: Command) -> str:
 
 
 def fits(recorded: Command, now: Command, *, is_strict: bool) -> bool:
-    """Returns whether the code does what is recorded.
+    """Returns whether a command is compatible with the recorded one.
 
-    Values may differ, because a new version of a library may encode them differently. Tests set
-    ``is_strict``, which compares them, too.
+    Values may differ, because a new version of a library may serialize them differently. Tests set
+    ``is_strict`` to compare values too.
     """
     if recorded.kind != now.kind:
         return False
@@ -143,7 +143,7 @@ def fits(recorded: Command, now: Command, *, is_strict: bool) -> bool:
 
 
 def _value(command: Command) -> bytes:
-    """Returns the argument or value of a command, as far as it has one."""
+    """Returns a command's argument or value, or nothing if it has neither."""
     field = _VALUES.get(command.kind)
     content = dict(wire.fields(command.payload)).get(field, b"") if field is not None else b""
     assert isinstance(content, bytes)
@@ -151,7 +151,7 @@ def _value(command: Command) -> bytes:
 
 
 def _is_same(recorded: bytes, now: bytes) -> bool:
-    """Compares JSON by its meaning. Times may differ: libraries stamp what they create."""
+    """Compares JSON structurally, ignoring timestamps, which libraries add to what they create."""
     if recorded == now:
         return True
     recorded, now = _TIME.sub(b"", recorded), _TIME.sub(b"", now)
@@ -198,7 +198,7 @@ _NO_OPTIONS = [None, None, None]
 
 
 class Request(NamedTuple):
-    """A handler to call, with what it gets."""
+    """The handler to call, with its argument and options."""
 
     service: str
     handler: str
@@ -220,7 +220,7 @@ def call(request: Request, *, id_completion: int, completion: int) -> Command:
 
 
 def send(request: Request, *, id_completion: int, due_ms: int) -> Command:
-    """``due_ms``: when the handler is to begin, or 0 for now."""
+    """Returns a one-way call that starts at ``due_ms``, or immediately if that is 0."""
     due = wire.number(_INVOKE_TIME, due_ms) if due_ms else b""
     payload = _encode_request(request, _SEND, due) + wire.number(
         _CALLEE_ID_COMPLETION, id_completion

@@ -1,8 +1,9 @@
-"""The journal of one attempt: what was recorded, and what the code does now.
+"""The journal of one attempt, which matches what the code does against what was recorded.
 
-It does no I/O: bytes in, bytes out. The server first sends all recorded entries, then further
-notifications as they occur. Commands of the code are compared with the recorded ones, in order;
-those beyond are sent. Notifications wait here until the tasks are ready for the next one.
+This module does no I/O. The server first sends all recorded entries, and then new notifications as
+they occur. The code's commands are compared with the recorded ones in order, and any further
+commands are sent to the server. Notifications are queued here until the handler's tasks are ready
+for the next one.
 """
 
 from collections import deque
@@ -16,7 +17,13 @@ from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode
 from perdure.proto.stream_frames import STORED
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
 from perdure.sdk.protocol import wire
-from perdure.sdk.protocol.commands import CANCEL_SIGNAL, Command, describe, fits, tell_apart
+from perdure.sdk.protocol.commands import (
+    CANCEL_SIGNAL,
+    Command,
+    describe,
+    describe_difference,
+    fits,
+)
 from perdure.sdk.protocol.sizes import check_size
 from perdure.sdk.protocol.wire import VOID, InvalidMessage
 from perdure.sdk.source_location import find_user_code
@@ -33,19 +40,19 @@ _FIRST_SIGNAL = 17  # lower ones are reserved
 
 
 class Start(msgspec.Struct, frozen=True, gc=False):
-    """The server's first message. ``retries`` counts those since the last recorded entry."""
+    """The server's first message. ``retries`` counts retries since the last recorded entry."""
 
     id: bytes
     name: str  # inv_...
     known_entries: int
-    state: dict[str, bytes | None]  # None: the server has looked, and there is no value
+    state: dict[str, bytes | None]  # None: the key is known to have no value
     is_state_complete: bool
     key: str
     retries: int
     seed: int
     scope: str = ""
-    declared_input: str | None = None  # by the handler, when the server accepted the call
-    step_report: bytes | None = None  # the last one. None: the server accepts none
+    declared_input: str | None = None  # what the handler declared when the call was accepted
+    step_report: bytes | None = None  # the latest one; None if the server doesn't accept reports
     knows_runs: bool = False  # the server accepts an ``Ending``
     run: "Run | None" = None  # None in the first run
     labels: str | None = None  # None: the server supports neither labels nor deadlines
@@ -55,10 +62,10 @@ class Start(msgspec.Struct, frozen=True, gc=False):
 
 
 class Notification(NamedTuple):
-    """The result of a command, by its completion id, or a signal, by its number or name.
+    """The result of a command, identified by completion ID, or a signal, by number or name.
 
-    ``kind`` is the number of the field with the result. None: the server has recorded the result
-    that this attempt has proposed.
+    ``kind`` is the protobuf field number of the result. It is None for an acknowledgement that the
+    server has recorded a result that this attempt proposed.
     """
 
     completion: int | None
@@ -72,7 +79,7 @@ class Journal:
 
     _awaited_command = 0  # see ``call_after``
     _on_command: Callable[[], None] | None = None
-    has_taken_cancel = False  # before its turn
+    has_taken_cancel = False  # a cancellation was taken out of order
     before_new_command: "Callable[[Journal], None] | None" = None
 
     def __init__(self, version: int) -> None:
@@ -86,7 +93,7 @@ class Journal:
         self._reader = FrameReader(FRAME_BYTES_MAX)
         self._recorded: deque[Command] = deque()
         self._entries = 0
-        self._known_notifications = 0  # of earlier attempts, and not yet taken
+        self._known_notifications = 0  # recorded in earlier attempts, and not yet delivered
         self._commands = 0
         self._completions = 0
         self.last_signal = _FIRST_SIGNAL - 1  # the number of the latest awakeable
@@ -95,17 +102,17 @@ class Journal:
         self.on_much_unsent: Callable[[], None] = _ignore  # called when a limit is reached
         self.on_stored: Callable[[bytes], None] = _ignore_stored  # messages for streams
         self.has_unsent_value = False  # which steps may depend on
-        self.last_place = ""  # the line of the last command
+        self.last_location = ""  # the source location of the last command
         self.is_strict = False  # compare payloads, too
         self.mismatch: JournalMismatch | None = None
 
     # --- From the server --------------------------------------------------------------------------
 
     def feed(self, data: bytes) -> None:
-        """Takes bytes of the server.
+        """Processes bytes from the server.
 
         Raises:
-            InvalidMessage: the server doesn't follow the protocol.
+            InvalidMessage: The server doesn't follow the protocol.
         """
         for frame in self._reader.feed(data):
             kind, payload = frame.type, frame.payload
@@ -132,12 +139,12 @@ class Journal:
 
     @property
     def is_complete(self) -> bool:
-        """True once all recorded entries are here, so that the handler may begin."""
+        """True once all recorded entries have arrived, so that the handler can start."""
         return self.start is not None and self._entries >= self.start.known_entries
 
     @property
     def is_replaying(self) -> bool:
-        """True while there are recorded entries that the code hasn't come to yet."""
+        """True while there are recorded entries that the code hasn't reached yet."""
         return bool(self._recorded or self._known_notifications)
 
     @property
@@ -171,35 +178,35 @@ class Journal:
         """Calls back once the code has repeated the recorded command with this number."""
         self._awaited_command, self._on_command = number, callback
 
-    def add(self, command: Command, place: str = "") -> Command:
-        """Sends a command, or compares it with the recorded one, which it returns.
+    def add(self, command: Command, location: str = "") -> Command:
+        """Sends a new command or, in a replay, checks it against the recorded one and returns that.
 
-        ``place``: the line that caused it, unless that runs now.
+        ``location`` is the command's source location, which defaults to the running user code.
 
         Raises:
-            JournalMismatch: the recorded command is another one.
-            AttemptOver: the attempt has ended, so nothing can be recorded.
-            NeedsCorrection: the command is too large.
+            JournalMismatch: A different command was recorded.
+            AttemptOver: The attempt has ended, so nothing can be recorded.
+            NeedsCorrection: The command is too large.
         """
         if self.is_ended:
             raise AttemptOver
         self._commands += 1
-        place = place or find_user_code()
+        location = location or find_user_code()
         if not self._recorded:
             if self.before_new_command is not None:
                 self.before_new_command(self)
             self._unsent_bytes += len(command.payload)
             if self._unsent_bytes >= HANDLER_UNSENT_BYTES_HIGH:
-                check_size(command.payload, describe(command), place)
+                check_size(command.payload, describe(command), location)
                 self.on_much_unsent()
             self._output.append(encode_frame(command.kind, command.payload))
-            self.last_place = place
+            self.last_location = location
             return command
         recorded = self._recorded.popleft()
         if recorded != command and not fits(recorded, command, is_strict=self.is_strict):
-            was, now = tell_apart(recorded, command)
-            raise self._mismatch(was, f"{now}   {place}" if place != "?" else now)
-        self.last_place = place
+            was, now = describe_difference(recorded, command)
+            raise self._mismatch(was, f"{now}   {location}" if location != "?" else now)
+        self.last_location = location
         if self._commands == self._awaited_command and (callback := self._on_command):
             self._on_command = None
             callback()
@@ -210,10 +217,10 @@ class Journal:
         return self._recorded[0] if self._recorded else None
 
     def check_complete(self, now: str) -> None:
-        """Checks that nothing recorded is left.
+        """Checks that the code has replayed all recorded commands.
 
         Raises:
-            JournalMismatch: the code does less than it did.
+            JournalMismatch: Some recorded commands are left.
         """
         if self._recorded:
             self._commands += 1
@@ -226,18 +233,18 @@ class Journal:
         return self.notifications.popleft()
 
     def has_completion(self, completion: int) -> bool:
-        """Returns whether the result of a command is recorded, and waits for its turn."""
+        """Returns whether a command's result is recorded and waiting to be delivered."""
         return any(each.completion == completion for each in self.notifications)
 
     def take_completion(self, completion: int) -> Notification | None:
-        """Removes and returns the result of a command before its turn, if it is recorded."""
+        """Removes and returns a command's result out of order, if it is recorded."""
         for notification in self.notifications:
             if notification.completion == completion:
                 return self._take_early(notification)
         return None
 
     def take_cancel(self) -> bool:
-        """Removes a cancellation before its turn. Returns whether there was one."""
+        """Removes a cancellation out of order, and returns whether there was one."""
         for notification in self.notifications:
             if notification.signal == CANCEL_SIGNAL:
                 self._take_early(notification)
@@ -251,7 +258,7 @@ class Journal:
         return notification
 
     def propose(self, completion: int, result: bytes | Failure, *, is_awaited: bool = True) -> None:
-        """Sends the result of a step. ``is_awaited``: the server notifies once it is recorded.
+        """Sends a step's result. With ``is_awaited``, the server acknowledges it once recorded.
 
         Before protocol 7 the server always does.
         """
@@ -288,8 +295,8 @@ class Journal:
             f"  recorded #{self._commands}  {recorded}",
             f"  now          {now}",
         ]
-        if self.last_place:
-            lines.append(f"  before that  #{self._commands - 1}, {self.last_place}")
+        if self.last_location:
+            lines.append(f"  before that  #{self._commands - 1}, {self.last_location}")
         lines.append('Restore the old steps, or branch with perdure.changed("...").')
         self.mismatch = JournalMismatch("\n".join(lines))
         return self.mismatch

@@ -1,22 +1,22 @@
-"""The size of what can be recorded."""
+"""Enforces the size limit on recorded values."""
 
 from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.sdk.errors import NeedsCorrection
 
-_FIELDS_BYTES = 64  # those around a value, in its message
+_FIELDS_BYTES = 64  # allows for the other fields in a value's message
 _MIB = 1024 * 1024
 
 
-def check_size(content: bytes, what: str, place: str = "?") -> None:
-    """Checks that the server takes a value. It would refuse it again in each retry.
+def check_size(content: bytes, what: str, location: str = "?") -> None:
+    """Checks a value's size up front, since the server would reject it on every retry.
 
-    ``place``: the line of the user that records it.
+    ``location`` is the source location that records the value.
 
     Raises:
-        NeedsCorrection: it is too large.
+        NeedsCorrection: The value is too large.
     """
     if len(content) + _FIELDS_BYTES >= FRAME_BYTES_MAX:
-        where = f" ({place})" if place != "?" else ""
+        where = f" ({location})" if location != "?" else ""
         raise NeedsCorrection(
             f"{what} is {len(content) / _MIB:.1f} MiB, which exceeds the "
             f"{FRAME_BYTES_MAX // _MIB} MiB limit. Store it elsewhere, such as in object storage, "

@@ -1,7 +1,7 @@
 """Encodes and decodes the messages of the service protocol without the protobuf library.
 
-A service needs few messages, and users' programs often pin a version of that library. Tests compare
-every message with the generated bindings.
+A service needs only a few message types, and users' programs often pin their own version of
+protobuf. Tests compare every message with the generated bindings.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -25,7 +25,7 @@ class InvalidMessage(Exception):
 
 
 def varint(number: int) -> bytes:
-    """Returns an unsigned number in protobuf's variable length."""
+    """Encodes an unsigned integer as a protobuf varint."""
     if number < 128:
         return _SMALL[number]
     encoded = bytearray()
@@ -74,7 +74,7 @@ def encode_failure(failed: Failure) -> bytes:
 
 
 def error_text(field: int, value: str) -> bytes:
-    """Returns a text for people: perhaps a whole page, or a file name that is no Unicode."""
+    """Encodes an error text, truncating it if it is huge and escaping invalid Unicode."""
     if len(value) > ERROR_TEXT_CHARACTERS_MAX:
         value = f"{value[:ERROR_TEXT_CHARACTERS_MAX]} … ({len(value):,} characters)"
     return data(field, value.encode(errors="backslashreplace")) if value else b""
@@ -98,7 +98,7 @@ def fields(message: bytes) -> Fields:
     """Returns the number and value of each field: an integer or bytes.
 
     Raises:
-        InvalidMessage: the message is malformed.
+        InvalidMessage: The message is malformed.
     """
     found: Fields = []
     at, end = 0, len(message)
@@ -145,7 +145,7 @@ def unpack(packed: bytes) -> Iterator[int]:
 def read_value(message: bytes) -> bytes:
     """Returns the content of a ``Value``."""
     if message[:1] == _CONTENT and len(message) < 130 and message[1] == len(message) - 2:
-        return message[2:]  # as nearly all are
+        return message[2:]  # fast path for short values
     content = b""
     for field, found in fields(message):
         if field == 1:
@@ -156,7 +156,7 @@ def read_value(message: bytes) -> bytes:
 def read_number(message: bytes) -> int:
     """Returns the first field of a message, which is a number."""
     if len(message) == 2 and message[0] == _FIRST_NUMBER and message[1] < 128:
-        return message[1]  # as nearly all are
+        return message[1]  # fast path for small numbers
     found: int = dict(fields(message)).get(1, 0)
     return found
 

@@ -1,6 +1,6 @@
-"""Warns of results and tasks without ``await``, during development and in tests.
+"""Warns about steps, calls and tasks that are never awaited, in development and in tests.
 
-Such code looks right and works, but what it asks for is lost, and so are its errors.
+Such code appears to work, but silently loses results and errors.
 """
 
 import asyncio
@@ -19,16 +19,16 @@ _OURS = DurableLoop.create_task.__code__.co_filename  # wraps steps and calls fo
 
 
 class Unawaited(NamedTuple):
-    """A result or task, and what to say if the handler never waits for it."""
+    """A future or task, and the warning to issue if the handler never awaits it."""
 
     result: asyncio.Future[Any]
     text: str
 
 
-class _Noting(asyncio.Future[Any]):
-    """Notes when the handler waits for it.
+class _AwaitTracker(asyncio.Future[Any]):
+    """A future that records when the handler awaits it.
 
-    This would make each step slower by a twentieth, so only watched futures and tasks do it.
+    This would slow every step down by about 5%, so only watched futures and tasks do it.
     """
 
     def __await__(self) -> Generator[Any, None, Any]:
@@ -43,8 +43,8 @@ class _Noting(asyncio.Future[Any]):
         super().add_done_callback(fn, context=context)
 
 
-class _Watched(_Noting, DurableFuture[Any]):
-    """A future that notes when the handler waits for it, or looks at it."""
+class _Watched(_AwaitTracker, DurableFuture[Any]):
+    """A future that records when the handler awaits or polls it."""
 
     def result(self) -> Any:
         note_waiting(self)
@@ -52,12 +52,12 @@ class _Watched(_Noting, DurableFuture[Any]):
 
     def done(self) -> bool:
         if is_users(sys._getframe(1).f_code.co_filename):
-            note_waiting(self)  # a handler may look now and then, instead of waiting
+            note_waiting(self)  # a handler may poll instead of awaiting
         return super().done()
 
 
-class WatchedTask(_Noting, DurableTask[Any]):
-    """A task that notes when the handler waits for it, or cancels it."""
+class WatchedTask(_AwaitTracker, DurableTask[Any]):
+    """A task that records when the handler awaits or cancels it."""
 
     def __init__(self, coroutine: Any, *, loop: DurableLoop, **options: Any) -> None:
         super().__init__(coroutine, loop=loop, **options)
@@ -81,7 +81,7 @@ def _watched(kind: type[DurableFuture[Any]]) -> type[DurableFuture[Any]]:
 
 
 def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = False) -> None:
-    """Notes the result of a step or call, for which the handler should wait."""
+    """Watches the future of a step or call, which the handler is expected to await."""
     text = (
         f"{future.place} calls {name} without `await`, so its result and its errors are lost. "
         f"Write `await {name}(...)`"
@@ -92,7 +92,7 @@ def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = F
 
 
 def watch_value(future: DurableFuture[Any], name: str) -> None:
-    """Notes a value that others send, for which the handler should wait."""
+    """Watches the future of a value such as a signal, which the handler is expected to await."""
     if strict_mode.is_enabled:
         text = (
             f"{find_user_code()} requests {name} without `await`, so the handler continues without"
@@ -106,16 +106,16 @@ def _watch(future: DurableFuture[Any], text: str) -> None:
 
 
 def note_waiting(result: object) -> None:
-    """Called when the handler waits for a result or task, or says that it doesn't want to."""
+    """Marks a future or task as awaited, or as deliberately ignored."""
     if isinstance(result, DurableFuture | WatchedTask):
         result.durable_loop.unawaited.pop(hash(result), None)
 
 
 def warn_of_unawaited(loop: DurableLoop, *, is_replay: bool) -> None:
-    """Gives a warning for each result that the handler, which has ended, never waited for."""
+    """Warns about each result that the finished handler never awaited."""
     for result, text in () if is_replay else loop.unawaited.values():
         if isinstance(result, WatchedTask) and result.done():
             continue  # it has lost nothing
-        if result.cancelled() or result._log_traceback:  # the loop logs that it has failed
+        if result.cancelled() or result._log_traceback:  # the loop logs its failure
             continue
         warnings.warn(text, RuntimeWarning, stacklevel=2)

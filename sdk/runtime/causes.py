@@ -1,7 +1,7 @@
-"""Separates results, which end a handler or step for good, from faults that may heal.
+"""Classifies exceptions as terminal, which ends a handler or step, or as retryable.
 
-Task groups and libraries put errors into groups, or raise their own from them. So it depends on
-what is within.
+Task groups wrap errors in exception groups, and libraries raise their own errors from them, so the
+classification has to look inside.
 """
 
 from asyncio import CancelledError, Task
@@ -25,11 +25,13 @@ def find_result(
     *,
     is_replayed: bool,
 ) -> TerminalError | None:
-    """Returns the failure that an error stands for, or None if another try may go better.
+    """Returns the terminal error that an exception amounts to, or None if it is retryable.
 
-    A group is a result if all of its errors are: it ends as the first of them would.
-    ``is_replayed``: in handlers, everything that follows from recorded failures and timers repeats
-    itself. Steps do their work again.
+    A group is terminal if all of its errors are, and then counts as the first of them.
+
+    ``is_replayed`` is true for handlers. There, an error that follows from a recorded failure or a
+    timer is terminal too, because every replay would raise it again. A step, in contrast, really
+    does run again.
     """
     seen = set[int]()
     while error is not None and id(error) not in seen:
@@ -38,7 +40,7 @@ def find_result(
             return error
         if isinstance(error, RetryLater | PauseForPeople):
             return None
-        if isinstance(error, final) or (is_replayed and _repeats_itself(error)):
+        if isinstance(error, final) or (is_replayed and _recurs_on_replay(error)):
             made = TerminalError(name_error(error))
             made.__cause__ = error
             return made
@@ -56,25 +58,25 @@ def without_results(
     *,
     is_replayed: bool,
 ) -> BaseException:
-    """Returns a group with its faults alone. Other errors are returned as they are."""
+    """Removes the terminal errors from a group. Any other exception is returned unchanged."""
 
-    def is_fault(each: BaseException) -> bool:
+    def is_retryable(each: BaseException) -> bool:
         if isinstance(each, BaseExceptionGroup):
-            return False  # its parts are asked for
+            return False  # so that ``subgroup`` descends into it
         return find_result(each, final, is_replayed=is_replayed) is None
 
-    return (isinstance(error, BaseExceptionGroup) and error.subgroup(is_fault)) or error
+    return (isinstance(error, BaseExceptionGroup) and error.subgroup(is_retryable)) or error
 
 
 def find_fault(error: BaseException) -> BaseException:
-    """Returns the error itself, or the first one in a group that isn't a result."""
+    """Returns the error itself or, for a group, its first error that isn't terminal."""
     found = [*_errors_in(error)]
     results = (TerminalError, CancelledError)
     return next((each for each in found if not isinstance(each, results)), found[0])
 
 
 def find_root(error: BaseException) -> BaseException:
-    """Returns the error from which others were raised until it became this one.
+    """Returns the root cause: the start of the ``raise ... from`` chain.
 
     An ``OutsideStep`` is the root even if a library raised its own error without ``from``.
     """
@@ -93,7 +95,7 @@ def find_root(error: BaseException) -> BaseException:
 
 
 def name_error(error: BaseException) -> str:
-    """Returns the class and text of an error."""
+    """Formats an error as its class name and message."""
     text = text_of(error)
     if not text and _is_timeout(error):
         text = "it took longer than allowed"
@@ -133,14 +135,14 @@ def _errors_in(error: BaseException) -> Iterator[BaseException]:
         yield error
 
 
-def _repeats_itself(error: BaseException) -> bool:
+def _recurs_on_replay(error: BaseException) -> bool:
     return isinstance(error, errors.results) or _is_timeout(error) or is_about_recorded(error)
 
 
 def _is_timeout(error: BaseException) -> bool:
-    """Returns whether a timer of asyncio raised this, or a handler that has looked at one.
+    """Returns whether an asyncio timer caused this error, or the handler raised it explicitly.
 
-    A socket in a handler's thread does it, too, and may work the next time.
+    A socket in a handler's thread can raise ``TimeoutError`` too, but that error is transient.
     """
     trace = error.__traceback__ if isinstance(error, TimeoutError) else None
     if trace is None:

@@ -1,7 +1,7 @@
-"""Lets steps and calls pass for coroutines, which is the type that they declare.
+"""Lets steps and calls pass as coroutines, which is their declared type.
 
-Task groups of anyio start nothing else. For asyncio their results remain futures, as
-``asyncio.wait`` takes no coroutine.
+anyio's task groups accept only coroutines. asyncio must still see them as futures, because
+``asyncio.wait`` rejects coroutines.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ def pass_as_coroutine(kind: type[asyncio.Future[Any]]) -> None:
 
 
 def mark_as_coroutine_function(step: Any, function: Any) -> None:
-    """Shows frameworks that a step is awaited. Otherwise they would call it in a thread.
+    """Makes a step look async to frameworks, which would otherwise call it in a thread.
 
     ``inspect.iscoroutinefunction`` looks at the flags of a function's code.
     """

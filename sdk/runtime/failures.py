@@ -1,4 +1,4 @@
-"""The protocol's message for an attempt that can't go on."""
+"""Encodes and logs the error that ends an attempt."""
 
 import logging
 import re
@@ -21,14 +21,14 @@ from perdure.sdk.source_location import find_last_line, find_raising_line, skip_
 
 MISMATCH, PROTOCOL_VIOLATION, FAILED = 570, 571, 500
 NEEDS_CORRECTION = 572
-"""The server then responds to clients that wait for the invocation."""
+"""The error code that makes the server respond to clients that are waiting for the invocation."""
 _PAUSE = 1
 _UNAWAITED = re.compile(r"('|of type )(StepResult|Call|DurableFuture|coroutine)\b")
-"""What Python says if something is used before it was awaited."""
+"""Matches Python's error messages for using a result without awaiting it."""
 
 
 class CommandPlace(NamedTuple):
-    """A command that failed: its number among the commands, its name and type."""
+    """Identifies the command that failed by its index, name and type."""
 
     number: int
     name: str
@@ -36,9 +36,9 @@ class CommandPlace(NamedTuple):
 
 
 def encode_fault(code: int, message: str, delay_ms: int | None = None) -> bytes:
-    """Returns the message for a fault that has no exception of the user.
+    """Encodes an error message that doesn't come from an exception in user code.
 
-    ``delay_ms``: when the server should try again; by default it decides.
+    The server retries after ``delay_ms``, or according to its retry policy if that is None.
     """
     delay = b"" if delay_ms is None else wire.number(8, delay_ms)
     return wire.number(1, code) + wire.error_text(2, message) + delay
@@ -50,22 +50,22 @@ def encode_error(
     delay_s: float | None = None,
     command: CommandPlace | None = None,
 ) -> bytes:
-    """Returns the message for an exception. It names the line of the user's code.
+    """Encodes the error message for an exception, including the user's file and line.
 
-    ``delay_s``: when the server should try again; by default it decides.
+    The server retries after ``delay_s``, or according to its retry policy if that is None.
     """
-    fault = find_fault(error)
-    if delay_s is None and isinstance(fault, RetryLater):
-        delay_s = fault.seconds
+    primary = find_fault(error)
+    if delay_s is None and isinstance(primary, RetryLater):
+        delay_s = primary.seconds
     message = encode_description(error, payloads)
     stack = payloads.encode_text("".join(traceback.format_exception(error)), "stack trace")
     delay_ms = None if delay_s is None else max(round(delay_s * 1000), 0)
-    code = NEEDS_CORRECTION if isinstance(fault, NeedsCorrection) else FAILED
+    code = NEEDS_CORRECTION if isinstance(primary, NeedsCorrection) else FAILED
     payload = encode_fault(code, message, delay_ms) + wire.error_text(3, stack)
     if command is not None:
         payload += wire.number(4, command.number) + wire.data(5, command.name.encode())
         payload += wire.number(6, command.kind)
-    if isinstance(fault, PauseForPeople):
+    if isinstance(primary, PauseForPeople):
         payload += wire.number(9, _PAUSE)
     return payload
 
@@ -74,30 +74,33 @@ def encode_description(
     error: BaseException, payloads: Payloads, characters_max: int | None = None
 ) -> str:
     """Returns an error's message for the server. A codec leaves its class and line readable."""
-    fault, message = find_fault(error), describe_error(error)[:characters_max]
-    if not payloads.covers_text or isinstance(fault, UndecodablePayload):
+    primary, message = find_fault(error), describe_error(error)[:characters_max]
+    if not payloads.covers_text or isinstance(primary, UndecodablePayload):
         return message
-    place = find_raising_line(fault) or find_raising_line(error)
-    return payloads.encode_text(message, f"{type(fault).__name__}{place and f' at {place}'}")
+    location = find_raising_line(primary) or find_raising_line(error)
+    return payloads.encode_text(
+        message, f"{type(primary).__name__}{location and f' at {location}'}"
+    )
 
 
 def log_fault(
     subject: str, error: BaseException, *, is_passing: bool = False, is_last: bool = False
 ) -> None:
-    """Logs that a handler or step failed, and whether it is tried again.
+    """Logs that a handler or step failed, and whether it will be retried.
 
-    The first record of a cause is an error with its exception, for people and for what reports
-    errors to them. The second, fourth, eighth and so on are warnings: a step may fail for days.
-    ``is_passing``: the next try may well work.
+    The first failure with a given cause is logged as an error with a traceback, so that error
+    trackers see it. A step may keep failing for days, so after that only the second, fourth, eighth
+    and so on are logged, as warnings. If ``is_passing`` is set, the error is known to be transient,
+    and even the first is only a warning.
     """
-    fault = find_fault(error)
-    is_pause = isinstance(fault, PauseForPeople)
+    primary = find_fault(error)
+    is_pause = isinstance(primary, PauseForPeople)
     outcome = "failed and won't be retried" if is_last else "failed and will be retried"
     if is_pause:
         outcome = "is paused until you resume it"
-    is_planned = (is_passing and not is_pause) or isinstance(fault, RetryLater)
-    place = find_last_line(fault), find_raising_line(error)
-    times = _count(subject, type(fault), place, is_planned, outcome)
+    is_planned = (is_passing and not is_pause) or isinstance(primary, RetryLater)
+    location = find_last_line(primary), find_raising_line(error)
+    times = _count(subject, type(primary), location, is_planned, outcome)
     if times & (times - 1) and not (is_pause or is_last):
         return
     is_new = times == 1 and not is_planned
@@ -106,34 +109,35 @@ def log_fault(
     _log.log(level, "%s %s: %s", subject, outcome, describe_error(error), exc_info=trace)
 
 
-_noted = dict[tuple[object, ...], int]()
+_counts = dict[tuple[object, ...], int]()
 
 
 def _count(*cause: object) -> int:
-    """Returns how often this has happened, or lately if there are many causes."""
-    times = _noted[cause] = _noted.pop(cause, 0) + 1
-    if len(_noted) > FAULTS_NOTED_MAX:
-        del _noted[next(iter(_noted))]
+    """Counts an occurrence of a cause, and returns the total. Only recent causes are remembered."""
+    times = _counts[cause] = _counts.pop(cause, 0) + 1
+    if len(_counts) > FAULTS_NOTED_MAX:
+        del _counts[next(iter(_counts))]
     return times
 
 
 def describe_error(error: BaseException) -> str:
-    """Returns the message of an exception, with the line of the user's code that raised it.
+    """Returns an exception's message, with the file and line in user code that raised it.
 
-    Of a group it is that of the first fault. A library's error comes with what it was raised from.
+    For a group, this describes the first retryable error. The root cause is appended if it adds
+    information.
     """
-    fault = find_fault(error)
-    has_own_text = isinstance(fault, RetryLater | PauseForPeople)
-    message = text_of(fault) if has_own_text else name_error(fault)
-    if isinstance(fault, AttributeError | TypeError) and _UNAWAITED.search(message):
+    primary = find_fault(error)
+    has_own_text = isinstance(primary, RetryLater | PauseForPeople)
+    message = text_of(primary) if has_own_text else name_error(primary)
+    if isinstance(primary, AttributeError | TypeError) and _UNAWAITED.search(message):
         message += ". Is an `await` missing?"
-    origin = find_raising_line(fault) or find_raising_line(error)
+    origin = find_raising_line(primary) or find_raising_line(error)
     if origin not in message:
         message += f" ({origin})"
-    root = find_root(fault)
-    place = find_raising_line(root)
-    is_new = place and place != origin
-    if root is fault or (text_of(root) in message and (text_of(root) or not is_new)):
+    root = find_root(primary)
+    location = find_raising_line(root)
+    is_new = location and location != origin
+    if root is primary or (text_of(root) in message and (text_of(root) or not is_new)):
         return message
-    where = f" ({place})" if is_new else ""
+    where = f" ({location})" if is_new else ""
     return f"{message}, caused by {name_error(root)}{where}"

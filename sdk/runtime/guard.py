@@ -1,7 +1,8 @@
 """Detects side effects outside of steps, during development and in tests.
 
-``DurableLoop`` refuses what asyncio offers. This refuses the rest: files, connections, processes,
-``time.sleep``, and time and chance that a replay wouldn't repeat.
+``DurableLoop`` already rejects I/O through asyncio. This module catches the rest, using an audit
+hook and a profile function: files, connections, processes, ``time.sleep``, and non-deterministic
+clocks and random numbers.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ from perdure.sdk.runtime.awaited import WatchedTask
 from perdure.sdk.runtime.loop import DurableLoop, DurableTask
 from perdure.sdk.source_location import find_user_code, is_users
 
-# Audit events of the interpreter, and what they mean. They count wherever they come from.
+# The interpreter's audit events, with their descriptions. These are rejected even in libraries.
 _EFFECTS = {
     "os.fork": "starts a process",
     "os.posix_spawn": "starts a process",
@@ -36,9 +37,9 @@ _EFFECTS = {
     "socket.sendto": "sends a message",
     "sqlite3.connect": "opens a database",
     "subprocess.Popen": "starts a process",
-    "time.sleep": "blocks the process with time.sleep (use `await asyncio.sleep(...)` for a durable sleep)",
+    "time.sleep": "calls time.sleep instead of the durable `await asyncio.sleep(...)`",
 }
-_FILES = {  # events with a path, which count if the user's code causes them
+_FILES = {  # events with a path, which are rejected only if user code causes them
     "os.chdir": "changes directory to",
     "os.listdir": "lists",
     "os.mkdir": "creates",
@@ -47,30 +48,36 @@ _FILES = {  # events with a path, which count if the user's code causes them
     "os.rmdir": "removes",
     "os.scandir": "lists",
 }
-# Modules of Python that do such things for the code that calls them.
+# Standard library modules that do such things on behalf of their caller.
 _FILE_MODULES = (
     *("bz2", "codecs", "concurrent", "configparser", "dbm", "fileinput", "genericpath", "glob"),
     *("gzip", "io", "lzma", "multiprocessing", "os", "pathlib", "posixpath", "shelve", "shutil"),
     *("tarfile", "tempfile", "threading", "xml", "zipfile"),
 )
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT
-_QUIET_MODULES = ("logging", "platform")  # what they do is the same for the handler
-# Functions without an audit event. They also count if the user's code causes them.
+_QUIET_MODULES = ("logging", "platform")  # their I/O doesn't affect the handler
+# Functions that have no audit event. These too are rejected only if user code calls them.
 _UNAUDITED = {
     "access": "checks",
     "stat": "checks",
     "start_new_thread": "starts a thread",
     "start_joinable_thread": "starts a thread",
 }
-_SYMBOLIC = ("realpath", "resolve")  # they look at files only to find a name
-# Functions of ``time`` that read the clock if they get so many arguments.
+_SYMBOLIC = ("realpath", "resolve")  # these access files only to resolve a name
+# Functions in ``time`` that read the clock when called with this number of arguments.
 _CLOCKS = {"asctime": 0, "ctime": 0, "gmtime": 0, "localtime": 0, "strftime": 1}
-_CHANCE = ("urandom", "getrandom", "generate_time_safe")  # the last one is of ``uuid.uuid1``
+_ENTROPY_SOURCES = (
+    "urandom",
+    "getrandom",
+    "generate_time_safe",
+)  # the last is used by ``uuid.uuid1``
 _NOW = ("now", "utcnow", "today")  # of ``datetime``
 _TIME = ("time", "time_ns")
-_DRAWS = ("getrandbits", "getstate", "random", "seed", "setstate")  # of a ``Random``
-_WATCHED = frozenset(("sleep", *_UNAUDITED, *_CLOCKS, *_CHANCE, *_NOW, *_TIME, *_DRAWS))
-_BUILDERS = ("attr", "pydantic")  # they call the defaults of fields for the code that makes a value
+_RANDOM_METHODS = ("getrandbits", "getstate", "random", "seed", "setstate")  # of a ``Random``
+_WATCHED = frozenset(
+    ("sleep", *_UNAUDITED, *_CLOCKS, *_ENTROPY_SOURCES, *_NOW, *_TIME, *_RANDOM_METHODS)
+)
+_BUILDERS = ("attr", "pydantic")  # they call default factories on behalf of their caller
 # Functions whose result differs in a replay, with their replacement.
 _REPLACEMENTS = {
     "datetime": "perdure.now()",
@@ -81,7 +88,7 @@ _REPLACEMENTS = {
 
 
 def install() -> None:
-    """Watches the handlers of this process, until ``remove``."""
+    """Enables the checks for all handlers in this process, until ``remove`` is called."""
     _add_hook()
     strict_mode.is_enabled = True
     DurableLoop.watch = staticmethod(_watch)
@@ -96,7 +103,7 @@ def remove() -> None:
 
 @contextmanager
 def paused() -> Iterator[None]:
-    """Watches no handler for a while, such as in replays of what was watched."""
+    """Temporarily disables the checks, for example to replay code that has already passed them."""
     is_installed = strict_mode.is_enabled
     remove()
     try:
@@ -133,15 +140,15 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
 
 def _refuse(audited: str) -> None:
     loop = asyncio._get_running_loop()
-    place = loop.find_caller() if isinstance(loop, DurableLoop) else find_user_code()
+    location = loop.find_caller() if isinstance(loop, DurableLoop) else find_user_code()
     _raise(
-        f"{place} {audited}. A replay would repeat this side effect, so move it into a function "
+        f"{location} {audited}. A replay would repeat this side effect, so move it into a function "
         "with @step"
     )
 
 
 def _raise(text: str) -> NoReturn:
-    """Raises an error in the way of the loop, which keeps it for libraries that catch it."""
+    """Raises through the loop, which remembers the error in case a library swallows it."""
     loop = asyncio._get_running_loop()
     if isinstance(loop, DurableLoop):
         loop.refuse(text)
@@ -162,7 +169,7 @@ def _is_called_by(modules: tuple[str, ...]) -> bool:
 
 
 def _opens_for_user() -> bool:
-    """Returns whether the user's code opens the file, and not an import or a library."""
+    """Returns whether user code is opening the file, rather than an import or a library."""
     frame: FrameType | None = sys._getframe(2)
     while frame is not None and _module(frame) in _FILE_MODULES:
         if frame.f_code.co_name in _SYMBOLIC:
@@ -172,7 +179,7 @@ def _opens_for_user() -> bool:
 
 
 def _is_constant(path: str) -> bool:
-    """Returns whether a file only changes with an installation: all replays read the same."""
+    """Returns whether a file changes only on installation, so that every replay reads the same."""
     zones = getattr(sys.modules.get("zoneinfo"), "TZPATH", ())
     return not is_users(path) or path.startswith((*zones, *_resources, os.devnull))
 
@@ -181,7 +188,7 @@ def _watch(frame: FrameType, event: str, function: Any) -> None:
     """A profile function: called for each function that a handler calls."""
     if event != "c_call":
         if event == "return" and frame.f_code is _FIND_RESOURCES:
-            found = function  # what it returns
+            found = function  # for "return" events, this argument is the return value
             _resources.update(map(str, getattr(found, "_paths", [found])))
         return
     if getattr(function, "__name__", "") not in _WATCHED:  # nearly always
@@ -208,7 +215,7 @@ def _watch(frame: FrameType, event: str, function: Any) -> None:
 def _check_unaudited(effect: str, caller: FrameType) -> None:
     if effect != "checks":
         _refuse(effect)
-    # The function that looks for the user has the path as its first argument.
+    # The standard library function that is acting for the user has the path as its first argument.
     path = next(iter(caller.f_locals.values()), None) if _module(caller) in _FILE_MODULES else None
     if not isinstance(path, str | os.PathLike):
         _refuse("checks a file")
@@ -217,7 +224,7 @@ def _check_unaudited(effect: str, caller: FrameType) -> None:
 
 
 def _builds(frame: FrameType) -> bool:
-    """Returns whether a function makes a value for its caller, with the defaults of its fields."""
+    """Returns whether a frame is a generated constructor, which may call default factories."""
     code = frame.f_code
     is_generated = code.co_name == "__init__" and code.co_filename.startswith("<")
     return is_generated or _module(frame) in _BUILDERS
@@ -231,12 +238,12 @@ def _kind_of(function: Any, caller: FrameType) -> str | None:
     if module == "time" and (name in _TIME or _reads_clock(name, caller)):
         return "datetime"
     is_unseeded = caller.f_code is _SEED and caller.f_locals.get("a") is None
-    return "random" if owner is _SHARED_RANDOM or name in _CHANCE or is_unseeded else None
+    return "random" if owner is _SHARED_RANDOM or name in _ENTROPY_SOURCES or is_unseeded else None
 
 
 def _reads_clock(name: str, caller: FrameType) -> bool:
-    """Returns whether a function of ``time`` is called without the time that it should use."""
-    count = caller.f_code.co_code[caller.f_lasti + 1]  # the instruction has it
+    """Returns whether a function in ``time`` was called without an explicit time."""
+    count = caller.f_code.co_code[caller.f_lasti + 1]  # the call instruction's argument count
     return _CLOCKS.get(name) == count
 
 
@@ -245,6 +252,6 @@ def _name_of(function: Any) -> tuple[str | None, str]:
 
 
 _FIND_RESOURCES = resources.from_package.__code__
-_resources = set[str]()  # folders with data of packages, which handlers have asked for
-_SHARED_RANDOM = getattr(random, "_inst", None)  # whose methods are the functions of the module
+_resources = set[str]()  # the package data folders that handlers have requested
+_SHARED_RANDOM = getattr(random, "_inst", None)  # the instance behind the module's functions
 _SEED = getattr(getattr(type(_SHARED_RANDOM), "seed", None), "__code__", None)

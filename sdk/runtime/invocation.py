@@ -1,4 +1,9 @@
-"""Runs one attempt of an invocation: the journal, the durable loop, and the handler on it."""
+"""Runs one attempt of an invocation, by connecting its journal to the handler's event loop.
+
+Bytes from the server arrive in ``feed``. ``drive`` then runs the handler until all of its tasks are
+waiting, delivers the next notification, and repeats. Finally it starts any new steps, and sends
+what the handler has recorded.
+"""
 
 import asyncio
 from collections import Counter, deque
@@ -51,24 +56,24 @@ Read = Callable[[Notification], Any]
 """Returns the result in a notification, or raises the failure."""
 
 _OUTDATED = StepReport(since_ms=-1)
-"""Differs from every report. What the server has is about an earlier attempt."""
+"""Differs from every real report. It means that the server's copy is from an earlier attempt."""
 
 
 class Invocation:
-    """One attempt. ``main`` runs the handler, and returns its encoded result."""
+    """One attempt of an invocation. ``main`` runs the handler and returns its encoded result."""
 
-    # Most attempts keep these values.
-    slots: HandlerSlots | None = None  # which limit its steps
-    on_end: Callable[[Any], None] | None = None  # gets the handler's task after all have ended
+    # These are class-level defaults, because most attempts never change them.
+    slots: HandlerSlots | None = None  # limits the concurrency of its steps
+    on_end: Callable[[Any], None] | None = None  # called with the handler's task once all tasks end
     labels: LabelState | None = None
     _reported = NO_STEPS  # what the server knows about the steps
     _report_timer: asyncio.Handle | None = None
     _report_due_at = inf  # uvloop's handles for delays below 1 ms have no `when`
     _progress_sent_at = -inf
     _long_timer = -1  # the completion id of the latest one
-    part_seed: int | None = None  # for random numbers, if it isn't that of the Start message
+    part_seed: int | None = None  # overrides the random seed in the Start message
     next_declaration: str | None = None  # of the next run's input, if the handler continues as new
-    undone: tuple[tuple[int, int], ...] = ()  # by sagas: see ``Ending``
+    undone: tuple[tuple[int, int], ...] = ()  # compensated by sagas: see ``Ending``
     _received: Counter[int | str] | None = None  # signals that were delivered, by name
 
     def __init__(
@@ -80,7 +85,7 @@ class Invocation:
         payloads: Payloads = UNCHANGED,
         live_steps: Registry | None = None,
     ) -> None:
-        """``live_steps``: all steps running in this process, including from earlier attempts."""
+        """``live_steps`` holds all steps running in this process, even from earlier attempts."""
         self.clock = clock
         self.payloads = payloads
         self._registry = live_steps if live_steps is not None else {}
@@ -96,12 +101,13 @@ class Invocation:
         self.rngs: dict[str, Random] = {}  # random numbers by purpose
         self.completed_promises: list[DurableFuture[None]] = []
         self.history_hash = 0  # a hash of every value that the handler has received, in order
-        self.turns = 0  # grows while the invocation moves
-        self.threads = 0  # of the handler
-        self.has_ended = False  # with a result
-        self.runs_steps = True  # False: only to find out what the code does
-        self.fault: BaseException | None = None  # that has ended the attempt
-        self.unsent_cancels = 0  # of calls whose invocation isn't known yet
+        # Counts calls of ``drive``, so that the endpoint can detect a blocked attempt.
+        self.turns = 0
+        self.threads = 0  # the number of threads that the handler is using
+        self.has_ended = False  # true once the handler has a result
+        self.runs_steps = True  # false in a replay that only checks the code
+        self.fault: BaseException | None = None  # the error that ended the attempt
+        self.unsent_cancels = 0  # cancellations of calls whose invocation ID isn't known yet
         self._main = main
         self._output = output
         self._task: asyncio.Task[bytes] | None = None
@@ -109,10 +115,10 @@ class Invocation:
         self._results: dict[int, Callable[[Notification], None]] = {}
         self._signals: dict[int | str, deque[DurableFuture[Any]]] = {}
         self._early_signals: dict[int | str, deque[Notification]] = {}
-        self._completions_before = 0  # those of earlier turns
+        self._completions_before = 0  # the last completion ID from earlier turns
         self._postponed: deque[Callable[[], None]] = deque()
-        self._is_driving = self._is_writing_paused = self._has_told_waiting = False
-        self._is_cancelled = False  # by others
+        self._is_driving = self._is_writing_paused = self._has_reported_wait = False
+        self._is_cancelled = False  # from outside, rather than by its own code
 
     @property
     def start(self) -> Start:
@@ -137,10 +143,10 @@ class Invocation:
         return f"{self.start.name} [{labels}]" if labels else self.start.name
 
     # --- Events from outside ----------------------------------------------------------------------
-    # While a thread of the handler computes, the invocation belongs to it: all this waits.
+    # While the handler's thread is running, it owns the invocation, so these events are postponed.
 
     def feed(self, data: bytes) -> None:
-        """Takes bytes of the server."""
+        """Processes bytes from the server."""
         if self.is_over:
             return
         if self.loop.is_paused:
@@ -156,7 +162,7 @@ class Invocation:
             self.drive()
 
     def end_input(self) -> None:
-        """The server sends nothing more: the attempt pauses as soon as no step runs."""
+        """Handles the end of the request. The attempt suspends as soon as no step is running."""
         if self.loop.is_paused:
             self._postponed.append(self.end_input)
             return
@@ -165,7 +171,7 @@ class Invocation:
             self.drive()
 
     def on_connection_lost(self) -> None:
-        """The connection is lost: the attempt ends, and the server makes another one."""
+        """Ends the attempt after the connection was lost. The server will start a new one."""
         if not self.is_over:
             self.journal.is_ended = True
             self._unwind()
@@ -173,7 +179,7 @@ class Invocation:
         self._detach()
 
     def stop(self) -> None:
-        """Ends the attempt, because this process does. The server makes another one at once."""
+        """Ends the attempt because this process is stopping. The server retries immediately."""
         if self.loop.is_paused:
             self.on_connection_lost()
         elif not self.is_over or self.steps.are_stopping:
@@ -197,9 +203,9 @@ class Invocation:
         if self._is_driving:
             return
         if self.journal.is_input_closed:
-            self.drive()  # it may pause now
+            self.drive()  # it may be able to suspend now
         else:
-            self._begin_steps()  # that have waited for this one to end
+            self._begin_steps()  # some may have been waiting for this one to finish
             self._flush()
 
     def fail_step(
@@ -209,7 +215,7 @@ class Invocation:
         delay_s: float | None,
         command: CommandPlace | None = None,
     ) -> None:
-        """Ends the attempt, because a step failed that the server should try again later."""
+        """Ends the attempt after a step has failed, so that the server retries it later."""
         if self.loop.is_paused:
             self._postponed.append(partial(self.fail_step, completion, error, delay_s, command))
             return
@@ -225,7 +231,7 @@ class Invocation:
             self._flush()
 
     def resume(self) -> None:
-        """Continues after a thread of the handler has computed."""
+        """Continues after the handler's thread has handed control back."""
         self.loop.is_paused = False
         if self.is_over:
             self._unwind()
@@ -237,7 +243,7 @@ class Invocation:
             self._postponed.popleft()()
 
     def note_waiting(self, waited_ms: int) -> bool:
-        """Called while the invocation waits. Returns whether to call again if it still does."""
+        """Reports what a blocked handler is waiting for. Returns whether to call again later."""
         if self._is_writing_paused or self.steps.are_being_recorded:
             return False  # it waits for the server, which knows that
         # The handler has no task until the journal is complete and earlier steps have stopped.
@@ -245,8 +251,8 @@ class Invocation:
             return False
         if self._reported is not NO_STEPS:
             self._add_report()
-        if not self._has_told_waiting and self.journal.version >= 7:
-            self._has_told_waiting = True
+        if not self._has_reported_wait and self.journal.version >= 7:
+            self._has_reported_wait = True
             awaited = wire.data(1, self._find_condition().encode())
             has_steps = wire.number(2, 1) if self.steps.are_running else b""
             self.journal.send(MessageType.AWAITING_ON, awaited + has_steps)
@@ -267,7 +273,7 @@ class Invocation:
             self._report_later(0)
 
     def _add_report(self, is_failing: bool = False) -> None:
-        """Tells the server which steps are running here, if it accepts that and doesn't know."""
+        """Tells the server which steps are running here, if it accepts reports and that changed."""
         steps, start = self.steps, self.journal.start
         is_open = not self.is_over or steps.are_stopping
         if start is None or start.step_report is None or not is_open or not self.runs_steps:
@@ -276,7 +282,7 @@ class Invocation:
         report = make_report(steps.live, steps.progress, now_ms, is_failing)
         if report.step and not report.is_lasting:
             self._report_later((report.since_ms + STEP_LASTING_MS - now_ms) / 1000)
-        is_held = steps.are_stopping or self.loop.is_paused  # the journal's output is
+        is_held = steps.are_stopping or self.loop.is_paused  # the journal's output is held back
         if report == self._reported or (is_held and not report.step):
             return
         self._reported = NO_STEPS if report == NO_STEPS else report
@@ -305,11 +311,11 @@ class Invocation:
         self._flush()
 
     def pause_writing(self) -> None:
-        """The server takes nothing more for now: the handler waits, and further steps do, too."""
+        """Applies backpressure: the handler and any new steps wait until ``resume_writing``."""
         self._is_writing_paused = True
 
     def resume_writing(self) -> None:
-        """The server has taken what it was sent."""
+        """Continues once the server has caught up with the output."""
         if self._is_writing_paused:
             self._is_writing_paused = False
             if self.journal.is_complete and not self.loop.is_paused:
@@ -318,7 +324,7 @@ class Invocation:
     # --- For what handlers use --------------------------------------------------------------------
 
     def check_open(self) -> None:
-        """Ends the task if the attempt is over. Every durable operation begins with this."""
+        """Raises ``AttemptOver`` if the attempt has ended. Every durable operation checks this."""
         if self.is_over:
             raise AttemptOver
 
@@ -353,12 +359,12 @@ class Invocation:
         return future
 
     def expect_into(self, future: "DurableFuture[Any]", read: Read) -> None:
-        """Lets a future get the result of its command."""
+        """Resolves a future when the result of its command arrives."""
         assert future.completion is not None
         self._results[future.completion] = partial(future.settle, read)
 
     def expect_signal_into(self, future: "DurableFuture[Any]", read: Read) -> None:
-        """Lets a future get the next signal of its name."""
+        """Resolves a future with the next signal that has its name."""
         name = future.signal
         assert name is not None
         early = self._early_signals.get(name)
@@ -377,10 +383,11 @@ class Invocation:
         self._results.pop(completion, None)
 
     def record_now(self, completion: int, name: str, make: Callable[[], bytes]) -> bytes:
-        """Records a value that is there at once, or returns the recorded one.
+        """Records a value that is available immediately, or returns the recorded one in a replay.
 
-        The handler goes on without an acknowledgement. Effects can't depend on a lost value: steps
-        begin when all tasks wait, and the server records in order.
+        The handler continues without waiting for an acknowledgement. No side effect can depend on a
+        lost value, because steps start only once all tasks are waiting, and the server records
+        entries in order.
         """
         self.journal.add(commands.run(completion, name))
         recorded = self.journal.take_completion(completion)
@@ -427,7 +434,7 @@ class Invocation:
             self.forget_result(completion)
 
     def cancel(self) -> None:
-        """Raises a cancellation where the handler waits, unless it runs: then it does it itself."""
+        """Cancels the handler's task. If the handler is the caller, it raises the error itself."""
         self._is_cancelled = True
         if self._task is not None and not self._task.done():
             self._count_signal(CANCEL_SIGNAL)
@@ -445,7 +452,7 @@ class Invocation:
         if self.steps.are_stopping:
             self._add_report()
             return
-        self._is_driving, self._has_told_waiting = True, False
+        self._is_driving, self._has_reported_wait = True, False
         self.turns += 1
         try:
             with self.loop:
@@ -459,7 +466,7 @@ class Invocation:
             self._fail(encode_fault(MISMATCH, message))
         except AttemptOver:  # see `abort`
             self._unwind()
-        except Exception as error:  # bulkhead: state that can't be encoded
+        except Exception as error:  # bulkhead: for example, state that isn't serializable
             self.fault = error
         finally:
             self._is_driving = False
@@ -472,13 +479,14 @@ class Invocation:
             if self.loop.is_paused:
                 return
             if self.loop.is_held:
-                self._go_on_when_sent()
+                self._flush_and_continue()
                 return
             has_begun = self._begin_steps()
             if self.journal.is_input_closed and not self.steps.are_running:
                 self._suspend()
             elif has_begun and not self.journal.has_unsent_value and self.loop.outer is not None:
-                # The results of quick steps travel with the commands.
+                # Defer the flush, so that the results of quick steps share a write with their
+                # commands.
                 self.loop.outer.call_soon(self._flush)
                 return
             elif self._long_timer in self._results and len(self._results) == len(self._timers):
@@ -486,7 +494,7 @@ class Invocation:
         self._flush()
 
     def _inherit_steps(self) -> None:
-        """Takes on the steps and the progress that earlier attempts have left."""
+        """Adopts the running steps and the progress of earlier attempts."""
         start = self.start
         if start.id in self._registry:
             for step in [*self.hold_live_steps().steps.values()]:
@@ -519,17 +527,17 @@ class Invocation:
             live.detach(self, is_finished=self.has_ended)
 
     def _begin_steps(self) -> bool:
-        """Begins the next steps. Returns whether there were any. Quick ones end meanwhile."""
+        """Starts any new steps, and returns whether there were some. Quick ones finish inline."""
         if not self.runs_steps or self._is_writing_paused or self.steps.are_stopping:
             return False
-        self._is_driving = True  # so that their ends don't lead here again
+        self._is_driving = True  # so that a step that finishes inline doesn't re-enter this method
         try:
             return self.steps.begin(self)
         finally:
             self._is_driving = False
 
-    def _go_on_when_sent(self) -> None:
-        """Sends what the handler has recorded, because it is much, before the handler goes on."""
+    def _flush_and_continue(self) -> None:
+        """Flushes a large amount of recorded output before the handler continues."""
         self.loop.is_held = False
         self._flush()
         if self.loop.outer is not None:
@@ -556,6 +564,8 @@ class Invocation:
             if self._task.done() and not self.unsent_cancels:
                 self._finish(self._task)
                 return
+            # Notifications are delivered one at a time, and only once all tasks are waiting. That
+            # makes races between tasks end the same way in every replay.
             if not self.journal.notifications:
                 break
             self._deliver(self.journal.take_notification())
@@ -596,8 +606,8 @@ class Invocation:
         if is_cancelled and not self._is_cancelled:
             failure = self.loop.refusal  # a library has cancelled its caller instead of raising it
         if is_cancelled and failure is None:
-            by_itself = "" if self._is_cancelled else " by its own code"
-            result: bytes | Failure = Failure(409, f"cancelled{by_itself}", {})
+            origin = "" if self._is_cancelled else " by its own code"
+            result: bytes | Failure = Failure(409, f"cancelled{origin}", {})
         elif failure is None:
             self.steps.check_awaited(self._completions_before)
             warn_of_unawaited(self.loop, is_replay=not self.runs_steps)
@@ -609,13 +619,13 @@ class Invocation:
         else:
             self.fault = failure
             return
-        place = find_raising_line(failure) if failure is not None else ""
+        location = find_raising_line(failure) if failure is not None else ""
         output = commands.output(result)
         if (self.next_declaration is not None or self.undone) and self.start.knows_runs:
             early = Counter({name: len(each) for name, each in self._early_signals.items()})
             received = (self._received or Counter()) - early
             output = commands.with_ending(output, encode_ending(self, received))
-        self.journal.add(output, place)
+        self.journal.add(output, location)
         self.journal.check_complete("the end of the handler")
         if self.runs_steps:
             self.loop.log_unseen_failures()
@@ -638,7 +648,7 @@ class Invocation:
         ]
         tasks, first = self.loop.tasks.values(), {*self._timers.values(), *self.steps.announcements}
         condition = find_condition(tasks, first, self._results, signals)
-        if self._task.done():  # and calls are to be cancelled
+        if self._task.done():  # only the cancellations of its calls are outstanding
             condition.completions.update(self._results)
         return condition
 
@@ -648,7 +658,7 @@ class Invocation:
         self._unwind()
 
     def _unwind(self) -> None:
-        """Ends all tasks. If a thread of the handler computes, ``resume`` goes on with this."""
+        """Ends all tasks. If the handler's thread is running, ``resume`` does this later."""
         self.steps.keep_unrecorded()
         loop = self.loop
         loop.is_held = False
@@ -677,15 +687,15 @@ class Invocation:
             self._output.write(data)
         if self.is_over:
             self._output.close()
-            self._output = ClosedOutput()  # which would refer to this
+            self._output = ClosedOutput()  # breaks the reference cycle with the output
             self._detach()
 
 
 def current() -> Invocation:
-    """Returns the invocation whose handler calls this.
+    """Returns the invocation of the calling handler.
 
     Raises:
-        OutsideHandler: no handler does.
+        OutsideHandler: The caller isn't a handler.
     """
     invocation = current_if_any()
     if invocation is None:
@@ -694,7 +704,7 @@ def current() -> Invocation:
 
 
 def current_if_any() -> Invocation | None:
-    """Returns the invocation whose handler calls this, or None outside of handlers."""
+    """Returns the invocation of the calling handler, or None outside of a handler."""
     loop = asyncio._get_running_loop()
     if not isinstance(loop, DurableLoop):
         return None
@@ -705,7 +715,7 @@ def current_if_any() -> Invocation | None:
 
 
 def running_invocation() -> Invocation:
-    """Returns the invocation whose loop runs now, also if its attempt is over."""
+    """Returns the invocation whose loop is running, even if its attempt is over."""
     loop = asyncio._get_running_loop()
     assert isinstance(loop, DurableLoop)
     invocation: Invocation = loop.invocation

@@ -13,7 +13,7 @@ from perdure.sdk.protocol.journal import Journal
 
 
 class LabelState:
-    """The labels during one attempt. ``text`` has the stored ones."""
+    """The labels during one attempt, initialized from the stored labels in ``text``."""
 
     def __init__(self, text: str) -> None:
         self._stored = dict(parse_labels(text))

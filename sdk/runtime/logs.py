@@ -1,4 +1,4 @@
-"""Logs of handlers: without what a replay says again, and with the id of the invocation."""
+"""Logging for handlers: suppresses duplicate records in replays, and adds the invocation ID."""
 
 import asyncio
 import logging
@@ -8,11 +8,11 @@ from perdure.sdk.runtime.labels import current_labels
 from perdure.sdk.runtime.loop import DurableLoop
 
 invocation_id: ContextVar[str] = ContextVar("invocation_id", default="")
-"""The invocation whose handler or step runs."""
+"""The ID of the invocation whose handler or step is running."""
 
 
 class ReplayFilter(logging.Filter):
-    """Drops the records of a handler while it repeats what it did in an earlier attempt.
+    """Drops a handler's log records while it is replaying.
 
     Formats may use ``%(invocation)s`` and ``%(invocation_labels)s``, which are empty outside of
     handlers and steps.
@@ -45,7 +45,7 @@ def logger(name: str) -> logging.Logger:
 
 
 def filter_all_handlers() -> None:
-    """Makes every handler of the log drop what replays repeat."""
+    """Adds the replay filter to every existing log handler."""
     loggers = [logging.getLogger(), *map(logging.getLogger, logging.root.manager.loggerDict)]
     handlers = {handler for each in loggers for handler in each.handlers}
     for handler in (*handlers, logging.lastResort):

@@ -1,14 +1,15 @@
-"""The event loop of one invocation: ordinary asyncio, without I/O.
+"""A deterministic asyncio event loop, without I/O, that runs a single invocation.
 
-Tasks, futures and timers work as usual, and a replay repeats what they did:
+Tasks, futures and timers work as usual. Four rules ensure that a replay behaves identically:
 
-- **One at a time.** After each notification everything runs until all tasks wait. Only then the
-  next one is delivered. So races end the same way in each replay.
-- **Numbers.** Tasks and futures are hashed by a number. So sets of them, which
-  ``asyncio.wait`` and ``TaskGroup`` use, have the same order in every process.
-- **Recorded time.** ``time`` moves when a timer fires, which is an entry of the journal. If the
-  handler itself reads it, that is an entry, too.
-- **No I/O.** Anything that would open a socket, file, process or thread raises ``OutsideStep``.
+- **Notifications are delivered one at a time.** After each one, everything runs until all tasks are
+  waiting, so races end the same way in every replay.
+- **Tasks and futures are hashed by a sequence number.** The sets that ``asyncio.wait`` and
+  ``TaskGroup`` use therefore have the same order in every process.
+- **Time is recorded.** ``time`` advances when a timer fires, which is a journal entry. If the
+  handler reads the time itself, that is recorded too.
+- **There is no I/O.** Anything that would open a socket or file, or start a process or thread,
+  raises ``OutsideStep``.
 """
 
 import asyncio
@@ -45,14 +46,14 @@ _process_numbers = count()
 
 
 class Timers(Protocol):
-    """Keeps the durable timers of a loop. ``fire`` is called for each that is due."""
+    """Stores a loop's durable timers, and calls the loop's ``fire`` when one is due."""
 
     def start_timer(self, timer: asyncio.TimerHandle, delay_s: float) -> None: ...
 
     def forget_timer(self, timer: asyncio.TimerHandle) -> None: ...
 
     def read_clock(self) -> float | None:
-        """Records the time in seconds, and returns it. None if the journal can't have it."""
+        """Records and returns the time in seconds, or None if the journal has no entry for it."""
         ...
 
 
@@ -79,9 +80,9 @@ class DurableTask(asyncio.Task[T]):
 
 
 class NumberedFuture(asyncio.Future[T]):
-    """A future with a number."""
+    """A future whose hash is its number within the invocation."""
 
-    is_for_children = False  # a task group waits with it for its tasks
+    is_for_children = False  # a task group uses it to wait for its tasks
 
     def __init__(self, loop: "DurableLoop") -> None:
         super().__init__(loop=loop)
@@ -93,7 +94,7 @@ class NumberedFuture(asyncio.Future[T]):
 
 
 class DurableFuture(NumberedFuture[T]):
-    """A future whose result is an entry of the journal: that of a command, or a signal."""
+    """A future that is resolved by a journal entry: either a command's result or a signal."""
 
     def __init__(
         self, loop: "DurableLoop", completion: int | None, signal: int | str | None = None
@@ -102,16 +103,16 @@ class DurableFuture(NumberedFuture[T]):
         self.durable_loop = loop
         self.completion = completion
         self.signal = signal
-        self.place = ""  # the line that made it
+        self.place = ""  # the source location that created it
         self.read: Callable[[Any], T] | None = None  # returns the value of a notification
 
     def settle(self, read: Callable[[Any], T], notification: object) -> None:
-        """Takes the result that ``read`` returns or raises for a notification."""
+        """Resolves the future with whatever ``read`` returns or raises for a notification."""
         if self.done():
             return
         try:
             self.set_result(read(notification))
-        except Exception as error:  # bulkhead: its handler gets it
+        except Exception as error:  # bulkhead: the handler receives it
             if isinstance(error, TerminalError):  # it was recorded, and only recreated here
                 drop_tracebacks(error)
             if not self._callbacks:
@@ -135,7 +136,7 @@ pass_as_coroutine(DurableFuture)
 
 
 class _Handle(asyncio.Handle):
-    """A handle without what only the debug mode needs: a loop makes some for each wait."""
+    """A handle without asyncio's debugging support, which is too slow to set up for every wait."""
 
     __slots__ = ()
 
@@ -158,7 +159,7 @@ class HandlerExecutor(Executor):
     """Runs functions in the handler itself, for libraries that insist on an executor."""
 
     def run(self, work: Callable[[], T]) -> "asyncio.Future[T]":
-        """Runs a function at once, and returns a future with its result."""
+        """Runs a function immediately, and returns a future with its result."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         try:
             future.set_result(work())
@@ -168,30 +169,31 @@ class HandlerExecutor(Executor):
 
 
 executors: dict[str, HandlerExecutor] = {}
-"""By module: what runs its functions if they are given to the loop's own executor."""
+"""Replacements for the default executor, keyed by the module of the function to run."""
 
 
 class DurableLoop(asyncio.AbstractEventLoop):
-    """Runs the tasks of one invocation. Something outside decides when: see ``run_until_idle``.
+    """Runs the tasks of one invocation, whenever its owner calls ``run_until_idle``.
 
-    ``with loop:`` makes it the running loop, within a callback or task of another one.
+    ``with loop:`` makes it the running loop from within a callback or task of another loop.
     """
 
     watch: Any = None  # a profile function for the code of handlers: see ``guard``
-    task_kind: type[DurableTask[Any]] = DurableTask  # it sets this, too
+    task_kind: type[DurableTask[Any]] = DurableTask  # ``guard`` replaces this too
 
     def __init__(self, timers: Timers) -> None:
         self._timers: Timers | None = timers
         self._ready: deque[asyncio.Handle] = deque()
         self._time = 0.0
-        self._epoch: float | None = None  # the clock at the time 0, once the handler has read it
-        self.numbers = 0  # those that tasks and futures have
+        # The wall-clock time at loop time 0, once the handler has read it.
+        self._epoch: float | None = None
+        self.numbers = 0  # the last number given to a task or future
         self.invocation: Any = None
-        self.outer: asyncio.AbstractEventLoop | None = None  # the one that drives this
-        self.is_paused = False  # a thread of a handler computes: nothing else may run
-        self.is_held = False  # what the handler has recorded is sent before it goes on
+        self.outer: asyncio.AbstractEventLoop | None = None  # the real loop that drives this one
+        self.is_paused = False  # the handler's thread is running, so nothing else may
+        self.is_held = False  # recorded output must be sent before the handler continues
         self.tasks: dict[int, DurableTask[Any]] = {}
-        self.unseen_failures: list[DurableFuture[Any]] = []  # the handler didn't wait for them
+        self.unseen_failures: list[DurableFuture[Any]] = []  # failures that nothing was awaiting
         self.unawaited: dict[int, Any] = {}  # by number: see ``awaited``
         self.refusal: OutsideStep | None = None
         self._interrupted: list[DurableTask[Any]] = []
@@ -237,10 +239,10 @@ class DurableLoop(asyncio.AbstractEventLoop):
                 sys.setprofile(self.watch)
 
     def run_until_idle(self) -> None:
-        """Runs everything until all tasks wait for the journal, a thread computes, or ``hold``.
+        """Runs until all tasks are waiting, the handler's thread takes over, or ``hold`` is called.
 
         Raises:
-            RuntimeError: a task never waits.
+            RuntimeError: A task is in a busy loop.
         """
         ready = self._ready
         for _ in range(HANDLER_CALLBACKS_MAX):
@@ -260,10 +262,10 @@ class DurableLoop(asyncio.AbstractEventLoop):
         )
 
     def end_tasks(self) -> bool:
-        """Ends all tasks where they wait, so that their clean-up runs. It can't record anything.
+        """Interrupts all tasks, so that their cleanup code runs. It can't record anything.
 
-        The last task is the first to end, as in a ``TaskGroup``. Returns False if a thread of the
-        handler has to compute before the rest can end.
+        The newest task is interrupted first, as in a ``TaskGroup``. Returns False if the handler's
+        thread has to run before the remaining tasks can finish.
         """
         self._interrupted += self.tasks.values()
         with self:
@@ -276,30 +278,30 @@ class DurableLoop(asyncio.AbstractEventLoop):
         return not self.is_paused
 
     def _find_busy_line(self) -> str:
-        """Returns the line at which a task that could go on is."""
+        """Returns the source location of a task that is ready to run."""
         callbacks = (getattr(handle, "_callback", None) for handle in self._ready)
         return find_waiting_line(getattr(each, "__self__", None) for each in callbacks)
 
     def find_caller(self) -> str:
-        """Returns the user's line that runs, or else the one that waits for a library's task."""
-        place = find_user_code()
-        return place if place != "?" else find_waiting_line(reversed(self.tasks.values()))
+        """Returns the location of the running user code, or of code awaiting a library's task."""
+        location = find_user_code()
+        return location if location != "?" else find_waiting_line(reversed(self.tasks.values()))
 
     def hold(self) -> None:
-        """Ends ``run_until_idle`` after the callback that runs now."""
+        """Makes ``run_until_idle`` return after the current callback."""
         self.is_held = True
 
     def log_unseen_failures(self) -> None:
-        """Logs failures of steps and calls that the handler hasn't waited for. It has ended."""
+        """Logs the failures of steps and calls that the finished handler never awaited."""
         for future in self.unseen_failures:
             if future._log_traceback:  # the handler has never seen the exception
-                place = future.place or "the handler"
+                location = future.place or "the handler"
                 _log.error(
-                    "%s never awaited a step or call that failed: %r", place, future.exception()
+                    "%s never awaited a step or call that failed: %r", location, future.exception()
                 )
 
     def release(self, main: "asyncio.Task[Any] | None") -> None:
-        """Forgets the invocation after its end, so that no cycle is left for the collector."""
+        """Breaks the reference cycles of a finished invocation, so that it is freed promptly."""
         for task in self._interrupted:
             if isinstance(task._exception, AttemptOver):  # asyncio still has to log other errors
                 drop_failure(task)
@@ -314,12 +316,12 @@ class DurableLoop(asyncio.AbstractEventLoop):
         self.invocation = self._timers = None
 
     def fire(self, timer: asyncio.TimerHandle) -> None:
-        """Lets a timer fire: its time is now."""
+        """Schedules a timer's callback, and advances the loop's time to when it was due."""
         self._time = max(self._time, timer.when())
         self._ready.append(timer)
 
     def close_generator(self, generator: Any) -> None:
-        """Closes a generator that was left half-run. After the invocation only this runs tasks."""
+        """Closes an abandoned async generator, running the loop if the invocation has ended."""
         self.create_task(generator.aclose())
         if self.invocation is None:
             with self:
@@ -328,9 +330,9 @@ class DurableLoop(asyncio.AbstractEventLoop):
     # --- asyncio.AbstractEventLoop ----------------------------------------------------------------
 
     def time(self) -> float:
-        """Returns the time of the last timer, until the handler itself calls this.
+        """Returns the loop's time, which only timers advance until the handler first reads it.
 
-        From then on it may compute deadlines with it. So each reading is recorded.
+        From then on the handler may compute deadlines from it, so every reading is recorded.
         """
         if self._epoch is not None or is_users(sys._getframe(1).f_code.co_filename):
             seconds = self._timers.read_clock() if self._timers is not None else None
@@ -389,7 +391,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         context: Context | None = None,
         **options: Any,
     ) -> "asyncio.Task[T]":
-        if isinstance(coro, asyncio.Future):  # steps and calls have the type of coroutines
+        if isinstance(coro, asyncio.Future):  # steps and calls are typed as coroutines
             coro = _wait_for(coro)
         task = self.task_kind(coro, loop=self, name=name, context=context)
         number = task._number
@@ -418,22 +420,22 @@ class DurableLoop(asyncio.AbstractEventLoop):
     def run_in_executor(  # type: ignore[override]
         self, executor: Executor | None, func: Callable[..., T], *args: Any
     ) -> "asyncio.Future[T]":
-        """Runs functions of libraries that have an executor for handlers. Threads are refused."""
+        """Runs a function in a ``HandlerExecutor``. Real threads aren't allowed in handlers."""
         function = _innermost(func, args)
         if executor is None:
             executor = executors.get(getattr(function, "__module__", ""))
         if not isinstance(executor, HandlerExecutor):
-            name, place = getattr(function, "__name__", "a function"), find_user_code()
-            if place == "?":
-                place = describe_function(function)
+            name, location = getattr(function, "__name__", "a function"), find_user_code()
+            if location == "?":
+                location = describe_function(function)
             self.refuse(
-                f"{place} needs a thread for {name}, but handlers can't use threads, because a "
+                f"{location} needs a thread for {name}, but handlers can't use threads, because a "
                 f"replay would run the function again. Decorate {name} with @step"
             )
         return executor.run(partial(func, *args))
 
     def run_until_complete(self, future: Any) -> NoReturn:
-        """Refuses to wait within a callback: libraries do so in functions without ``await``."""
+        """Rejects a nested run of the loop, which libraries attempt in their synchronous APIs."""
         if asyncio.iscoroutine(future):
             future.close()
         self.refuse(
@@ -442,16 +444,17 @@ class DurableLoop(asyncio.AbstractEventLoop):
         )
 
     def refuse(self, text: str) -> NoReturn:
-        """Raises an error, and keeps it for adapters of libraries that catch all errors."""
+        """Raises ``OutsideStep``, and remembers it in case a library swallows the exception."""
         self.refusal = OutsideStep(text)
         raise self.refusal
 
     def call_soon_threadsafe(  # type: ignore[override]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
-        """Does what ``call_soon`` does for the handler's own code: some libraries call only this.
+        """Acts like ``call_soon`` on the handler's own thread, since some libraries use only this.
 
-        The result of a thread is refused. That ends the attempt, which would wait for it forever.
+        A call from another thread is rejected. That also ends the attempt, which would otherwise
+        wait forever for the thread's result.
         """
         if events._get_running_loop() is self:
             return self.call_soon(callback, *args, context=context)
@@ -468,13 +471,13 @@ class DurableLoop(asyncio.AbstractEventLoop):
             invocation.drive()
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Logs the failure of a task without `await`, unless a replay repeats it."""
+        """Logs the failure of a task that was never awaited, except during a replay."""
         text, error, invocation = context["message"], context.get("exception"), self.invocation
         if invocation and invocation.is_over and "handle" in context:
-            return  # callbacks of asyncio don't expect that futures end with the attempt
+            return  # asyncio's callbacks don't expect futures to end with the attempt
         is_new = invocation and invocation.runs_steps and not invocation.journal.is_replaying
         if isinstance(error, BaseExceptionGroup) and error.subgroup(AttemptOver) is not None:
-            return  # task groups of anyio end so if the attempt does
+            return  # this is how anyio's task groups end with the attempt
         if is_new and not isinstance(error, AttemptOver | None):
             _log.error("%s: %r (%s)", text, error, find_raising_line(error) or "?", exc_info=error)
 
@@ -482,13 +485,13 @@ class DurableLoop(asyncio.AbstractEventLoop):
 
 
 def interrupt(waiter: Any) -> None:
-    """Raises ``AttemptOver`` in a future that a task waits for, unless it gets that from others."""
+    """Raises ``AttemptOver`` in a task's awaited future, unless a child task will propagate it."""
     if waiter is None or waiter.done() or isinstance(waiter, asyncio.Task):
         return
     if getattr(waiter, "is_for_children", False):
         return
     waiter.set_exception(AttemptOver())
-    waiter.exception()  # it may have no other reader
+    waiter.exception()  # marks the exception as retrieved, so that asyncio doesn't log it
 
 
 async def _wait_for(future: "asyncio.Future[T]") -> T:
@@ -496,7 +499,7 @@ async def _wait_for(future: "asyncio.Future[T]") -> T:
 
 
 def _innermost(function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
-    """Returns the function that others run in a copy of their context variables."""
+    """Unwraps ``partial`` and ``Context.run`` to find the function that will really run."""
     if isinstance(function, partial):
         return _innermost(function.func, (*function.args, *args))
     is_context = isinstance(getattr(function, "__self__", None), Context)
@@ -529,13 +532,13 @@ for _name in _IO_METHODS:
 
 
 def _ordered(items: Iterable[Any] = ()) -> Any:
-    """Returns a set. Coroutines keep their order, as they are hashed by their address."""
+    """Acts like ``set``, but preserves the order of coroutines, which are hashed by address."""
     if not isinstance(events._get_running_loop(), DurableLoop):
         return set(items)
     found = list(items)
     return dict.fromkeys(found) if any(map(asyncio.iscoroutine, found)) else set(found)
 
 
-# ``asyncio.as_completed`` puts its arguments into a set, and begins them in the order of that set.
-# So ``set`` is another function in its module.
+# ``asyncio.as_completed`` puts its arguments in a set and starts them in that set's order, which
+# would differ between replays. Shadowing ``set`` in its module makes the order deterministic.
 setattr(asyncio.tasks, "set", _ordered)  # noqa: B010

@@ -27,7 +27,7 @@ class Payloads:
     """The payloads of a program without a codec, which are sent as they are.
 
     Tokens are always decoded if there is a codec, but errors and streams are encoded only if it
-    ``covers_text``. So readers can be upgraded before writers.
+    ``covers_text``. This lets you upgrade readers before writers.
     """
 
     codec: PayloadCodec | None = None

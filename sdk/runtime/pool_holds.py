@@ -10,21 +10,21 @@ from perdure.sdk.runtime.causes import find_fault
 
 def hold_pool(journal: Journal, error: BaseException) -> bool:
     """Adds the request to the journal's output, if the error has one. Returns whether it did."""
-    fault, start = find_fault(error), journal.start
-    if not isinstance(fault, RetryLater) or not fault.hold or start is None or journal.is_ended:
+    primary, start = find_fault(error), journal.start
+    if not isinstance(primary, RetryLater) or not primary.hold or start is None or journal.is_ended:
         return False
-    wanted = fault.hold.split("/")
+    wanted = primary.hold.split("/")
     for pool in start.holdable_pools.decode().split():
         parts = pool.split("/")[: len(wanted)]
         pairs = zip(parts, wanted, strict=False)
         if len(parts) == len(wanted) and all(each in (part, "*") for part, each in pairs):
-            duration_ms = round(min(fault.seconds * 1000, POOL_HOLD_MS_MAX))
+            duration_ms = round(min(primary.seconds * 1000, POOL_HOLD_MS_MAX))
             journal.send(HOLD, encode_hold(Hold("/".join(parts), duration_ms)))
             return True
     _log.warning(
         "%s can't hold back the pool %s. Either the pool isn't in its handler's `pools`, or a "
         "server is older than perdure 0.6.0",
         start.name,
-        fault.hold,
+        primary.hold,
     )
     return False

@@ -24,9 +24,9 @@ class _Source(Protocol):
 
 
 def read_result(codec: Codec, notification: Notification, payloads: Payloads | None = None) -> Any:
-    """Returns the value, or raises the failure that another handler or a step ended with.
+    """Returns the value of a handler or step, or raises the error that it failed with.
 
-    ``payloads``: how a value is encoded, if not as the invocation's own.
+    Pass ``payloads`` if the value wasn't encoded with the invocation's own codec.
     """
     if notification.kind == VALUE:
         content = wire.read_value(notification.content)
@@ -37,10 +37,10 @@ def read_result(codec: Codec, notification: Notification, payloads: Payloads | N
 
 
 def read_signal(codec: Codec, name: str, notification: Notification) -> Any:
-    """Returns the value of a signal or awakeable, or raises the error that it has instead.
+    """Returns the value of a signal or awakeable, or raises the error that it was rejected with.
 
     Raises:
-        ValueError: its sender has another type.
+        ValueError: The value doesn't match the declared type.
     """
     try:
         return read_result(codec, notification)
@@ -57,10 +57,11 @@ def read_declared(
     found: Notification,
     payloads: Payloads | None = None,
 ) -> Any:
-    """Returns the same for a step or handler, whose declared type may be newer than the result.
+    """Like ``read_result``, for a step or handler whose return type may have changed since.
 
     Raises:
-        JournalMismatch: the type can't read it. A handler can't catch that and do something else.
+        JournalMismatch: The result doesn't match the type. Unlike a ``ValueError``, the handler
+            can't catch this and take a different path.
     """
     try:
         return read_result(codec, found, payloads)

@@ -21,7 +21,7 @@ class ContinueAsNew(BaseException):
 
 
 def find_continuation(error: BaseException | None) -> ContinueAsNew | None:
-    """Returns the request to continue as new, also if a ``TaskGroup`` has wrapped it."""
+    """Returns the request to continue as new, even if a ``TaskGroup`` has wrapped it."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return error if isinstance(error, ContinueAsNew) else None

@@ -1,4 +1,4 @@
-"""Limits how many steps a worker runs at once. A slot is one running step."""
+"""Limits how many steps a worker runs concurrently. Each running step occupies one slot."""
 
 import asyncio
 import os
@@ -14,7 +14,7 @@ def configured_concurrency() -> int | None:
     """Returns the limit that ``--concurrency`` or the environment has set for this process.
 
     Raises:
-        ValueError: it isn't a positive integer.
+        ValueError: It isn't a positive integer.
     """
     text = os.environ.get(CONCURRENCY_VARIABLE)
     if not text:
@@ -106,7 +106,8 @@ class HandlerSlots:
             return with_threads
         if self._has_steps:
             return free
-        # It may need no slot at all, so a full worker must not block it. Trust grows with use.
+        # The handler may never need a slot, so a full worker must not block it. The allowance grows
+        # with each attempt that runs no steps.
         trusted = min(max(with_threads, self.attempts, 1), FREE_SLOTS_MAX)
         return trusted if with_threads else -trusted
 

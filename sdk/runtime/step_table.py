@@ -1,4 +1,4 @@
-"""The steps of one attempt: new ones, running ones, and those whose result is on its way."""
+"""Tracks the steps of one attempt, from being called until their results are recorded."""
 
 from collections.abc import Iterable
 from itertools import islice
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 class Step(Protocol):
     """One call of a step, whose result is recorded.
 
-    ``start`` leads to a call of ``Invocation.end_step`` or ``fail_step``. ``place``: the line of
-    the handler that called it. ``result``: the future that the handler waits for. If the attempt is
-    lost, the step goes on for the next one.
+    ``start`` eventually calls ``Invocation.end_step`` or ``fail_step``. ``place`` is the source
+    location of the call, and ``result`` is the future that the handler awaits. If the attempt is
+    lost, the step keeps running, and the next attempt adopts it.
     """
 
     completion: int
@@ -37,7 +37,7 @@ class Step(Protocol):
     def start(self, invocation: "Invocation") -> None: ...
 
     def keep(self) -> None:
-        """Called if the attempt ends, and it is unknown whether the result is recorded."""
+        """Called if the attempt ends before the server has acknowledged the result."""
         ...
 
     def forget(self) -> None:
@@ -59,7 +59,7 @@ class StepTable:
         self._held: dict[int, Step] = {}  # by the completion id of their announcement
         self._running: dict[int, Step] = {}
         self._unrecorded: dict[int, Step] = {}
-        self._proposed: dict[int, Notification] = {}  # results of those that aren't recorded yet
+        self._proposed: dict[int, Notification] = {}  # results that aren't recorded yet
 
     @property
     def are_running(self) -> bool:
@@ -77,7 +77,7 @@ class StepTable:
 
     @property
     def is_single(self) -> bool:
-        """True if there is no other step beside the one that runs."""
+        """True if at most one step is running, and no others are waiting to start."""
         return len(self._running) <= 1 and not self._new and not self._held
 
     @property
@@ -86,19 +86,19 @@ class StepTable:
         return self._held
 
     def add(self, step: Step) -> None:
-        """Lets a step begin when all tasks wait, unless its result is recorded by then."""
+        """Schedules a step to start once all tasks are waiting, unless it has a recorded result."""
         self._new[step.completion] = step
 
     def announce(self, name: str) -> None:
-        """Records an entry before that of a step, which begins when the server has both.
+        """Records an extra entry ahead of a step, which starts only once both are stored.
 
-        The completion id of the step belongs to this very call from then on.
+        From then on, the step's completion ID is permanently tied to this particular call.
         """
         completion = self._journal.next_completion()
         self._journal.add(commands.run(completion, f"{name} begins"))
 
     def hold(self, step: Step, invocation: "Invocation") -> None:
-        """Lets a step begin when its announcement is recorded, which came right before it."""
+        """Delays a step until its announcement, the preceding entry, has been recorded."""
         announcement = step.completion - 1
         self._held[announcement] = step
         invocation.listen(announcement, self._release)
@@ -112,9 +112,9 @@ class StepTable:
             self.add(step)
 
     def begin(self, invocation: "Invocation") -> bool:
-        """Starts new steps, in the order of the journal. Returns whether there were any.
+        """Starts new steps in journal order, and returns whether there were any.
 
-        Above a limit they wait until others have ended.
+        Steps beyond ``STEPS_AT_ONCE_MAX`` wait until others have finished.
         """
         has_begun = False
         while self._new and (free := STEPS_AT_ONCE_MAX - len(self._running)) > 0:
@@ -131,7 +131,7 @@ class StepTable:
         return has_begun
 
     def drop(self, completion: int) -> None:
-        """Cancels a step, because the handler doesn't wait for it any longer."""
+        """Cancels a step that the handler is no longer waiting for."""
         if self._journal.is_ended:
             return  # a step outlives its attempt
         self.progress.pop(completion, None)
@@ -166,7 +166,7 @@ class StepTable:
         return self._running.pop(completion, None) is not None and not self._journal.is_ended
 
     def complete(self, completion: int, notification: Notification) -> Notification:
-        """Returns the result of a command, which may be the one that this attempt has sent."""
+        """Handles a completion. For a bare acknowledgement, returns the proposed result."""
         if (step := self._unrecorded.pop(completion, None)) is not None:
             step.forget()
         elif self._new.pop(completion, None) is not None:  # this is a replay
@@ -181,7 +181,7 @@ class StepTable:
         self.streams.end()
 
     def keep_unrecorded(self) -> None:
-        """Called when the attempt ends. The next one may need results that are on their way."""
+        """Keeps unacknowledged results when the attempt ends, in case the next one needs them."""
         self.streams.end()
         while self._unrecorded:
             _, step = self._unrecorded.popitem()
@@ -192,9 +192,9 @@ class StepTable:
         self._running.clear()
 
     def check_awaited(self, last_completion: int) -> None:
-        """Checks that the last turn has begun no steps without ``await``: they would never run.
+        """Checks that the last turn called no steps without ``await``, since they would never run.
 
-        ``last_completion``: the last id that was used before this turn.
+        ``last_completion`` is the last ID that was used before this turn.
         """
         for step in (*self._new.values(), *self._held.values()):
             if step.completion > last_completion and not is_awaited(step.result):

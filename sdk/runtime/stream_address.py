@@ -1,4 +1,4 @@
-"""Context of the step that runs, for publishing."""
+"""The context that a running step needs in order to publish to streams."""
 
 from contextvars import ContextVar
 from typing import Protocol
@@ -22,18 +22,18 @@ class Writer(Protocol):
 
 
 class StepPieces:
-    """Names of the pieces that one call of a step publishes.
+    """Names the chunks that one call of a step publishes.
 
-    All tries of the call give them the same names, and no other call does. ``streams`` changes if
-    the step outlives its attempt, and the next one takes it over.
+    Every attempt of the call produces the same names, and no other call does. ``streams`` is
+    replaced if the step outlives the invocation's attempt and the next one adopts it.
     """
 
     def __init__(self, step: int, streams: AttemptStreams, payloads: Payloads) -> None:
-        """``step``: the number of the call in the journal."""
+        """``step`` is the number of the call in the journal."""
         self.streams = streams
         self.payloads = payloads
         self._step = step
-        self._tries = 0
+        self._attempts = 0
         self._used: dict[str, int] = {}
         self.writers: list[Writer] = []
 
@@ -44,14 +44,14 @@ class StepPieces:
         return self.streams.open_channel()
 
     def begin_try(self) -> None:
-        self._tries += 1
+        self._attempts += 1
         self._used.clear()
         self.writers.clear()
 
     def name(self, piece: str) -> tuple[str, int]:
-        """Returns the name of a piece among all of the invocation, and the present try."""
+        """Returns a chunk name that is unique in the invocation, and the step's attempt number."""
         self._used[piece] = count = self._used.get(piece, 0) + 1
-        return f"{piece}@{self._step}.{count}", self._tries
+        return f"{piece}@{self._step}.{count}", self._attempts
 
     async def close_writers(self) -> None:
         """Closes the writers that the step has left open, so that no message is lost."""
@@ -60,4 +60,4 @@ class StepPieces:
 
 
 step_pieces: ContextVar[StepPieces | None] = ContextVar("step_pieces", default=None)
-"""Those of the call of a step that runs."""
+"""The publishing context of the running step."""

@@ -1,8 +1,8 @@
-"""Publishes in the connection of an attempt, if its server has offered that.
+"""Publishes stream messages over the attempt's own connection, if the server supports that.
 
-There is no request and no response for each message. The server confirms publications when the
-writer asks for it. If the connection ends, writers repeat what isn't confirmed, at the next attempt
-or by HTTP. The server drops what it has stored before.
+This avoids a request and response per message: the server confirms publications only when the
+writer asks it to. If the connection ends, writers resend unconfirmed messages in the next attempt
+or over HTTP, and the server discards duplicates.
 """
 
 import asyncio
@@ -25,26 +25,26 @@ class ChannelUser(Protocol):
     """A writer, as its channel sees it."""
 
     def push(self) -> None:
-        """Sends what it has gathered."""
+        """Sends any buffered messages."""
         ...
 
     def on_stored(self, sequence: int) -> None:
-        """All publications up to a number are stored."""
+        """Called when all publications up to ``sequence`` are stored."""
         ...
 
     def on_refused(self) -> None:
-        """The server takes no more of this writer here."""
+        """Called when the server accepts nothing more from this writer on this channel."""
         ...
 
     def on_channel_end(self) -> None:
-        """The channel takes and confirms nothing more."""
+        """Called when the channel closes. No more confirmations will arrive."""
         ...
 
 
 class StreamChannel:
     """The part of an attempt's connection that belongs to its streams.
 
-    ``batcher``: that of all writers in the process, so that their messages share a write.
+    All writers in the process share ``batcher``, so that their messages can share a write.
     """
 
     def __init__(self, write: Callable[[bytes], None], batcher: Batcher) -> None:
@@ -54,7 +54,7 @@ class StreamChannel:
         self._count = 0
 
     def join(self, user: ChannelUser) -> int:
-        """Returns the number of a new writer."""
+        """Registers a writer, and returns its number."""
         self._count += 1
         self._users[self._count] = user
         return self._count
@@ -63,7 +63,7 @@ class StreamChannel:
         self._users.pop(number, None)
 
     def push(self) -> None:
-        """Sends what its writers have gathered."""
+        """Sends the buffered messages of all writers."""
         for user in self._users.values():
             user.push()
 
@@ -76,12 +76,12 @@ class StreamChannel:
         *,
         is_awaited: bool,
     ) -> None:
-        """Sends messages. ``writer``: introduces the writer, with its first ones."""
+        """Sends messages. ``writer`` introduces the writer, and is set only the first time."""
         payload = encode(Publication(number, sequence, messages, writer))
         self._write(encode_frame(PUBLICATION, payload, REQUESTED_ACK if is_awaited else 0))
 
     def on_stored(self, payload: bytes) -> None:
-        """Takes a confirmation of the server."""
+        """Handles a confirmation from the server."""
         stored = decode_stored(payload)
         user = self._users.get(stored.number)
         if user is None:
@@ -93,14 +93,14 @@ class StreamChannel:
             user.on_stored(stored.sequence)
 
     def end(self) -> None:
-        """Lets all writers repeat elsewhere what isn't confirmed."""
+        """Closes the channel, so that writers resend their unconfirmed messages another way."""
         users, self._users = self._users, {}
         for user in users.values():
             user.on_channel_end()
 
 
 class AttemptStreams:
-    """Lets the steps of an attempt publish: in its connection, or at ``address`` by HTTP."""
+    """Lets an attempt's steps publish, either over its connection or over HTTP to ``address``."""
 
     def __init__(self) -> None:
         self.address = ""
@@ -111,7 +111,7 @@ class AttemptStreams:
     def offer_channel(
         self, journal: Journal, write: Callable[[bytes], None], batcher: Batcher
     ) -> None:
-        """Lets steps publish in the connection, which has this journal."""
+        """Allows steps to publish over the connection that carries this journal."""
         self._offer, self.loop = (journal, write, batcher), asyncio.get_running_loop()
 
     def open_channel(self) -> StreamChannel | None:
@@ -123,12 +123,12 @@ class AttemptStreams:
         return self._channel
 
     def push(self) -> None:
-        """Sends what steps have published, before anything that they lead to."""
+        """Sends what steps have published, so that it arrives before their results."""
         if self._channel is not None:
             self._channel.push()
 
     def end(self) -> None:
-        """Called when the attempt ends, or gets no confirmations any longer."""
+        """Called when the attempt ends, or can no longer receive confirmations."""
         self._offer, channel, self._channel = None, self._channel, None
         if channel is not None:
             channel.end()

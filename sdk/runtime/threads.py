@@ -1,8 +1,9 @@
-"""Handlers without ``await``: each runs in a thread, as one more task of the durable loop.
+"""Runs a synchronous handler in a thread that acts as one more task on the durable loop.
 
-While the thread computes, the loop is paused, and the invocation belongs to the thread. If the
-thread waits, it hands an awaitable to its task, and sleeps until that has a result. So nothing ever
-runs beside it, and a replay is as exact as with ``async def``.
+The thread and the loop take turns. While the thread runs, the loop is paused and the thread owns
+the invocation. To wait, the thread hands an awaitable to its task and blocks until the result is
+ready. Nothing ever runs concurrently with it, so replays are as deterministic as with
+``async def``.
 """
 
 import asyncio
@@ -22,11 +23,11 @@ from perdure.sdk.runtime.invocation import Invocation, is_in_handler
 from perdure.sdk.source_location import find_user_code
 
 T = TypeVar("T")
-_LOOK_S = 1.0  # how often a waiting thread checks that the program still runs
+_POLL_S = 1.0  # how often a waiting thread checks that the program still runs
 
 
 class _Outcome(NamedTuple):
-    """The end of what one side has done for the other one."""
+    """The value or exception that the thread and the loop pass to each other."""
 
     value: Any = None
     error: BaseException | None = None
@@ -45,7 +46,7 @@ class HandlerThread:
         self._turn: asyncio.Future[Awaitable[Any] | _Outcome]
 
     async def run(self) -> Any:
-        """Runs the function, and waits for it whatever it waits for."""
+        """Runs the function in a thread, and awaits on its behalf whatever it waits for."""
         self._invocation.threads += 1
         try:
             self._pause()
@@ -100,7 +101,7 @@ class HandlerThread:
     def _take_outcome(self) -> _Outcome:
         while True:
             try:
-                return self._inbox.get(timeout=_LOOK_S)
+                return self._inbox.get(timeout=_POLL_S)
             except Empty:
                 if self.outer.is_closed() or not threading.main_thread().is_alive():
                     raise AttemptOver from None
@@ -159,7 +160,7 @@ def wait(awaitable: Awaitable[T]) -> T:
 
 
 def are_computing() -> bool:
-    """Returns whether a handler of this process computes in a thread."""
+    """Returns whether any handler's thread in this process is currently running."""
     return any(not thread.outer.is_closed() for thread in [*_computing])
 
 

@@ -1,7 +1,7 @@
 """OpenTelemetry spans of attempts and steps, if the program itself uses OpenTelemetry.
 
-An attempt has a span below the server's, each step that runs has one below that. What a replay
-repeats has none, and spans that handlers open meanwhile aren't recorded.
+Each attempt has a span under the server's span, and each step that runs has one under that.
+Replayed steps have no span, and spans that a handler opens while it is replaying aren't recorded.
 """
 
 import sys
@@ -28,7 +28,7 @@ def is_used() -> bool:
 
 
 def add_current(headers: Mapping[str, str]) -> dict[str, str]:
-    """Returns the headers of a request that belongs to the trace of its caller, if there is one."""
+    """Adds the caller's trace context, if there is one, to a request's headers."""
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
     found = dict[str, str]()
@@ -45,7 +45,7 @@ async def trace_attempt(invocation: "Invocation", name: str, run: Callable[[], A
     from opentelemetry import context, trace
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-    if not invocation.runs_steps:  # it is only tried: spans below an unsampled one are not recorded
+    if not invocation.runs_steps:  # only a check: an unsampled parent suppresses all spans
         unsampled = trace.SpanContext(1, 1, is_remote=True, trace_flags=trace.TraceFlags(0))
         context.attach(trace.set_span_in_context(trace.NonRecordingSpan(unsampled)))
         return await run()
@@ -57,7 +57,7 @@ async def trace_attempt(invocation: "Invocation", name: str, run: Callable[[], A
         return await run()
     except AttemptOver:
         raise
-    except BaseException as error:  # bulkhead: it goes on
+    except BaseException as error:  # bulkhead: it is raised again
         span.record_exception(error)
         span.set_status(trace.StatusCode.ERROR, text_of(error))
         raise
@@ -86,7 +86,7 @@ async def trace_step(name: str, run: Callable[[], Awaitable[T]]) -> T:
 
 @cache
 def _parent_class() -> Any:
-    """Returns the class of spans below which nothing is recorded while the handler replays."""
+    """Returns a span class whose children aren't recorded while the handler is replaying."""
     from opentelemetry.trace import NonRecordingSpan, SpanContext, TraceFlags
 
     class Parent(NonRecordingSpan):

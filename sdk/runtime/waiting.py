@@ -1,8 +1,8 @@
-"""The results that an invocation waits for, as a tree, when its attempt pauses.
+"""Describes what a suspending invocation is waiting for, as a tree of conditions.
 
-The server wakes the invocation once this comes true. Waking too early costs an attempt, waking too
-late would be a hang. So only a ``gather`` of durable futures counts as "all of them"; everything
-else is "any of them".
+The server resumes the invocation once the condition is true. Resuming too early only costs an
+attempt, but resuming too late would hang the invocation. Therefore only a ``gather`` of durable
+futures counts as "all of these", and everything else counts as "any of these".
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from perdure.sdk.protocol.commands import CANCEL_SIGNAL
 from perdure.sdk.runtime.loop import DurableFuture
 
 _ANY = 1  # FIRST_COMPLETED
-_ALL = 4  # ALL_SUCCEEDED_OR_FIRST_FAILED, because ``gather`` raises the first failure at once
+_ALL = 4  # ALL_SUCCEEDED_OR_FIRST_FAILED, since ``gather`` raises on the first failure
 
 _TASKS = asyncio.gather.__code__.co_filename
 
@@ -35,7 +35,7 @@ class Condition:
             self.signals.add(future.signal)
 
     def absorb(self, other: "Condition") -> None:
-        """Adds all results below another node. So this doesn't wait for longer than before."""
+        """Flattens another tree into this node. In an "any" node, that can only resume earlier."""
         self.completions |= other.completions
         self.signals |= other.signals
         for each in other.nested:
@@ -63,11 +63,13 @@ def find_condition(
     completions: Iterable[int],
     signals: Iterable[int | str],
 ) -> Condition:
-    """Returns what has to arrive before any task can go on. A cancellation always counts.
+    """Returns what must arrive before any task can continue. A cancellation is always enough.
 
-    ``wakers``: timers, and announcements of steps. Each of them is enough.
-    ``completions`` and ``signals`` are all that may still arrive. They count if a task waits for
-    something that doesn't say what it depends on, such as a lock.
+    Args:
+        wakers: The completion IDs of timers and step announcements. Any one of them is enough.
+        completions: All outstanding completion IDs. Any one is enough if a task is waiting for
+            something opaque, such as a lock.
+        signals: All awaited signals, which are used in the same way as ``completions``.
     """
     top = Condition(_ANY)
     top.completions.update(wakers)
@@ -122,7 +124,7 @@ def _outer_of(callback: Any) -> "asyncio.Future[Any] | None":
 def _add(top: Condition, future: "asyncio.Future[Any]") -> bool:
     """Adds what a future waits for. Returns False if that is unclear."""
     if future.done() or isinstance(future, asyncio.Task):
-        return True  # what a task waits for is seen there
+        return True  # the other task is examined separately
     if isinstance(future, DurableFuture):
         top.add(future)
         return True
@@ -136,7 +138,7 @@ def _add(top: Condition, future: "asyncio.Future[Any]") -> bool:
 
 
 def _all_of(gathering: Any) -> Condition | None:
-    """Returns the node for a ``gather``, or None if some of it can go on by itself."""
+    """Returns the node for a ``gather``, or None if a single result could unblock some code."""
     group = Condition(_ALL)
     for child in gathering._children:
         if child.done():

@@ -1,7 +1,7 @@
-"""The variables of a handler that a step within it uses, and the defaults of its arguments.
+"""Copies the closure variables and default arguments of a step that is defined in a handler.
 
-A replay doesn't run the step, so it gets copies of these, too. What belongs to others, such as the
-module or a decorator, remains the same.
+A replay doesn't run the step, so the step must not be able to modify the handler's variables.
+Anything that belongs to another scope, such as the module or a decorator, stays shared.
 """
 
 import sys
@@ -15,7 +15,7 @@ Copy = Callable[[Any], Any]
 
 
 class Variable(NamedTuple):
-    """A variable before a function has run, and after it."""
+    """The value of a variable before and after a function has run."""
 
     name: str
     was: Any
@@ -23,7 +23,7 @@ class Variable(NamedTuple):
 
 
 def find_scope(function: Any) -> CodeType | None:
-    """Returns the code that runs now, declares the function, and shares variables with it."""
+    """Returns the running code that defined the function and shares variables with it, if any."""
     if not getattr(function, "__closure__", None) or not is_users(function.__code__.co_filename):
         return None
     frame = sys._getframe(1).f_back
@@ -35,9 +35,9 @@ def find_scope(function: Any) -> CodeType | None:
 def copy_function(
     function: FunctionType, scope: CodeType | None, copy: Copy, known: dict[int, Any]
 ) -> FunctionType:
-    """Returns a function with copies of its defaults, and of its variables that are of ``scope``.
+    """Copies a function, along with its defaults and the variables that it captures from ``scope``.
 
-    ``known``: copies by the id of their original.
+    ``known`` maps the id of each original to its copy.
     """
     own = scope.co_cellvars if scope is not None else ()
     cells = function.__closure__ or ()

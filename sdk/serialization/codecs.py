@@ -15,7 +15,7 @@ _UNTYPED_RESULT = with_responses(reject_misread(type_codec(Any), Any, check_rena
 
 
 class Use(Enum):
-    """Where a value is stored. That decides who may have written it, and what it can be."""
+    """Where a value is stored, which determines who may have written it and in what form."""
 
     VALUE = auto()
     """A whole payload: the only argument of a handler, or a promise."""
@@ -26,7 +26,7 @@ class Use(Enum):
     HANDLER_RESULT = auto()
     """The result of a handler, which another program or older code may have written."""
     STATE = auto()
-    """State of an object. It lives for years, so fields may come and go."""
+    """The state of an object. It may live for years, so fields get added and removed."""
     STEP_RESULT = auto()
     """The result of a step. It may be an HTTP response, or have no usable annotation."""
 
@@ -35,7 +35,7 @@ def codec_for(hint: Any, use: Use = Use.VALUE) -> Codec:
     """Returns the codec for a type. A missing annotation allows any JSON value.
 
     Raises:
-        TypeError: the type is not serializable.
+        TypeError: The type is not serializable.
     """
     match use:
         case Use.VALUE:

@@ -28,7 +28,7 @@ def accept_raw_bytes(codec: Codec, hint: Any) -> Codec:
             return codec.decode(data)
         except ValueError:
             if data.startswith(b'"') and data.endswith(b'"'):
-                raise  # it may be text as well
+                raise  # it might be a JSON string rather than raw bytes
             return data
 
     return codec._replace(decode=decode)
@@ -49,19 +49,19 @@ def reject_misread(codec: Codec, hint: Any, *, check_renames: bool) -> Codec:
         if is_text and ANY_BASE64.search(data, 0, PREFIX_BYTES):
             check_bytes(data, lambda: codec.write(found))
         if check_renames and codec.write(found) != data:
-            _check_names(data, lambda: codec.encode(found))  # maybe by its aliases, as before
+            _check_names(data, lambda: codec.encode(found))  # it may have been written with aliases
         return found
 
     return codec._replace(decode=decode)
 
 
 def check_bytes(was: bytes, write: Callable[[], bytes]) -> None:
-    """Checks that stored ``bytes`` are no text now.
+    """Checks that a value that was stored as ``bytes`` isn't now being read as text.
 
-    ``write`` returns the value as its present declaration has it, which may have lost parts.
+    ``write`` serializes the value with its current type, which may have dropped some fields.
 
     Raises:
-        ValueError: it has all texts that can be base64, and declares no ``bytes``.
+        ValueError: All the base64 strings are still there, but are no longer declared as ``bytes``.
     """
     if not ANY_BASE64.search(was):
         return
@@ -71,21 +71,21 @@ def check_bytes(was: bytes, write: Callable[[], bytes]) -> None:
 
 
 def encode_names(schema: dict[str, Any] | None) -> str:
-    """Returns the names of all fields in a schema, each as a short number.
+    """Returns a short hash of each field name in a schema, concatenated.
 
-    Nothing, if there are too many for something that each attempt is sent.
+    The result is sent with every attempt, so it is empty if there are too many fields.
     """
     found = sorted({_number(name) for name in _names_in(schema)})
     return "".join(found) if len(found) <= _NAMES_MAX else ""
 
 
 def check_fields(content: bytes, schema: dict[str, Any] | None, names: str) -> None:
-    """Checks that no field of an input may have got another name.
+    """Checks that no field of an input appears to have been renamed since it was accepted.
 
-    ``names``: of all fields, from the code that has accepted it.
+    ``names`` is the result of ``encode_names`` for the code that accepted the input.
 
     Raises:
-        ValueError: one may have.
+        ValueError: A field may have been renamed.
     """
     known = {names[at : at + _DIGITS] for at in range(0, len(names), _DIGITS)}
     if schema is None or not known or not content:
@@ -106,10 +106,10 @@ def check_fields(content: bytes, schema: dict[str, Any] | None, names: str) -> N
 
 
 def check_renamed(gone: list[str], new: list[str]) -> None:
-    """Checks that names aren't both gone and new: a default would be in place of a value.
+    """Rejects a likely rename, which would silently replace a stored value with a default.
 
     Raises:
-        ValueError: they are.
+        ValueError: Some fields were removed and others were added.
     """
     if gone and new:
         raise ValueError(
@@ -119,9 +119,9 @@ def check_renamed(gone: list[str], new: list[str]) -> None:
 
 
 def _check_names(was: bytes, write: Callable[[], bytes]) -> None:
-    """Checks that no object in a result has lost some names while others are new."""
+    """Checks that no object in a result has both lost and gained fields."""
     pairs = list[tuple[Any, Any]]()
-    with suppress(TypeError, ValueError):  # no JSON, or no longer a value that can be recorded
+    with suppress(TypeError, ValueError):  # not JSON, or no longer serializable
         pairs = [(json.loads(was), json.loads(write()))]
     for before, after in pairs:
         if isinstance(before, list) and isinstance(after, list):
@@ -157,7 +157,7 @@ def _names_in(schema: Any) -> Iterator[str]:
 
 
 def _resolve(schema: Any, definitions: dict[str, Any]) -> dict[str, Any]:
-    """Returns the schema behind a reference, or the only one that isn't null."""
+    """Follows references, and unwraps optional types."""
     for _ in range(len(definitions) + 2):
         if not isinstance(schema, dict):
             return {}

@@ -1,7 +1,7 @@
-"""Copies the arguments of steps, so that a step and its handler share nothing that can change.
+"""Copies a step's arguments, so that the step shares no mutable values with its handler.
 
-A replay doesn't run a step again. So what the step changes in an object of its handler would be
-there before a pause, and not after it.
+A replay doesn't run the step again. If the step could modify one of the handler's objects, the
+handler would see the change in the first attempt, but not in a replay.
 """
 
 from collections import ChainMap, UserDict, UserList, deque
@@ -31,9 +31,9 @@ from perdure.sdk.serialization.types import type_codec
 
 Call = partial[Any]
 Known = dict[int, Any]
-"""Copies by the id of their original, for values that occur twice."""
+"""Maps the id of each original to its copy, which preserves shared references and cycles."""
 ATOMS = frozenset((str, int, float, bool, bytes, type(None)))
-"""Types whose values can't change."""
+"""Immutable types, which never need copying."""
 _HOLDERS = (SimpleNamespace, ChainMap, UserDict, UserList)
 _EMPTY: tuple[Any, ...] = ([], (), {}, {}.values(), {}.items(), set(), "")
 _ONCE: frozenset[Any] = frozenset(
@@ -43,7 +43,7 @@ _ONCE: frozenset[Any] = frozenset(
     ]
 )
 _are_atoms = ATOMS.issuperset
-_new, _set = object.__new__, object.__setattr__  # also of frozen objects
+_new, _set = object.__new__, object.__setattr__  # these work on frozen objects too
 
 
 class Items:
@@ -71,7 +71,7 @@ class Items:
 
 
 def read_iterators(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
-    """Returns the positional arguments with what is in their iterators, and changes the others."""
+    """Replaces iterators with ``Items``. Returns new ``args``, and updates ``kwargs`` in location."""
     for name, each in kwargs.items():
         if type(each) in _ONCE:
             kwargs[name] = Items(each)
@@ -81,23 +81,24 @@ def read_iterators(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, 
 
 
 def copy_call(call: Call, *, has_values: bool = True, scope: CodeType | None = None) -> Call:
-    """Returns a call with copies of all values in its arguments: lists, dataclasses, models.
+    """Returns a call with deep copies of the data in its arguments, such as lists and dataclasses.
 
-    Connections, clients and the like remain the same objects. So do those with fields that can't be
-    recorded. ``has_values``: the function brings values, too, such as variables of ``scope``.
+    Other objects, such as connections and clients, are shared, as is anything with a field that
+    isn't serializable. If ``has_values`` is set, the function's own data is copied too, including
+    the variables that it captures from ``scope``.
     """
     known: Known = {}
     function = _copy_callee(call.func, scope, known) if has_values else call.func
     if call.keywords:
         keywords = {name: _copy(each, known) for name, each in call.keywords.items()}
         return partial(function, *(_copy(each, known) for each in call.args), **keywords)
-    if len(call.args) == 1:  # mostly, so without a loop
+    if len(call.args) == 1:  # fast path for the most common case
         return partial(function, _copy(call.args[0], known))
     return partial(function, *[_copy(each, known) for each in call.args])
 
 
 def has_values(function: Any) -> bool:
-    """Returns whether a function has an object, arguments of its own, or defaults that change."""
+    """Returns whether a function carries data: a bound object or arguments, or mutable defaults."""
     if isinstance(function, FunctionType):
         defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
         return any(copy_value(each) is not each for each in defaults)
@@ -105,12 +106,12 @@ def has_values(function: Any) -> bool:
 
 
 def copy_value(value: Any) -> Any:
-    """Returns a copy of a value with all its parts. What is no value remains the same object."""
+    """Returns a deep copy of plain data. Other objects, such as connections, are shared."""
     return _copy(value, {})
 
 
 def find_change(before: Call, after: Call, result: Any) -> str | None:
-    """Returns what a call has changed in its arguments, unless that is in its result."""
+    """Describes an argument that a call modified without also returning it, if there is one."""
     for name, was, now in find_variables(before.func, after.func):
         change = _compare(was, now)
         if change is not None and not _contains(result, now):
@@ -129,8 +130,8 @@ def _compare(was: Any, now: Any) -> Difference | None:
 
 
 def _join(name: str, change: Difference) -> str:
-    dot = "." if change.place and not change.place.startswith("[") else ""
-    return f"{name}{dot}{change.place}"
+    dot = "." if change.location and not change.location.startswith("[") else ""
+    return f"{name}{dot}{change.location}"
 
 
 def _values(call: Call) -> list[Any]:
@@ -142,7 +143,7 @@ def _values(call: Call) -> list[Any]:
 
 
 def _contains(result: Any, value: Any) -> bool:
-    """Returns whether a result is this very object, or has it as a part."""
+    """Returns whether a result is, or contains, this very object."""
     if result is value:
         return True
     if isinstance(result, dict):
@@ -156,7 +157,7 @@ def _contains(result: Any, value: Any) -> bool:
 
 @lru_cache(maxsize=4096)
 def _copier(kind: Any) -> Callable[[Any, Known], Any] | None:
-    """Returns the function that copies a value with its parts. None: the type has no values."""
+    """Returns the function that copies values of a type, or None if they are shared instead."""
     if hasattr(kind, "_copy_for_step"):
         return _copy_whole
     if find_custom_type(kind) is not None:
@@ -175,7 +176,7 @@ def _copier(kind: Any) -> Callable[[Any, Known], Any] | None:
         return None
     try:
         type_codec(kind)
-    except (NameError, LostField):  # a class within a function, which is no field of a client
+    except (NameError, LostField):  # for example a locally defined class, which is still data
         pass
     except TypeError:
         return None
@@ -213,7 +214,7 @@ def _copy(value: Any, known: Known) -> Any:
 
 
 def _copy_attributes(value: Any, known: Known) -> Any:
-    """Copies an object all of which is in its ``__dict__``. This is faster than ``copy``."""
+    """Copies an object whose state is all in its ``__dict__``. This is faster than ``copy``."""
     made = known[id(value)] = _new(type(value))
     fields = value.__dict__.copy()
     _set(made, "__dict__", fields)
@@ -224,7 +225,7 @@ def _copy_attributes(value: Any, known: Known) -> Any:
 
 
 def _copy_model(value: Any, known: Known) -> Any:
-    """Copies a model of pydantic, whose own ``copy`` takes three times as long."""
+    """Copies a pydantic model. The model's own ``copy`` takes three times as long."""
     if value.__pydantic_private__ is not None:
         return _copy_fields(value, known)
     made = known[id(value)] = _new(type(value))
@@ -244,7 +245,7 @@ def _copy_dict(value: Any, known: Known) -> Any:
 
 
 def _copy_parts(parts: dict[Any, Any], known: Known) -> None:
-    """Replaces the values of a mapping by copies."""
+    """Replaces the values of a mapping with copies."""
     for key, each in parts.items():
         if type(each) not in ATOMS:
             parts[key] = _copy(each, known)
@@ -259,7 +260,7 @@ def _copy_sequence(value: Any, known: Known) -> Any:
 
 
 def _copy_tuple(value: Any, known: Known) -> Any:
-    """Returns the same tuple if no part of it has a copy."""
+    """Copies a tuple, or returns the same one if none of its items needs copying."""
     parts = [_copy(each, known) for each in value]
     is_same = all(map(is_, parts, value))
     made = value if is_same else tuple(parts) if type(value) is tuple else type(value)(*parts)
@@ -307,4 +308,4 @@ def _set_field(value: Any, name: str, content: Any) -> None:
     if isinstance(value, msgspec.Struct):
         msgspec.structs.force_setattr(value, name, content)
     else:
-        _set(value, name, content)  # also if it is frozen
+        _set(value, name, content)  # even if it is frozen

@@ -78,7 +78,7 @@ def _encode(value: Any, hint: Any) -> bytes:
     """Returns a value as JSON."""
     try:
         return codec_for(hint, Use.FIELD).encode(value)
-    except (TypeError, ValueError):  # the attribute isn't the argument of this name
+    except (TypeError, ValueError):  # the attribute doesn't have the annotated type
         return encode_untyped([value])[1:-1]
 
 
@@ -87,33 +87,33 @@ def _decode(content: bytes, hint: Any) -> Any:
 
 
 def _to_text(found: dict[str, bytes]) -> str:
-    """Returns a JSON object of values that are JSON, and keep the marks of their form."""
+    """Joins serialized values into a JSON object, preserving their markers."""
     return msgspec.json.encode({name: msgspec.Raw(each) for name, each in found.items()}).decode()
 
 
 def _encode_attributes(state: dict[str, Any], kind: type[TerminalError]) -> dict[str, bytes]:
-    """Returns the attributes that JSON can carry. Others stay behind."""
+    """Serializes the attributes, dropping any that aren't JSON-serializable."""
     found, hints = dict[str, bytes](), _hints_of(kind)
     for name, value in state.items():
         if name not in COMMON_ATTRIBUTES or (name == "code" and not isinstance(value, int)):
-            with suppress(Exception):  # bulkhead: codecs and libraries have many ways to refuse
+            with suppress(Exception):  # bulkhead: codecs and libraries may raise anything
                 found[name] = _encode(value, hints.get(name, type(value)))
     return found
 
 
 def _decode_attributes(found: dict[str, bytes], kind: type[TerminalError]) -> dict[str, Any]:
-    """Returns attributes with their types."""
+    """Deserializes the attributes as their annotated types."""
     values, hints = dict[str, Any](), _hints_of(kind)
     for name, content in found.items():
         try:
             values[name] = _decode(content, hints.get(name, Any))
-        except (TypeError, ValueError):  # the attribute isn't the argument of this name
+        except (TypeError, ValueError):  # the attribute doesn't have the annotated type
             values[name] = json.loads(content)
     return values
 
 
 def _hints_of(kind: type[TerminalError]) -> dict[str, Any]:
-    """Returns the types that a class or its ``__init__`` has for the names of attributes."""
+    """Returns the type of each attribute, from annotations on the class and its ``__init__``."""
     hints = dict[str, Any]()
     for base in reversed(kind.__mro__):
         with suppress(NameError):  # types that are only imported for type checkers

@@ -1,4 +1,4 @@
-"""Questions about a declared type: what it has as a part, and what JSON or msgspec lacks of it."""
+"""Inspects type annotations: what they contain, and whether JSON and msgspec support them."""
 
 import inspect
 import sys
@@ -16,15 +16,14 @@ if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
 
 UNKNOWN = (TypeError, NotImplementedError, RecursionError)
-"""What msgspec raises for a type: one it lacks, an enum of large numbers, and an alias that has
-itself as a part."""
+"""What msgspec raises for an unsupported type, an enum of huge numbers, and a recursive alias."""
 _COMPOSED = (list, dict, set, frozenset)
-_TUPLE: Any = tuple  # of any type
-_DEPTH_MAX = 8  # of parts that are looked for, as models of libraries can have thousands
+_TUPLE: Any = tuple  # subscripted at runtime with arbitrary types
+_DEPTH_MAX = 8  # limits the search, because a library's models can nest thousands of types
 
 
 class LostField(TypeError):
-    """Values of a type would lose a field, or what type it has."""
+    """Serializing this type would lose a field, or the type of a field."""
 
 
 def annotations_of(owner: Any) -> dict[str, Any]:
@@ -58,7 +57,7 @@ def has_forward_reference(hint: Any) -> bool:
 
 
 def members_of(hint: Any) -> list[Any]:
-    """Returns the members of a union, or the type itself, without names and notes."""
+    """Returns the members of a union, or the type itself, without aliases and ``Annotated``."""
     origin = get_origin(hint)
     if origin in (Union, UnionType):
         return [member for part in get_args(hint) for member in members_of(part)]
@@ -69,9 +68,10 @@ def members_of(hint: Any) -> list[Any]:
 
 
 def allowing_any(hint: Any) -> Any:
-    """Returns a type with ``Any`` in place of ``object``, also in lists, dicts and unions.
+    """Replaces ``object`` with ``Any`` in a type, including inside lists, dicts and unions.
 
-    An ``Iterable`` is a list. For pydantic it would be an iterator, which is empty the second time.
+    ``Iterable`` becomes ``list``, because pydantic would produce an iterator that can be read only
+    once.
     """
     if hint is object:
         return Any
@@ -91,7 +91,7 @@ def has_part(
     is_sought: Callable[[Any], bool],
     fields_of: Callable[[type[Any]], Mapping[str, Any]] = annotations_of,
 ) -> bool:
-    """Returns whether a type is a sought one, or has one in its arguments or fields."""
+    """Returns whether ``is_sought`` is true for a type, or for any of its arguments or fields."""
     parts, known = [hint], set[type[Any]]()
     for _ in range(_DEPTH_MAX):
         if any(map(is_sought, parts)):
@@ -107,12 +107,12 @@ def has_part(
 
 
 def has_bytes(hint: Any) -> bool:
-    """Returns whether a type has ``bytes``."""
+    """Returns whether ``bytes`` occurs anywhere in a type."""
     return has_part(hint, lambda part: bytes in members_of(part), types_of_fields)
 
 
 def types_of_fields(hint: Any) -> dict[str, Any]:
-    """Returns the types of a class's fields. Those of a base ``Page[date]`` have its ``date``."""
+    """Returns the types of a class's fields, with the type variables of generic bases filled in."""
     kind = get_origin(hint) or hint
     found = {**_named_types(kind)}
     for base in reversed(_bases_of(kind)):
@@ -129,7 +129,7 @@ def types_of_fields(hint: Any) -> dict[str, Any]:
 
 
 def inherited_types(kind: type[Any]) -> dict[str, Any]:
-    """Returns the types of those fields for which a class gives a base its arguments."""
+    """Returns the types of the fields that a class inherits from a parameterized generic base."""
     named = {name: each for name, each in _named_types(kind).items() if variables_of(each)}
     found = types_of_fields(kind) if named else {}
     return {name: found[name] for name, each in named.items() if found[name] != each}
@@ -146,7 +146,7 @@ def _bases_of(kind: type[Any]) -> list[Any]:
     if bases is None:
         return [*getattr(kind, "__bases__", ())]
     holder = SimpleNamespace(__annotations__=dict(enumerate(bases)))
-    with suppress(NameError):  # an argument may be text, such as the class's own name
+    with suppress(NameError):  # an argument may be a string, such as the class's own name
         return [*get_type_hints(holder, vars(sys.modules[kind.__module__])).values()]
     return [*bases]
 
@@ -163,7 +163,7 @@ def _find_types(kind: Any) -> dict[str, Any]:
     return get_type_hints(kind, include_extras=True)
 
 
-def is_of_pydantic(hint: Any) -> bool:
+def is_pydantic_type(hint: Any) -> bool:
     pydantic = sys.modules.get("pydantic")
     if pydantic is None:
         return False
@@ -173,12 +173,13 @@ def is_of_pydantic(hint: Any) -> bool:
 
 
 def check_fields(kind: Any) -> bool:
-    """Checks that no class of attrs needs a private argument, which msgspec leaves out.
+    """Checks that an attrs class has no required private fields, which msgspec would omit.
 
-    One with a default may have that in all values. Others are refused when they are recorded.
+    A private field with a default is allowed. If a value doesn't use that default, the round-trip
+    check rejects it.
 
     Raises:
-        LostField: it does.
+        LostField: The class has a required private field.
     """
     for each in getattr(kind, "__attrs_attrs__", ()):
         is_needed = each.init and each.default is sys.modules["attr"].NOTHING
@@ -191,12 +192,12 @@ def check_fields(kind: Any) -> bool:
 
 
 def has_composed_keys(hint: Any) -> bool:
-    """Returns whether a type is that of a ``dict`` whose keys have parts, unlike those of JSON."""
+    """Returns whether a type is a ``dict`` with compound keys, such as tuples."""
     return all(map(_is_composed, members_of(_key_of(hint))))
 
 
-def has_keys_of_pydantic(hint: Any) -> bool:
-    """Returns whether a type is that of a ``dict`` whose keys msgspec can't write or read."""
+def has_pydantic_keys(hint: Any) -> bool:
+    """Returns whether a type is a ``dict`` with keys that msgspec doesn't support."""
     key = _key_of(hint)
     if key is str:
         return False
@@ -207,7 +208,7 @@ def has_keys_of_pydantic(hint: Any) -> bool:
     return key is bool
 
 
-def has_keys_of_union(hint: Any) -> bool:
+def has_union_keys(hint: Any) -> bool:
     return get_origin(_key_of(hint)) in (Union, UnionType)
 
 
@@ -219,7 +220,7 @@ def _is_composed(key: Any) -> bool:
 
 
 def _key_of(hint: Any) -> Any:
-    """Returns the type of the keys, if a type is that of a ``dict``; ``str`` for others."""
+    """Returns the key type of a mapping, or ``str`` for any other type."""
     origin, parts = get_origin(hint), get_args(hint)
     is_mapping = isinstance(origin, type) and issubclass(origin, Mapping)
     return parts[0] if is_mapping and parts else str

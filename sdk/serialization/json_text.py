@@ -66,15 +66,16 @@ def to_builtin(value: Any) -> Any:
 
 
 def with_all_numbers(value: Any, content: bytes) -> bytes:
-    """Returns a value as JSON in which NaN and infinity aren't ``null``.
+    """Serializes a value with NaN and infinity preserved, where msgspec would write ``null``.
 
-    ``content``: as msgspec writes it, which is kept if there are none.
+    ``content`` is msgspec's output, which is returned if the value contains neither.
     """
     try:
+        # MessagePack preserves these numbers, so searching its output is a fast way to find them.
         if not _NOT_FINITE.search(msgspec.msgpack.encode(value, enc_hook=to_builtin)):
             return content
     except OverflowError:
-        pass  # a number that MessagePack doesn't have
+        pass  # an integer that is too large for MessagePack
     check_names(content)
     return dump_json(msgspec.to_builtins(value, str_keys=True, enc_hook=to_builtin))
 
@@ -97,7 +98,7 @@ def split_object(data: bytes) -> dict[str, bytes]:
     """Returns the fields of a JSON object, each as JSON.
 
     Raises:
-        ValueError: it is something else.
+        ValueError: The data isn't a JSON object.
     """
     try:
         found = msgspec.json.decode(data, type=dict[str, msgspec.Raw])
@@ -109,13 +110,13 @@ def split_object(data: bytes) -> dict[str, bytes]:
 
 
 def split_parts(content: bytes) -> list[bytes]:
-    """Returns the items of a valid array, or the names and values of an object, as they are.
+    """Splits a valid JSON array into its items, or an object into its names and values.
 
-    Unlike msgspec, this takes JSON in which NaN and infinity occur.
+    Unlike msgspec, this accepts NaN and infinity.
     """
     text, found, at = content.decode().strip(), list[bytes](), 1
     while True:
-        at = _BETWEEN.match(text, at).end()  # type: ignore[union-attr]  # also of nothing
+        at = _BETWEEN.match(text, at).end()  # type: ignore[union-attr]  # always matches
         if text[at] in "]}":
             return found
         _, end = _DECODER.raw_decode(text, at)
@@ -129,7 +130,7 @@ def join_items(items: list[bytes]) -> bytes:
 
 
 def split_items(content: bytes) -> list[bytes] | None:
-    """Returns the items of a JSON array, which keep its mark. None: it is something else."""
+    """Splits a JSON array into items that keep its marker. Returns None if it isn't an array."""
     marker = marker_of(content)
     try:
         items = list(map(bytes, msgspec.json.decode(content, type=list[msgspec.Raw])))

@@ -33,7 +33,7 @@ PREFIX_BYTES = 16
 """If any part of a value has a marker for ``bytes``, there is one within this prefix."""
 
 _BRACKETS = (b"{", b"[")
-_PARTS_MAX = 100  # of a value that are searched for bytes
+_PARTS_MAX = 100  # how much of a value is searched for bytes
 
 
 def add_marker(content: bytes, marker: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""The codec of types that pydantic knows: its models, and what msgspec doesn't have."""
+"""The codec for pydantic models, and for other types that pydantic supports but msgspec doesn't."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -33,10 +33,10 @@ _FORMS: tuple[dict[str, bool], ...] = (
     {"by_alias": True},  # for names that are aliases of other fields
     {"by_alias": True, "round_trip": True},
 )
-"""Ways to write a model, the usual one first."""
+"""The options with which to try serializing a model, most common first."""
 
 _BY_NAME = {"by_alias": True, "by_name": True} if RELEASE >= (2, 11) else {}
-_SECRET = "_serialize_secret"  # begins the names of pydantic's functions that write stars
+_SECRET = "_serialize_secret"  # the name prefix of pydantic's functions that mask secrets
 _IN_BASE64 = (
     'Give the model `model_config = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")`'
 )
@@ -68,7 +68,7 @@ def _codec_of(adapter: Any) -> Codec:
         try:
             return adapter.validate_json(data or b"null", **_BY_NAME)
         except pydantic.ValidationError as failure:
-            raise ValueError("; ".join(_find_places(failure))) from failure
+            raise ValueError("; ".join(_describe_errors(failure))) from failure
 
     def contents(value: Any) -> Iterator[bytes]:
         if has_secret:
@@ -78,8 +78,8 @@ def _codec_of(adapter: Any) -> Codec:
         for form in _FORMS:
             content = adapter.dump_json(value, warnings=False, **form)
             yield content
-            if b"null" in content:  # maybe for NaN or infinity
-                check_names(content)  # of which ``dump_python`` keeps one
+            if b"null" in content:  # possibly in place of NaN or infinity
+                check_names(content)  # ``dump_python`` would hide duplicate keys
                 yield dump_json(adapter.dump_python(value, mode="json", warnings=False, **form))
 
     def write(value: Any) -> bytes:
@@ -107,7 +107,7 @@ def _codec_of(adapter: Any) -> Codec:
 
 
 def _with_bytes(hint: Any, codec: Codec) -> Codec:
-    """Returns a codec that writes ``bytes`` as text, and in base64 if they are none."""
+    """Returns a codec that writes ``bytes`` as text, or as base64 if they aren't valid UTF-8."""
     config = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
     binary = _codec_of(read_all(new_adapter(tuple[hint], config), config))
     settings = getattr(hint, "model_config", config)  # a model keeps its own
@@ -141,7 +141,7 @@ def _with_bytes(hint: Any, codec: Codec) -> Codec:
 
 
 def _list_codec(codec: Codec, item: Codec) -> Codec:
-    """Returns a codec whose items have marks of their own, as the server joins lists of calls."""
+    """Returns a codec that marks each item, because the server joins batched calls into a list."""
 
     def record(value: Any) -> tuple[bytes, Any]:
         if type(value) is not list:
@@ -178,21 +178,21 @@ def _make_adapter(hint: Any) -> Any:
 
 @cache
 def _schema_generator() -> Any:
-    """Returns a class that leaves out defaults that JSON lacks, without a warning."""
+    """Returns a schema generator that silently omits defaults that aren't JSON-serializable."""
     from pydantic.json_schema import GenerateJsonSchema  # only programs with handlers need it
 
     ignored = {"skipped-choice", "non-serializable-default"}
     return type("_SchemaGenerator", (GenerateJsonSchema,), {"ignored_warning_kinds": ignored})
 
 
-def _find_places(failure: pydantic.ValidationError) -> Iterator[str]:
-    """Yields the parts of a value that don't fit, with the reason."""
+def _describe_errors(failure: pydantic.ValidationError) -> Iterator[str]:
+    """Yields the location and reason of each validation error."""
     for error in failure.errors():
         yield f"{'.'.join(map(str, error['loc'])) or 'value'}: {error['msg']}"
 
 
 def _find_schema(adapter: Any) -> dict[str, Any] | None:
-    """Returns the JSON schema of a type. None: a function of the user reads it, so it has none."""
+    """Returns a type's JSON schema, or None if it has none because of a custom validator."""
     try:
         found: dict[str, Any] = adapter.json_schema(schema_generator=_schema_generator())
     except pydantic.errors.PydanticInvalidForJsonSchema:
@@ -201,7 +201,7 @@ def _find_schema(adapter: Any) -> dict[str, Any] | None:
 
 
 def _explained(contents: Iterator[bytes]) -> Iterator[bytes]:
-    """Yields the same, and says what to do about bytes that aren't text."""
+    """Passes ``contents`` through, adding advice to the error about bytes that aren't UTF-8."""
     try:
         yield from contents
     except pydantic_core.PydanticSerializationError as failure:
@@ -213,7 +213,7 @@ def _explained(contents: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _is_object(schema: dict[str, Any]) -> bool:
-    """Returns whether all values of a type are, or have, what pydantic never reads from JSON."""
+    """Returns whether every value of a type contains something that can't be read from JSON."""
     kind = schema["type"]
     if kind == "enum":
         return not json_forms(schema)
@@ -232,7 +232,7 @@ def _has_default(schema: dict[str, Any]) -> bool:
 
 
 def _reveal(value: Any) -> Any:
-    """Returns a value with the contents of its secrets."""
+    """Returns a value with its secrets unwrapped."""
     if isinstance(value, dict):
         return {_reveal(key): _reveal(each) for key, each in value.items()}
     if isinstance(value, list | tuple | set | frozenset):
@@ -242,9 +242,9 @@ def _reveal(value: Any) -> Any:
 
 
 def _has_secret(schema: Any) -> bool:
-    """Returns whether a type has a field that pydantic writes as stars.
+    """Returns whether a type has a field that pydantic masks with asterisks.
 
-    A serializer of the user, which stands further out, may write it otherwise.
+    The search stops at a custom serializer, which may well write the secret unmasked.
     """
     if isinstance(schema, dict):
         written = schema.get("serialization")

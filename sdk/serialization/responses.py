@@ -1,7 +1,8 @@
-"""Responses of requests and httpx as results of steps, as in ``await step(httpx.get)(url)``.
+"""Serializes requests and httpx responses as step results, as in ``await step(httpx.get)(url)``.
 
-A record is ``HTTP``, a line of JSON, and the body. No JSON begins like that, so a step needs no
-annotation. Of the request only method and URL are kept, because its headers have credentials.
+The payload consists of ``HTTP``, a line of JSON, and the body. No JSON value starts like that, so
+the step needs no annotation. Only the method and URL of the request are stored, because its headers
+may contain credentials.
 """
 
 import sys
@@ -22,10 +23,10 @@ _RECORDED = "_is_recorded_by_perdure"
 
 
 class _Head(msgspec.Struct, omit_defaults=True):
-    """All but the body. A response that a test has made up lacks most of it.
+    """Everything in a response except its body. Responses built by tests lack most of these fields.
 
-    ``headers`` have a character for each byte. ``cookies``: name, value, domain and path.
-    ``history``: the records of redirects.
+    ``headers`` are decoded as Latin-1. Each cookie is a name, value, domain and path. ``history``
+    holds the serialized redirects.
     """
 
     library: _Library
@@ -47,13 +48,13 @@ def is_response(kind: Any) -> bool:
 
 
 def is_about_recorded(error: BaseException) -> bool:
-    """Returns whether a library has raised this for the status of a recorded response."""
+    """Returns whether an error comes from ``raise_for_status`` on a recorded response."""
     response = vars(error).get("response")
     return is_response(type(response)) and hasattr(response, _RECORDED)
 
 
 def with_responses(codec: Codec, declared: type[Any] | None = None) -> Codec:
-    """Returns a codec that also has responses. With a ``declared`` type, it only has these."""
+    """Extends a codec to HTTP responses. If a type is ``declared``, it accepts nothing else."""
 
     def record(value: Any) -> tuple[bytes, Any]:
         kind = type(value)
@@ -139,7 +140,7 @@ def _head_of_httpx(response: Any, library: _Library) -> _Head:
         response.encoding,
         response.http_version,
     )
-    with suppress(RuntimeError):  # it is made up
+    with suppress(RuntimeError):  # a response built by hand has no request
         head.method, head.url = response.request.method, str(response.url)
         head.elapsed = response.elapsed
     return head
@@ -153,7 +154,7 @@ def _make_for_httpx(httpx: Any, head: _Head, body: bytes) -> Any:
         request=httpx.Request(head.method or "GET", head.url or ""),
         extensions={name: text.encode() for name, text in texts.items()},
     )
-    # Only now, because they may name a compression that the body no longer has.
+    # Set the headers last: they may specify a compression, but the body is already decompressed.
     response.headers = httpx.Headers(
         [(name.encode("latin-1"), text.encode("latin-1")) for name, text in head.headers]
     )

@@ -25,9 +25,9 @@ _DECODE = msgspec.json.Decoder().decode
 
 
 class Difference(NamedTuple):
-    """A place at which two values differ.
+    """A location at which two values differ.
 
-    ``path``: the steps to it, such as ``.items`` and ``[0]``.
+    ``path`` leads to it through segments such as ``.items`` and ``[0]``.
     """
 
     path: tuple[str, ...]
@@ -35,24 +35,24 @@ class Difference(NamedTuple):
     now: Any
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         return "".join(self.path).removeprefix(".")
 
     @property
     def is_sequence(self) -> bool:
-        """True if a tuple has become a list or the like, whose items are compared, too."""
+        """True if both values are sequences, for example a tuple that has become a list."""
         return isinstance(self.was, _SEQUENCES) and isinstance(self.now, _SEQUENCES)
 
     @property
     def is_declared(self) -> bool:
-        """True if the value has become what its declaration says, such as text a date."""
+        """True if the value was converted to its declared type, for example a string to a date."""
         return type(self.was) in _JSON and type(self.now) not in _JSON
 
     @property
     def is_json_form(self) -> bool:
-        """True if JSON lacks the type of the value, and the declaration names none.
+        """True if the value was reduced to plain JSON, because no type is declared for it.
 
-        A date becomes text, and the keys of a ``dict``, too.
+        For example, a date becomes a string, and so do the keys of a ``dict``.
         """
         if isinstance(self.was, dict) and type(self.now) is dict:
             is_text = all(type(key) is str for key in self.now)  # otherwise a type is declared
@@ -61,8 +61,8 @@ class Difference(NamedTuple):
 
     def __str__(self) -> str:
         was, now = type(self.was).__name__, type(self.now).__name__
-        place = self.place or "the value"
-        return f"{place} is of type {was}, but would be deserialized {_describe(was, now)}"
+        location = self.location or "the value"
+        return f"{location} is of type {was}, but would be deserialized {_describe(was, now)}"
 
 
 def make_record(
@@ -72,10 +72,11 @@ def make_record(
     decode: Callable[[bytes], Any],
     has_both: Callable[[Difference], bool],
 ) -> Callable[[Any], tuple[bytes, Any]]:
-    """Returns the ``record`` of a codec.
+    """Builds a codec's ``record`` function.
 
-    ``write`` and ``read`` are enough for nearly all values. For others, it takes the first of their
-    ``contents`` that comes back, as ``check_same`` finds with the other functions.
+    The fast path, ``write`` followed by ``read``, is enough for almost all values. Otherwise
+    ``record`` tries each serialization that ``contents`` yields, and uses the first that passes
+    ``check_same``.
     """
 
     def record(value: Any) -> tuple[bytes, Any]:
@@ -84,7 +85,7 @@ def make_record(
             found = read(content)
             if found == value:
                 return content, found
-        except Exception:  # bulkhead: the slow check says why
+        except Exception:  # bulkhead: the slow path below reports the reason
             pass
         first: ValueError | None = None
         for content in contents(value):
@@ -104,14 +105,15 @@ def check_same(
     decode: Callable[[bytes], Any],
     has_both: Callable[[Difference], bool],
 ) -> Any:
-    """Returns a value as it comes back, which has to be as it is.
+    """Decodes ``content``, checks that it is equivalent to ``value``, and returns it.
 
-    Where no type is declared, it comes back as JSON has it: a date as text. During development and
-    in tests, that is refused, too. A value of another type than the declared one becomes what is
-    declared: text a date. ``has_both``: whether both are declared, as with ``date | str``.
+    Two conversions are allowed. A value without a declared type is reduced to plain JSON, so a date
+    becomes a string, although development and tests reject this. A value of the wrong type is
+    converted to the declared one, so a string becomes a date. That is an error if ``has_both``
+    reports that both types are declared, as in ``date | str``.
 
     Raises:
-        ValueError: it doesn't, with what is lost.
+        ValueError: The value doesn't round-trip. The message explains what would be lost.
     """
     try:
         found = decode(content)
@@ -135,11 +137,11 @@ def find_differences(was: Any, now: Any, path: tuple[str, ...] = ()) -> Iterator
     try:
         if was == now:
             return
-    except Exception:  # bulkhead: classes of users may compare only with their own kind
+    except Exception:  # bulkhead: a user's __eq__ may reject other types
         pass
     if isinstance(was, float | Decimal) and type(was) is type(now) and was != was and now != now:
         return
-    if isinstance(now, Iterator):  # pydantic reads an ``Iterable`` as the user goes through it
+    if isinstance(now, Iterator):  # pydantic validates an ``Iterable`` lazily
         return
     if isinstance(was, datetime) and isinstance(now, datetime) and _is_same_moment(was, now):
         return
@@ -151,10 +153,10 @@ def find_differences(was: Any, now: Any, path: tuple[str, ...] = ()) -> Iterator
 
 
 def check_names(content: bytes) -> bytes:
-    """Returns a JSON value, in which no object may have a name twice.
+    """Checks that no JSON object has duplicate keys, and returns ``content``.
 
     Raises:
-        ValueError: it has, as keys such as 1 and "1" become the same text. Readers get one of them.
+        ValueError: Keys such as 1 and "1" became the same string, so readers would lose one.
     """
     try:
         if _ENCODE(_DECODE(content)) == content:
@@ -174,15 +176,15 @@ def _check_pairs(pairs: list[tuple[str, Any]]) -> None:
 
 
 def _is_same_moment(was: datetime, now: datetime) -> bool:
-    """Compares two times, also in the hour that a clock repeats. There Python finds none equal."""
+    """Compares datetimes, even in the hour repeated at the end of DST, where ``==`` is False."""
     is_same_clock = was.replace(tzinfo=None) == now.replace(tzinfo=None)
     return is_same_clock and was.utcoffset() == now.utcoffset()
 
 
 def _parts(was: Any, now: Any) -> Iterable[tuple[Any, Any, str]] | None:
-    """Returns the pairs of what two values consist of, and the steps to them.
+    """Pairs up the components of two values, each with its path segment.
 
-    None: they can't be compared so.
+    Returns None if the values can't be compared component by component.
     """
     if isinstance(was, _SEQUENCES) and isinstance(now, _SEQUENCES) and len(was) == len(now):
         return [(a, b, f"[{at}]") for at, (a, b) in enumerate(zip(was, now, strict=True))]
@@ -200,7 +202,7 @@ def _parts(was: Any, now: Any) -> Iterable[tuple[Any, Any, str]] | None:
 
 @lru_cache(maxsize=4096)
 def field_names(kind: Any) -> tuple[str, ...] | None:
-    """Returns the fields of a dataclass, struct, model or class of attrs; None for other types."""
+    """Returns the field names of a dataclass, struct, model or attrs class, and otherwise None."""
     if hasattr(kind, "__pydantic_extra__"):  # a model, which may have fields that aren't declared
         return (*kind.model_fields, "__pydantic_extra__")
     if hasattr(kind, "__attrs_attrs__"):

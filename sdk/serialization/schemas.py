@@ -1,8 +1,8 @@
-"""Corrects what pydantic makes of types, so that it reads all that it writes.
+"""Patches pydantic's core schemas, so that it can read back everything that it writes.
 
-It writes the values of an enum as usual, and finds no member for what it has written. An
-``Iterable`` would be an iterator, which is empty the second time. For fields of a base such as
-``Page[date]`` it has no type. With ``name: str = None`` it writes a ``null`` that it refuses.
+Without these patches, pydantic fails to find some enum members from their serialized values, reads
+an ``Iterable`` as a one-shot iterator, loses the types of fields inherited from a generic base such
+as ``Page[date]``, and rejects the ``null`` that it writes for ``name: str = None``.
 """
 
 import re
@@ -34,13 +34,13 @@ from perdure.sdk.serialization.round_trip import field_names
 RELEASE = tuple(map(int, VERSION.split(".")[:2]))
 """The release of pydantic."""
 _REBUILD: dict[str, Any] = {"_use_prebuilt": False} if RELEASE >= (2, 13) else {}
-"""Earlier releases read the fields of models as they do elsewhere in the program."""
+"""Applies patches to nested models too. Earlier releases always reuse their prebuilt validators."""
 _ANY: Any = TypeAdapter(Any)
 _CLASSES = ("dataclass", "typed-dict", "named-tuple")
 _PLAIN = re.compile(r"(?:(?:str|int|float|bool|NoneType):\d+[],])+")
-"""Arguments whose values need no type to come back from JSON, as pydantic names them."""
+"""Matches pydantic's names for type arguments whose values round-trip without a declared type."""
 _VALUES = ("default", "metadata", "serialization")
-"""Parts of a schema that are none themselves."""
+"""The keys of a schema whose values aren't schemas themselves."""
 
 
 def new_adapter(hint: Any, config: Any = None) -> Any:
@@ -58,7 +58,7 @@ def new_adapter(hint: Any, config: Any = None) -> Any:
 
 
 def read_all(adapter: Any, config: Any = None) -> Any:
-    """Returns the adapter of a type, which now reads all that it writes."""
+    """Patches an adapter so that it reads everything that it writes, and returns it."""
     schema = adapter.core_schema
     if has_part(schema, _missing_types):
         schema = adapter.core_schema = change_parts(schema, lambda part: part)
@@ -70,9 +70,9 @@ def read_all(adapter: Any, config: Any = None) -> Any:
 
 
 def change_parts(schema: Any, change: Callable[[dict[str, Any]], Any]) -> Any:
-    """Returns a copy of a schema, with the parts that ``change`` returns for its own.
+    """Copies a schema, replacing each part with the result of ``change``.
 
-    Fields of a base such as ``Page[date]`` get their types, which pydantic leaves out.
+    This also fills in the types of fields inherited from a generic base such as ``Page[date]``.
     """
     known: dict[str, Any] = {}
 
@@ -81,14 +81,14 @@ def change_parts(schema: Any, change: Callable[[dict[str, Any]], Any]) -> Any:
             return type(part)(map(copy, part))
         if not isinstance(part, dict):
             return part
-        if not isinstance(part.get("type"), str):  # such as the fields by their names
+        if not isinstance(part.get("type"), str):  # for example, a mapping of field names to fields
             return {name: copy(each) for name, each in part.items()}
         if part["type"] == "definitions":
             copy(part["definitions"])
             return copy(part["schema"])
         ref = part.get("ref")
         if ref is not None and ref not in known:
-            known[ref] = None  # it may have itself as a part
+            known[ref] = None  # a placeholder, in case the type is recursive
             known[ref] = copy_own(part)
         return copy_own(part) if ref is None else {"type": "definition-ref", "schema_ref": ref}
 
@@ -98,7 +98,8 @@ def change_parts(schema: Any, change: Callable[[dict[str, Any]], Any]) -> Any:
             field = fields_of(found)[name]
             while field["schema"]["type"] == "default":
                 field = field["schema"]
-            field["schema"] = copy({**TypeAdapter(hint).core_schema})  # or an error
+            # Raises if the type is unsupported.
+            field["schema"] = copy({**TypeAdapter(hint).core_schema})
         return change(found)
 
     found = copy(schema)
@@ -107,7 +108,7 @@ def change_parts(schema: Any, change: Callable[[dict[str, Any]], Any]) -> Any:
 
 
 def has_part(schema: Any, is_sought: Callable[[dict[str, Any]], object]) -> bool:
-    """Returns whether a schema or a part of it is a sought one."""
+    """Returns whether ``is_sought`` is true for a schema or any part of it."""
     parts = [schema]
     for each in parts:  # a loop, as schemas can be large
         if type(each) is dict:
@@ -125,10 +126,10 @@ def is_iterable(schema: dict[str, Any]) -> bool:
 
 
 def json_forms(schema: dict[str, Any]) -> list[tuple[Any, Any]]:
-    """Returns what JSON has for the members of an enum: as values, and as keys of a ``dict``."""
+    """Pairs each member of an enum with its JSON forms, both as a value and as a ``dict`` key."""
     found = list[tuple[Any, Any]]()
     for member in _members(schema):
-        with suppress(PydanticSerializationError, UnicodeDecodeError):  # an object of Python
+        with suppress(PydanticSerializationError, UnicodeDecodeError):  # not serializable
             found.append((_ANY.dump_python(member, mode="json"), member))
         with suppress(PydanticSerializationError, UnicodeDecodeError, TypeError):
             found += [(key, member) for key in _ANY.dump_python({member: None}, mode="json")]
@@ -147,7 +148,7 @@ def read_iterators(value: Any) -> Any:
         if (found := read_iterators(each)) is each:
             continue
         if is_object:
-            object.__setattr__(value, name, found)  # also if it is frozen
+            object.__setattr__(value, name, found)  # even if it is frozen
         else:
             value[name] = found
     return value
@@ -160,8 +161,8 @@ def _members(schema: dict[str, Any]) -> list[Any]:
 
 
 def _is_unread(schema: dict[str, Any]) -> bool:
-    """Returns whether pydantic doesn't read all values of a type as it has written them."""
-    if schema["type"] == "model":  # a table of SQLModel takes what it gets: text for a date
+    """Returns whether pydantic would fail to read back some values of this type."""
+    if schema["type"] == "model":  # SQLModel tables skip validation, so a date would stay a string
         return schema["cls"].model_config.get("table") is True
     if schema["type"] == "default":
         return schema.get("default", ...) is None and not _may_read_null(schema["schema"])
@@ -179,7 +180,7 @@ def _may_read_null(schema: dict[str, Any]) -> bool:
 
 
 def _with_forms(schema: dict[str, Any]) -> Any:
-    """Returns the schema of a type that reads these, too."""
+    """Returns a schema that reads back the values that ``_is_unread`` is about."""
     if not _is_unread(schema):
         return schema
     if is_iterable(schema):
@@ -214,10 +215,11 @@ def _with_custom_type(schema: dict[str, Any]) -> Any:
 
 
 def _missing_types(schema: dict[str, Any]) -> dict[str, Any]:
-    """Returns the types of fields that pydantic lacks: those from a base such as ``Page[date]``.
+    """Returns the field types that pydantic loses from a generic base such as ``Page[date]``.
 
     Raises:
-        LostField: they depend on the class's own arguments, of which pydantic keeps the names.
+        LostField: They depend on the class's own type arguments, and pydantic keeps only the names
+            of those.
     """
     kind: Any = schema.get("cls") if schema["type"] in _CLASSES else None
     found = {} if kind is None else inherited_types(kind)

@@ -1,8 +1,9 @@
-"""The arguments of a handler as one payload.
+"""Serializes a handler's arguments as a single payload.
 
-None: no body. One: the body is its value, so that other SDKs can call it. Several: a JSON object
-with their names, of which those with defaults may be missing. If the first one is enough, the body
-may also be its value, as callers send it that don't know the others yet.
+A handler without parameters has an empty body. With one parameter, the body is its value, so that
+other SDKs can call the handler. With several, the body is a JSON object keyed by name, in which
+arguments with defaults are optional. If only the first parameter is required, the body may also be
+just its value, so that you can add parameters without breaking existing callers.
 """
 
 import inspect
@@ -48,7 +49,7 @@ class Signature(NamedTuple):
     result: Codec
     signature: inspect.Signature
     is_positional: bool  # all parameters can be given by position
-    defaults: dict[str, Any]  # those that a handler could change for its next run
+    defaults: dict[str, Any]  # the mutable ones, which are copied for each run
 
     @property
     def content_type(self) -> str | None:
@@ -71,7 +72,7 @@ class Signature(NamedTuple):
         """Returns the payload for a call.
 
         Raises:
-            TypeError: the arguments don't fit the function.
+            TypeError: The arguments don't match the signature.
         """
         if self.is_positional and not options and len(args) == len(self.arguments):
             if len(args) == 1:  # the usual case, and fast
@@ -93,7 +94,7 @@ class Signature(NamedTuple):
         )
 
     def _encode_default(self, name: str) -> bytes:
-        """Returns a default, for handlers in other languages. Nothing, if it isn't of its type."""
+        """Serializes a default for handlers in other languages. It is omitted if it is invalid."""
         default = self.parameters[name].default
         if self._only.content_type != BINARY:
             with suppress(TypeError, ValueError):
@@ -105,7 +106,7 @@ class Signature(NamedTuple):
         try:
             return self.arguments[name].record(value)[0]
         except Unreadable as failure:
-            return failure.content  # the handler decides, which may be another version of this
+            return failure.content  # let the handler decide: it may run a different version
         except (TypeError, ValueError) as failure:
             raise TypeError(f"the argument {name} can't be serialized: {failure}") from failure
 
@@ -113,7 +114,7 @@ class Signature(NamedTuple):
         """Returns the arguments in a payload.
 
         Raises:
-            TerminalError: the payload doesn't fit, and never will.
+            TerminalError: The payload doesn't match the signature, so retrying wouldn't help.
         """
         if not self.arguments:
             return {}
@@ -122,7 +123,7 @@ class Signature(NamedTuple):
             if not payload and codec.content_type != BINARY and self._has_default(name):
                 return {}
             return {name: checked(name, partial(codec.decode, payload))}
-        if not payload:  # as clients send nothing for handlers that need nothing
+        if not payload:  # clients send an empty body if no argument is required
             return self.decode_each({})
         first, *others = self.arguments
         is_enough = all(map(self._has_default, others))
@@ -130,7 +131,7 @@ class Signature(NamedTuple):
             return self.decode_each({first: payload})
         found = checked("the body", partial(split_object, payload))
         if is_enough and not self._has_default(first) and self.arguments.keys().isdisjoint(found):
-            with suppress(ValueError):  # an object that isn't this value lacks the argument
+            with suppress(ValueError):  # otherwise, report the argument as missing
                 return {first: self.arguments[first].decode(payload)}
         return self.decode_each(found)
 
@@ -138,7 +139,7 @@ class Signature(NamedTuple):
         """Returns the arguments, each from its own JSON.
 
         Raises:
-            TerminalError: one is missing, or doesn't fit.
+            TerminalError: An argument is missing or invalid.
         """
         values: dict[str, Any] = {}
         for name, codec in self.arguments.items():
@@ -151,7 +152,7 @@ class Signature(NamedTuple):
         return values
 
     def complete(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Returns the arguments of one run, with defaults of its own."""
+        """Adds fresh copies of the mutable defaults to the given arguments."""
         return {**copy_value(self.defaults), **given} if self.defaults else given
 
     def input_rules(self) -> dict[str, Any] | None:
@@ -173,7 +174,7 @@ class Signature(NamedTuple):
         properties, definitions = dict[str, Any](), dict[str, Any]()
         for name, codec in self.arguments.items():
             properties[name] = dict(codec.schema() or {})
-            definitions |= properties[name].pop("$defs", {})  # references begin at the top
+            definitions |= properties[name].pop("$defs", {})  # references are relative to the root
         found = {"type": "object", "properties": properties, "required": self.required}
         return {**found, "$defs": definitions} if definitions else found
 
@@ -185,7 +186,7 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
     """Returns the signature of a handler or step.
 
     Raises:
-        TypeError: a parameter or the result has a type that can't be encoded.
+        TypeError: A parameter or the result has a type that can't be encoded.
     """
     signature = inspect.signature(function)
     hints = get_type_hints(function, localns=_NO_LOCALS)
@@ -235,12 +236,12 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
 def encode_result(codec: Codec, function: Callable[..., Any], result: Any) -> bytes:
     """Returns the payload for the result of a handler.
 
-    Callers outside of Python can read what doesn't fit the annotation, or would come back as
-    another type. So only development and tests refuse it. People read results, so they have no
-    marks of unset fields.
+    A result that doesn't match its annotation, or that would be deserialized as another type, is
+    still readable by callers in other languages, so only development and tests reject it. Markers
+    for unset fields are removed, because people read results.
 
     Raises:
-        TypeError: it can't be encoded.
+        TypeError: It can't be encoded.
     """
     try:
         if type(result) is codec.plain:
@@ -268,7 +269,7 @@ def result_type(function: Callable[..., Any]) -> Any:
     """Returns the return annotation of a step's function, without evaluating the other ones.
 
     Raises:
-        NameError: it refers to a name that isn't defined yet.
+        NameError: It refers to a name that isn't defined yet.
     """
     function = _innermost(function)
     hint = annotations_of(function).get("return", inspect.Parameter.empty)
@@ -312,7 +313,7 @@ def _innermost(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def advise(function: Callable[..., Any], advice: str) -> str:
-    """Returns an advice for a type that can't be encoded, unless the function is of a library."""
+    """Returns ``advice`` about an unsupported type, or other advice for a library's function."""
     code = getattr(inspect.unwrap(function), "__code__", None)
     if code is not None and is_users(code.co_filename):
         return advice
@@ -320,7 +321,7 @@ def advise(function: Callable[..., Any], advice: str) -> str:
 
 
 def checked(name: str, decode: Callable[[], Any]) -> Any:
-    """Returns what ``decode`` does. Its ``ValueError`` becomes the mistake of a caller."""
+    """Calls ``decode``, and turns a ``ValueError`` into a terminal error with status 400."""
     try:
         return decode()
     except ValueError as failure:

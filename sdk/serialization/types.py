@@ -23,10 +23,10 @@ from perdure.sdk.serialization.hints import (
     check_fields,
     has_bytes,
     has_composed_keys,
-    has_keys_of_pydantic,
-    has_keys_of_union,
     has_part,
-    is_of_pydantic,
+    has_pydantic_keys,
+    has_union_keys,
+    is_pydantic_type,
     types_of_fields,
 )
 from perdure.sdk.serialization.json_text import decode_all_numbers, to_builtin, with_all_numbers
@@ -40,16 +40,16 @@ from perdure.sdk.serialization.round_trip import (
 _MISSING: Any = inspect.Parameter.empty
 _PLAIN = (int, str, bool, float, type(None))
 _YEARS = re.compile(rb'"-?P\d+Y')
-"""Begins a ``timedelta`` that pydantic has written. Only that reads years, of 365 days."""
+"""Starts a ``timedelta`` in years, which only pydantic writes and reads."""
 _CONTAINERS = (list, tuple, set, frozenset, deque)
 _OPTIONAL = (BASE64 + b'"', NONE)
 
 
 def type_codec(hint: Any) -> Codec:
-    """Returns the codec of a type. Without an annotation, everything that JSON has is allowed.
+    """Returns the codec for a type. Without an annotation, any JSON value is allowed.
 
     Raises:
-        TypeError: neither msgspec nor pydantic can encode the type.
+        TypeError: Neither msgspec nor pydantic can encode the type.
     """
     hint = Any if hint is _MISSING else allowing_any(hint)
     try:
@@ -70,7 +70,7 @@ def _make(hint: Any) -> Codec:
         )
     if has_part(hint, has_composed_keys):
         raise TypeError("a dict has keys that JSON doesn't support. Use a list of pairs instead")
-    if has_part(hint, is_of_pydantic) or has_part(hint, has_keys_of_pydantic, lambda _: {}):
+    if has_part(hint, is_pydantic_type) or has_part(hint, has_pydantic_keys, lambda _: {}):
         try:
             return _pydantic_codec(hint)
         except ImportError as error:
@@ -78,18 +78,18 @@ def _make(hint: Any) -> Codec:
                 f"the dictionary keys in {hint} require pydantic. Install it (pip install "
                 "pydantic), or use str or int keys"
             ) from error
-    if not has_bytes(hint) and has_part(hint, has_keys_of_pydantic, types_of_fields):
-        with suppress(TypeError, ImportError):  # msgspec writes such a field if it is empty
+    if not has_bytes(hint) and has_part(hint, has_pydantic_keys, types_of_fields):
+        with suppress(TypeError, ImportError):  # msgspec can still write the field if it is empty
             return _pydantic_codec(hint)
     try:
         json_schema(hint)
     except UNKNOWN:
         try:
-            return _pydantic_codec(hint)  # which has paths and unions of dataclasses, for instance
+            return _pydantic_codec(hint)  # it supports paths and unions of dataclasses, for example
         except ImportError:
             pass
         raise
-    has_part(hint, check_fields, types_of_fields)  # or an error
+    has_part(hint, check_fields, types_of_fields)  # called only for the error that it may raise
     codec = _json_codec(hint)
     if not has_bytes(hint):
         return codec
@@ -99,7 +99,7 @@ def _make(hint: Any) -> Codec:
 
 
 def field_codec(hint: Any) -> Codec:
-    """Returns the codec of a value within a JSON object. There, ``bytes`` are text in base64."""
+    """Returns the codec for a member of a JSON object, where ``bytes`` are written as base64."""
     if hint is bytes:
         return _json_codec(hint)._replace(decode=_read_bytes)
     return _json_codec(type(None)) if hint in (None, type(None)) else type_codec(hint)
@@ -109,7 +109,7 @@ def _json_codec(hint: Any) -> Codec:
     decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(hint, dec_hook=decode_custom)
     as_json = msgspec.json.Encoder(enc_hook=to_builtin).encode
     has_defaults = has_part(hint, is_dataclass, types_of_fields)
-    has_unions = has_part(hint, has_keys_of_union, types_of_fields)
+    has_unions = has_part(hint, has_union_keys, types_of_fields)
 
     def write(value: Any) -> bytes:
         content = as_json(value)
@@ -138,9 +138,9 @@ def _json_codec(hint: Any) -> Codec:
 
 
 def with_defaults(value: Any) -> Any:
-    """Returns a value whose dataclasses have all their fields.
+    """Sets the missing fields of all dataclasses in a value to their defaults.
 
-    msgspec leaves missing ones to the defaults of the class, and would write them neither.
+    msgspec leaves them as class attributes, and would then omit them when serializing.
     """
     kind: Any = type(value)
     parts: Iterable[Any]
@@ -194,7 +194,7 @@ def _read_plain(data: bytes) -> bytes:
     except ValueError:
         if data == _OPTIONAL[1]:
             raise
-        return data  # they only begin so
+        return data  # raw bytes that happen to start like a marker
 
 
 _make_cached = lru_cache(maxsize=4096)(_make)

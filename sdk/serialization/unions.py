@@ -1,4 +1,4 @@
-"""Finds places whose type has several members that JSON writes alike, such as ``UUID | str``."""
+"""Detects unions whose members are indistinguishable in JSON, such as ``UUID | str``."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -8,14 +8,15 @@ from pydantic_core import SchemaValidator
 from perdure.sdk.serialization.round_trip import Difference
 
 Schema = Mapping[str, Any]
-"""What pydantic makes of a type, or of a part of it."""
+"""A pydantic core schema, or a part of one."""
 _NONE: Schema = {"type": "none"}
 
 
 def is_ambiguous(schema: Schema, lost: Difference) -> bool:
-    """Returns whether a value has one of several declared types, and would come back as another.
+    """Returns whether a value of one member of a union would be deserialized as another member.
 
-    If it has none of them, such as text for ``datetime | None``, it has become what is declared.
+    A value that belongs to no member, such as a string for ``datetime | None``, isn't ambiguous: it
+    is simply converted to the declared type.
     """
     known = {each["ref"]: each for each in schema.get("definitions", ())}
     members = list(_members(schema, known))
@@ -23,7 +24,7 @@ def is_ambiguous(schema: Schema, lost: Difference) -> bool:
         parts = [part for each in members for part in _parts(each, step, known)]
         members = [member for part in parts for member in _members(part, known)]
     values = [lost.was]
-    if isinstance(lost.was, dict) and isinstance(lost.now, dict):  # whose keys are others
+    if isinstance(lost.was, dict) and isinstance(lost.now, dict):  # the keys have changed
         keys = [each["keys_schema"] for each in members if "keys_schema" in each]
         members = [member for part in keys for member in _members(part, known)]
         values = [each for each in lost.was if type(each) is not str]
@@ -35,7 +36,7 @@ def is_ambiguous(schema: Schema, lost: Difference) -> bool:
 
 
 def _members(schema: Schema, known: Mapping[str, Schema]) -> Iterator[Schema]:
-    """Yields the members of a union, also of unions within it; the type itself if it is none."""
+    """Yields the members of a possibly nested union, or the type itself if it isn't a union."""
     match schema:
         case {"type": "definition-ref", "schema_ref": name}:
             yield from _members(known[name], known)
@@ -76,10 +77,10 @@ def _has_type(schema: Schema, value: Any, known: Mapping[str, Schema]) -> bool:
     inner = schema
     while "cls" not in inner and "schema" in inner:
         inner = inner["schema"]
-    if inner["type"] in ("model", "dataclass"):  # also a strict one takes a ``dict``
+    if inner["type"] in ("model", "dataclass"):  # even strict validation would accept a ``dict``
         return isinstance(value, inner["cls"])
     whole = {"type": "definitions", "schema": schema, "definitions": list(known.values())}
     try:
         return SchemaValidator(whole).isinstance_python(value, strict=True)
-    except Exception:  # bulkhead: types of users have code, which may expect another value
+    except Exception:  # bulkhead: a user's validator may raise anything
         return False

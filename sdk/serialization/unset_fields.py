@@ -1,7 +1,7 @@
-"""Keeps which fields of pydantic's models weren't given, as ``exclude_unset=True`` needs it.
+"""Preserves which fields of a pydantic model are unset, so that ``exclude_unset=True`` works.
 
-All fields are written, so that a later default changes no recorded value, and other programs get
-them. The name of an unset one is followed by a tab, which other readers of JSON ignore.
+All fields are written, so that other programs receive them and a changed default can't alter a
+recorded value. The name of an unset field is followed by a tab, which other JSON parsers ignore.
 """
 
 import json
@@ -14,12 +14,12 @@ from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.markers import UNSET_FIELD
 from perdure.sdk.serialization.round_trip import field_names
 
-_UNSET = "\ud800"  # ends such a name in a parsed document; pydantic writes no text that has it
+_UNSET = "\ud800"  # ends such a name in a parsed document; pydantic never writes a lone surrogate
 _ENCODE = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
 
 
 def mark_unset(codec: Codec, write_given: Callable[[Any], bytes]) -> Codec:
-    """Returns a codec that does so. ``write_given`` writes a value without its unset fields."""
+    """Returns a codec that preserves unset fields. ``write_given`` serializes only the set ones."""
 
     def mark(value: Any, content: bytes) -> bytes:
         return content if write_given(value) == content else add_marks(value, content)
@@ -48,12 +48,12 @@ def add_marks(value: Any, content: bytes) -> bytes:
 
 
 def without_marks(content: bytes) -> bytes:
-    """Returns JSON in which all fields count as given."""
+    """Removes the markers, so that all fields count as set."""
     return content.replace(UNSET_FIELD, b'":')
 
 
 def _unset(value: Any, content: bytes) -> Any:
-    """Returns a value that was read, in which the marked fields are unset."""
+    """Unsets the fields of a deserialized value that are marked in ``content``."""
     if UNSET_FIELD in content:
         document = json.loads(content.decode().replace(UNSET_FIELD.decode(), f'{_UNSET}":'))
         for model, _, names in _find_models(value, document):
@@ -87,7 +87,7 @@ def _find_models(value: Any, document: Any) -> Iterator[tuple[Any, dict[str, Any
 
 @lru_cache(maxsize=4096)
 def _find_names(kind: Any, keys: tuple[str, ...]) -> dict[str, str]:
-    """Returns the fields of a class that a JSON object has, by their keys in it."""
+    """Maps the keys of a JSON object to the names of the class's fields."""
     fields = getattr(kind, "model_fields", {})
     aliases = {each.serialization_alias: name for name, each in fields.items()}
     names = aliases | {name: name for name in field_names(kind) or ()}

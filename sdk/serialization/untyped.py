@@ -28,7 +28,7 @@ def encode_untyped(value: Any) -> bytes:
     """Encodes a value whose type only its receiver declares.
 
     Raises:
-        ValueError: keys of a ``dict`` become the same text.
+        ValueError: Two keys of a ``dict`` become the same string.
     """
     if type(value) in _SIMPLE:
         return _ENCODE(value)
@@ -39,31 +39,31 @@ def encode_untyped(value: Any) -> bytes:
     if isinstance(value, _CONTAINERS):
         try:
             return add_marker(check_names(_ANY.write(value)), BASE64)
-        except TypeError:  # a part is a model, a path or the like
+        except TypeError:  # it contains something like a model or a path
             content = check_names(_ENCODE_ALL(value))
             if b"null" in content:  # maybe for NaN
-                builtins = msgspec.to_builtins(value, str_keys=True, enc_hook=_as_json_has_it)
+                builtins = msgspec.to_builtins(value, str_keys=True, enc_hook=_to_plain_json)
                 content = _ANY.write(builtins)
             return add_marker(add_marks(value, content), URL_SAFE)
     try:
         return type_codec(type(value)).encode(value)
     except Untyped as failure:  # its receiver declares the type, as for a generic dataclass
         return failure.content
-    except TypeError:  # a number of numpy or the like
+    except TypeError:  # for example, a numpy number
         return _ANY.write(to_builtin(value))
 
 
 def encode_message(value: Any) -> bytes:
-    """Encodes a value for readers of a stream, such as web pages. They get it as JSON has it.
+    """Encodes a stream message as plain JSON, for readers such as web pages.
 
     Raises:
-        ValueError: keys of a ``dict`` become the same text.
+        ValueError: Two keys of a ``dict`` become the same string.
     """
     content = _ENCODE_ALL(value)
     return content if type(value) in _SIMPLE else check_names(content)
 
 
-def _as_json_has_it(value: Any) -> Any:
+def _to_plain_json(value: Any) -> Any:
     try:
         return to_builtin(value)
     except TypeError as error:
@@ -76,14 +76,14 @@ def _as_json_has_it(value: Any) -> Any:
         return json.loads(codec.encode(value))  # which may have NaN
 
 
-_ENCODE_ALL = msgspec.json.Encoder(enc_hook=_as_json_has_it).encode
+_ENCODE_ALL = msgspec.json.Encoder(enc_hook=_to_plain_json).encode
 
 
 def signal_codec(hint: Any) -> Codec:
     """Returns the codec that reads what ``encode_untyped`` has written.
 
     Raises:
-        TypeError: the type has ``bytes`` beside others, which can look the same.
+        TypeError: The type is a union of ``bytes`` and another type, which is ambiguous.
     """
     if type(hint) is type and hint not in _PLAIN:
         return type_codec(hint)

@@ -1,8 +1,9 @@
-"""Handlers after their decorators: functions with other arguments, and other callables.
+"""Determines the effective signature of decorated handlers and other callables.
 
-Callers don't send the arguments that a decorator passes itself. ``functools.wraps`` gives a wrapper
-the parameters of the wrapped function. If the wrapper does ``return await function(database, *args,
-**kwargs)``, that is one too many.
+Callers don't send arguments that a decorator supplies. ``functools.wraps`` hides this, because it
+gives the wrapper the signature of the wrapped function, even if the wrapper calls
+``function(database, *args, **kwargs)``. This module reads the wrapper's source to find such
+arguments.
 """
 
 import ast
@@ -16,7 +17,7 @@ from typing import Any
 
 
 def as_function(called: Any) -> Any:
-    """Returns a function for an object that can be called, such as a ``partial``."""
+    """Wraps a callable object, such as a ``partial``, in a real function."""
     if hasattr(called, "__name__") or not callable(called):
         return called
     inner = called
@@ -38,10 +39,10 @@ def as_function(called: Any) -> Any:
 
 
 def find_passed(function: Callable[..., Any]) -> set[str]:
-    """Returns the names of the parameters that the decorators of a function fill."""
+    """Returns the names of the parameters that a function's decorators supply."""
     wrappers = list[Callable[..., Any]]()
     while hasattr(function, "__wrapped__") and not hasattr(function, "__signature__"):
-        if isinstance(function, FunctionType):  # and not that of functools.cache
+        if isinstance(function, FunctionType):  # unlike the wrapper of functools.cache
             wrappers.append(function)
         function = function.__wrapped__
     if not wrappers:
@@ -53,7 +54,7 @@ def find_passed(function: Callable[..., Any]) -> set[str]:
 
 
 def _find_passed_by(wrapper: Callable[..., Any], names: list[str]) -> set[str]:
-    """Returns those of the names that one wrapper fills. Its code says so."""
+    """Returns the parameters among ``names`` that one wrapper supplies."""
     parameters = inspect.signature(wrapper, follow_wrapped=False).parameters.values()
     own = {each.name for each in parameters}
     if not any(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in parameters):
@@ -66,12 +67,12 @@ def _find_passed_by(wrapper: Callable[..., Any], names: list[str]) -> set[str]:
 
 
 def _find_calls(wrapper: Any, names: list[str]) -> Iterator[list[tuple[str, ast.expr]]]:
-    """Yields the arguments that a wrapper adds to its own ones, for each call of its function."""
+    """Yields the explicit arguments of each call from a wrapper to the wrapped function."""
     cells = zip(wrapper.__code__.co_freevars, wrapper.__closure__ or (), strict=True)
     functions = [name for name, cell in cells if cell.cell_contents is wrapper.__wrapped__]
     try:
         tree = ast.parse(dedent("".join(inspect.getsourcelines(wrapper.__code__)[0])))
-    except (OSError, SyntaxError):  # a program without its sources
+    except (OSError, SyntaxError):  # the source isn't available
         return
     for node in ast.walk(tree):
         if (

@@ -48,7 +48,7 @@ class App:
         identity_keys: Sequence[str] = (),
         codec: PayloadCodec | None = None,
     ) -> None:
-        self.project = ""  # tells apart programs with the same name: the Django project
+        self.project = ""  # the Django project, to distinguish programs with the same name
         self.has_blocking_requests = False  # its async steps may block until the server responds
         self.payloads = payloads_for(codec)
         self._has_warned_of_codec = False
@@ -64,7 +64,7 @@ class App:
             raise ValueError(
                 f"more than one service is named {', '.join(twice)}: service names must be unique"
             )
-        self._handlers = dict[tuple[str, str], Handler[..., Any]]()  # those called so far
+        self._handlers = dict[tuple[str, str], Handler[..., Any]]()  # filled on first use
         self.slots = Slots()
         self.handler_slots = {
             f"{name}/{handler.name}": self.slots.for_handler(
@@ -75,11 +75,11 @@ class App:
         }
         self.verifier = RequestVerifier(identity_keys) if identity_keys else None
         self._asgi: AsgiAdapter | None = None
-        self.context = copy_context()  # not that of callers
+        self.context = copy_context()  # so that handlers don't inherit their callers' context
 
     @property
     def encodes_payloads(self) -> bool:
-        """Returns whether the application has a codec of its own for payloads."""
+        """Whether the application has a payload codec."""
         return self.payloads.codec is not None
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
@@ -89,11 +89,11 @@ class App:
         await self._asgi(scope, receive, send)
 
     def copy(self) -> "App":
-        """Returns the application as after a restart of its process."""
+        """Returns a fresh copy of the application, as if its process had restarted."""
         return self.context.run(App, *self.services.values(), codec=self.payloads)
 
     def find(self, service: str, handler: str) -> Handler[..., Any] | None:
-        """Returns a handler by its names."""
+        """Returns the handler with this service and handler name, or None if there is none."""
         known = self._handlers.get((service, handler))
         if known is None and service in self.services:
             handlers = self.services[service].handlers.values()
@@ -103,7 +103,7 @@ class App:
         return known
 
     def discover(self, accept: str, *, is_streaming: bool) -> tuple[str, bytes]:
-        """Returns the discovery document with its content type."""
+        """Returns the content type and body of the discovery document."""
         codec = self.payloads.codec
         if not (codec is None or hasattr(codec, "full_coverage") or self._has_warned_of_codec):
             self._has_warned_of_codec = True
@@ -119,7 +119,7 @@ class App:
     def invoke(
         self, handler: Handler[..., Any], version: int, output: Output, clock: Clock
     ) -> Invocation:
-        """Returns an attempt of an invocation, to be fed with what the server sends."""
+        """Creates an attempt. The caller feeds it the bytes that the server sends."""
         main: Callable[[Invocation], Coroutine[Any, Any, bytes]] = partial(handler.run)
         invocation = Invocation(main, version, output, clock, self.payloads, self.live_steps)
         invocation.context = self.context.copy()
@@ -130,6 +130,6 @@ class App:
 
 
 def find_app(module: Any) -> App:
-    """Returns the ``App`` in a module, or one with all that the program has declared."""
+    """Returns the module's ``App``, or a new one with every service that the program declares."""
     apps = [member for _, member in inspect.getmembers(module) if isinstance(member, App)]
     return apps[0] if apps else App()

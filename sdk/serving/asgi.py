@@ -1,6 +1,7 @@
-"""An ``App`` within an ASGI server: uvicorn, hypercorn, or mounted in FastAPI, Starlette, Django.
+"""Serves an ``App`` in an ASGI server such as uvicorn, or mounted in FastAPI or Django.
 
-Servers with HTTP/2 can stream in both directions. Over HTTP/1.1 an invocation goes on turn by turn.
+HTTP/2 streams in both directions. Over HTTP/1.1, an invocation has to suspend whenever it needs
+something from the server, and resumes in a new request.
 """
 
 import asyncio
@@ -28,11 +29,11 @@ class AsgiAdapter:
             case "http":
                 await _Request(self._endpoint, scope).run(receive, send)
             case "lifespan":
-                await self._live(receive, send)
+                await self._run_lifespan(receive, send)
             case kind:
                 raise ValueError(f"perdure serves only HTTP, not ASGI scopes of type {kind}")
 
-    async def _live(self, receive: Receive, send: Send) -> None:
+    async def _run_lifespan(self, receive: Receive, send: Send) -> None:
         while True:
             message = await receive()
             if message["type"] == "lifespan.startup":
@@ -76,7 +77,7 @@ class _Request:
             self._call_soon(self._release)
 
     def _release(self) -> None:
-        """Frees the body at once: this object and its exchange wait for the garbage collector."""
+        """Frees the body now, because this object and its exchange form a reference cycle."""
         self._exchange.disconnect()
         self._exchange.body = b""
         self._body.clear()
@@ -138,13 +139,13 @@ class _Request:
         return not self._is_blocked
 
     def consumed(self, size: int) -> None:
-        """ASGI servers read on when they are asked for the next message."""
+        """Does nothing: ASGI servers read more whenever the next message is requested."""
 
     def detach(self) -> None:
         """Returns None: the connection belongs to the ASGI server."""
 
     def get_extra_info(self, name: str) -> None:
-        """Returns None for each detail: only the ASGI server knows the connection."""
+        """Returns None: only the ASGI server knows the details of the connection."""
 
     def _on_sent(self, size: int) -> None:
         self._unsent_bytes -= size

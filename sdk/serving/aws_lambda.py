@@ -26,7 +26,7 @@ def aws_lambda(app: App) -> "Function":
 
 
 class Function:
-    """Responds to the events of Lambda, one at a time."""
+    """Handles Lambda events, one at a time."""
 
     def __init__(self, app: App) -> None:
         self._runner = asyncio.Runner()
@@ -36,7 +36,7 @@ class Function:
         return self._runner.run(_respond(self._server, event))
 
     def close(self) -> None:
-        """Closes the event loop. On Lambda it lives as long as its process."""
+        """Closes the event loop. On Lambda, the loop simply lives as long as the process."""
         self._runner.close()
 
 

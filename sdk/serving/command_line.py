@@ -1,4 +1,4 @@
-"""``perdure run``: serves the handlers of a Python program. It needs the base installation only."""
+"""The ``perdure run`` command, which serves a program's handlers without the server's packages."""
 
 import argparse
 import asyncio
@@ -50,7 +50,7 @@ _FAILED, _INTERRUPTED = 1, 130
 
 
 class _Formatter(argparse.ArgumentDefaultsHelpFormatter):
-    """Writes the usage like the server's commands, and omits defaults of None."""
+    """Formats the usage like the server's commands, and omits defaults of None."""
 
     def _get_help_string(self, action: argparse.Action) -> str | None:
         return action.help if action.default is None else super()._get_help_string(action)
@@ -66,10 +66,10 @@ class _Formatter(argparse.ArgumentDefaultsHelpFormatter):
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Runs the command until a signal ends it, and returns its exit code."""
+    """Runs the command until a signal stops it, and returns its exit code."""
     try:
         options = _parser().parse_args(arguments)
-    except SystemExit as done:  # after the help, or a wrong option
+    except SystemExit as done:  # after --help or an invalid option
         return int(done.code or 0)
     if options.only and options.connect is None:
         return _fail("--only needs --connect")
@@ -84,7 +84,7 @@ def run(arguments: Sequence[str]) -> int:
     options.port = _PORT if options.port is None else options.port
     if options.concurrency is not None:
         os.environ[CONCURRENCY_VARIABLE] = str(options.concurrency)  # child processes inherit it
-    # The first process of a container ignores signals without a handler.
+    # As PID 1 in a container, a process ignores any signal that it has no handler for.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     arm_lifeline()
     group = _make_group(options) if _needs_supervisor(options) else None
@@ -221,10 +221,11 @@ def _add_worker_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--json", action="store_true", help="print a line of JSON when the services are ready"
     )
-    # For supervisors: the descriptor of the worker's link, and whether the supervisor is a node.
+    # Set by supervisors: the file descriptor of the link to the worker, and whether the supervisor
+    # is a node.
     parser.add_argument("--worker", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--beside", action="store_true", help=argparse.SUPPRESS)
-    # For an isolated worker: its id, its deployment, and its parent's first working directory.
+    # Set for an isolated worker: its ID, its deployment, and its parent's initial directory.
     parser.add_argument("--isolated", nargs=3, help=argparse.SUPPRESS)
     # A running node of release 0.5.0 passes this pipe instead, and closes it when it exits.
     parser.add_argument("--lifeline", type=int, help=argparse.SUPPRESS)
@@ -472,7 +473,7 @@ async def _race(*awaitables: Awaitable[object]) -> None:
 
 
 def _tune_garbage_collection() -> None:
-    """Leaves what the program has loaded out of all searches, and makes them rarer."""
+    """Excludes the loaded program from garbage collection, and makes collections less frequent."""
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
 

@@ -1,8 +1,9 @@
-"""Serves handlers over connections that this process opens to a server: it needs no port.
+"""Serves handlers over outbound connections to a server, so that a worker needs no open port.
 
-After a request with ``Upgrade`` the roles turn round, and the server sends requests. There is
-always a connection with room, so that the server never waits for the next one. In a cluster, each
-node that leads partitions has one, which other nodes may pass on.
+After an ``Upgrade`` request the roles are reversed, and the server sends the requests. The worker
+always keeps a connection with spare capacity, so that the server never has to wait for a new one.
+In a cluster, every node that leads partitions gets its own connection, which other nodes may
+forward.
 """
 
 import asyncio
@@ -38,20 +39,20 @@ if TYPE_CHECKING:
 
 PATH = "/perdure/connect"
 NODE_HEADER, NODES_HEADER = b"x-perdure-node", b"x-perdure-nodes"
-"""Name the node that uses a connection, and all that should have one. Only clusters send them."""
+"""Sent only by clusters: the node that uses a connection, and all the nodes that need one."""
 _ANY = ""
-"""Stands for the node that answers: the only one, or the first one of a cluster."""
-_PAUSE_MIN_S, _PAUSE_MAX_S = 0.05, 5.0
-_CLAIM_PAUSE_S = 0.4
-_REPORTED_PAUSE_S = 0.5  # shorter ones are usual while nodes start
+"""Whichever node responds: the only node, or the first one reached in a cluster."""
+_DELAY_MIN_S, _DELAY_MAX_S = 0.05, 5.0
+_CLAIM_DELAY_S = 0.4
+_REPORTED_DELAY_S = 0.5  # shorter delays are normal while nodes are starting
 _NOT_FOUND, _SERVER_ERROR = 404, 500
 
 
 class Program(msgspec.Struct, frozen=True, kw_only=True):
-    """A program as it announces itself.
+    """The identity under which a worker registers its program.
 
-    ``replaces``: it takes over services of others. ``only``: the services that this worker serves,
-    if it doesn't serve all.
+    If ``replaces`` is set, the program takes over services that other programs have registered. If
+    ``only`` isn't empty, the worker serves just those services.
     """
 
     name: str
@@ -61,11 +62,14 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Connector:
-    """Connects a program to the server at ``url``: ``http:``, ``https:`` or ``unix:`` and a path.
+    """Keeps a worker connected to a server.
 
-    ``report`` is called with a line about each change, and its level in a log. ``is_beside``: the
-    server has started this process itself, and reports the rest. ``isolation``: this is an
-    isolated worker, which joins an existing deployment and gets no work except what is sent to it.
+    Args:
+        url: An ``http:`` or ``https:`` URL, or ``unix:`` followed by a path.
+        report: Called with a log level and a message whenever the state of the connection changes.
+        is_beside: Whether the server started this process, and so does most of the logging itself.
+        isolation: Set for an isolated worker, which joins an existing deployment and receives only
+            the attempts that are addressed to it.
     """
 
     def __init__(
@@ -79,7 +83,7 @@ class Connector:
         is_beside: bool = False,
         isolation: IsolationRequest | None = None,
     ) -> None:
-        # Built at once: if a type can't be described, the process ends with the reason.
+        # Built up front, so that a type without a schema stops the process with a clear error.
         _, self._manifest = app.discover(CONTENT_TYPE.format(VERSIONS[-1]), is_streaming=True)
         self._own_manifest = self._manifest
         services = [app.services[name] for name in program.only or app.services]
@@ -94,10 +98,10 @@ class Connector:
         self._is_beside = is_beside
         self._is_isolated = isolation is not None
         self._deployment = isolation.deployment if isolation is not None else ""
-        self._connections: dict[ServerConnection, str] = {}  # with their nodes
-        self._wanted: dict[str, asyncio.Event] = {}  # nodes, and whether to look after them now
+        self._connections: dict[ServerConnection, str] = {}  # the node of each connection
+        self._wanted: dict[str, asyncio.Event] = {}  # by node; setting one wakes the node's task
         self._tasks = asyncio.TaskGroup()
-        self.has_tried = asyncio.Event()  # to connect, for the first time
+        self.has_tried = asyncio.Event()  # set after the first attempt to connect
         self._id = isolation.id if isolation is not None else uuid4().hex
         self._is_draining = False
         details = {
@@ -108,18 +112,18 @@ class Connector:
         }
         self.on_connected: Callable[[], None] = lambda: None  # called after each new connection
         if is_beside:
-            details["beside"] = 1  # other nodes call it only if they have no process of their own
+            details["beside"] = 1  # other nodes use it only if they have no workers themselves
         self._details = urlencode(details)
         endpoint.is_worker = True
         endpoint.on_drain = self._on_drain
         endpoint.credentials = self._on_check
         endpoint.server.on_head = self._on_head
-        endpoint.server.on_lost = self._look
+        endpoint.server.on_lost = self._wake_tasks
 
     async def run(self) -> None:
         """Keeps the process connected, until it is cancelled."""
         async with self._tasks:
-            self._want([_ANY])
+            self._set_nodes([_ANY])
 
     def _on_drain(self, is_draining: bool) -> None:
         """Stays reachable for as long as steps are running, so that they can be killed or adopted.
@@ -129,53 +133,55 @@ class Connector:
         self._is_draining = True
         self._connections = {}
         if is_draining and self._endpoint.has_running_steps:
-            self._look()
+            self._wake_tasks()
         else:
-            self._want([])
+            self._set_nodes([])
 
-    def _want(self, nodes: Iterable[str]) -> None:
-        """Keeps connections for these nodes from now on, and no new ones for others."""
+    def _set_nodes(self, nodes: Iterable[str]) -> None:
+        """Maintains connections to these nodes from now on, and opens no new ones to others."""
         if self._is_draining and not self._wanted:
             return
         for node in set(self._wanted).difference(nodes):
             self._wanted.pop(node).set()
         for node in set(nodes).difference(self._wanted):
             event = self._wanted[node] = asyncio.Event()
-            self._tasks.create_task(self._keep(node, event))
+            self._tasks.create_task(self._maintain(node, event))
 
-    async def _keep(self, node: str, is_changed: asyncio.Event) -> None:
-        """Sees to it that a node always has a connection with room."""
-        pause, problem = _PAUSE_MIN_S, ""
+    async def _maintain(self, node: str, is_changed: asyncio.Event) -> None:
+        """Ensures that a node always has a connection with spare capacity."""
+        backoff, problem = _DELAY_MIN_S, ""
         while self._wanted.get(node) is is_changed:
             is_changed.clear()
-            if node in self._nodes_with_room():
+            if node in self._nodes_with_capacity():
                 await is_changed.wait()
                 continue
             try:
                 await self._connect(node)
-                pause, problem = _PAUSE_MIN_S, ""
+                backoff, problem = _DELAY_MIN_S, ""
                 self.has_tried.set()
                 self.on_connected()
-            except Exception as error:  # bulkhead: this isn't awaited, so a bug is reported, too
-                is_usual = isinstance(error, OSError | Refused)
-                text = str(error) if is_usual else describe_error(error)
+            except Exception as error:  # bulkhead: nothing awaits this, so report bugs as well
+                is_expected = isinstance(error, OSError | Refused)
+                text = str(error) if is_expected else describe_error(error)
                 reason = text or f"no response from {self._route}"
                 is_connected = any(each.is_connected for each in self._connections)
                 is_known = self._is_beside and is_connected  # the nodes report it
                 is_reported = not (is_known or self._is_draining)
-                if is_reported and reason != problem and pause > _REPORTED_PAUSE_S:
+                if is_reported and reason != problem and backoff > _REPORTED_DELAY_S:
                     where = " to all nodes" if is_connected else ""
                     line = f"Not connected{where}, retrying: {escape(reason)}"
                     self._report(logging.WARNING, line)
                     problem = reason
                 self.has_tried.set()
                 # A new leader waits only briefly for claims on running steps.
-                delay = min(pause, _CLAIM_PAUSE_S) if self._endpoint.has_running_steps else pause
+                delay = (
+                    min(backoff, _CLAIM_DELAY_S) if self._endpoint.has_running_steps else backoff
+                )
                 await asyncio.sleep(delay * random.uniform(0.5, 1))
-                pause = min(2 * pause, _PAUSE_MAX_S)
+                backoff = min(2 * backoff, _DELAY_MAX_S)
 
-    def _nodes_with_room(self) -> set[str]:
-        """Returns the nodes with a connection that has less than half of its requests behind it."""
+    def _nodes_with_capacity(self) -> set[str]:
+        """Returns the nodes that have a connection which is below half of each of its limits."""
         return {
             node
             for each, node in self._connections.items()
@@ -185,41 +191,43 @@ class Connector:
             and each.reset_count < limits.RESETS_PER_CONNECTION_MAX // 2
         }
 
-    def _look(self) -> None:
+    def _wake_tasks(self) -> None:
         """Wakes the tasks of nodes that need another connection."""
-        ready = self._nodes_with_room()
+        ready = self._nodes_with_capacity()
         for node, is_changed in self._wanted.items():
             if node not in ready:
                 is_changed.set()
 
     def _on_head(self, exchange: Exchange) -> None:
-        self._look()
+        self._wake_tasks()
         self._endpoint.on_head(exchange)
 
     def _on_check(self, exchange: Exchange) -> Headers:
-        """Answers the server, which asks for credentials and says which nodes there are."""
+        """Handles the server's periodic request for credentials, which also lists its nodes."""
         if (nodes := exchange.header(NODES_HEADER)) is not None:
-            self._want(nodes.decode().split())
+            self._set_nodes(nodes.decode().split())
         return credentials()
 
     async def _connect(self, node: str) -> None:
         is_new = not self._deployment
         if is_new:
-            await self._announce()
+            await self._register()
         was_draining = self._is_draining
         role = "draining" if was_draining or self._is_isolated else "process"
         target = f"{PATH}/{quote(self._deployment)}?{role}={self._id}&{self._details}&node={node}"
-        answer = await self._route.upgrade(target)
-        if answer.transport is None:
-            if answer.status == _NOT_FOUND and not self._is_isolated:  # it was removed meanwhile
+        response = await self._route.upgrade(target)
+        if response.transport is None:
+            if (
+                response.status == _NOT_FOUND and not self._is_isolated
+            ):  # the deployment was removed
                 self._deployment = ""
-            raise refusal(answer)
+            raise refusal(response)
         if was_draining != self._is_draining or not self._wanted:
-            answer.transport.abort()  # a shutdown has begun or ended in the meantime
+            response.transport.abort()  # a shutdown has begun or ended in the meantime
             return
-        found = dict(answer.headers)
-        connection = self._endpoint.server.serve(answer.transport, answer.data)
-        if not self._route.is_local:  # the kernel reports the end of a Unix socket's peer
+        found = dict(response.headers)
+        connection = self._endpoint.server.serve(response.transport, response.data)
+        if not self._route.is_local:  # on a Unix socket, the kernel reports that the peer is gone
             watch_silence(connection, limits.CONNECTED_SILENCE_MS, self._on_silence)
         self._connections = {
             **{each: at for each, at in self._connections.items() if each.is_connected},
@@ -227,7 +235,7 @@ class Connector:
         }
         # If a proxy has dropped these headers, the next check of credentials lists the nodes.
         if nodes := found.get(NODES_HEADER, b"").decode().split():
-            self._want(nodes)
+            self._set_nodes(nodes)
         if is_new and not self._is_beside:
             self._report(logging.INFO, f"Connected to {self._route}")
 
@@ -236,24 +244,24 @@ class Connector:
         line = f"No response from {self._route} for {seconds:g} s: reconnecting"
         self._report(logging.WARNING, line)
 
-    async def _announce(self) -> None:
-        """Registers the services of the program, unless the server knows this version."""
+    async def _register(self) -> None:
+        """Registers the program's services, unless the server already knows this version."""
         version, only = self._program.version, self._program.only
         if only:
             # Registers the other services too, so that calls to them wait for a worker instead of
             # failing. A refusal is fine: this worker's key may be limited to its own services.
-            answer = await self._post(version, self._manifest, replaces=False)
-            if answer.status >= _SERVER_ERROR:
-                raise refusal(answer)
+            response = await self._post(version, self._manifest, replaces=False)
+            if response.status >= _SERVER_ERROR:
+                raise refusal(response)
             version = version_with(version, only)
-        answer = await self._post(version, self._own_manifest, replaces=self._program.replaces)
-        if answer.status != 200:
-            raise refusal(answer)
+        response = await self._post(version, self._own_manifest, replaces=self._program.replaces)
+        if response.status != 200:
+            raise refusal(response)
         try:
-            found = json.loads(answer.body)
+            found = json.loads(response.body)
             deployment, elsewhere = found["deployment"], found["elsewhere"]
-        except (ValueError, KeyError, TypeError):  # something else answers all requests
-            raise refusal(answer) from None
+        except (ValueError, KeyError, TypeError):  # not a perdure server
+            raise refusal(response) from None
         if self._sticky and not found.get("supports_sticky"):
             raise Refused(f"{self._sticky} has sticky=True, which needs server 0.6.0 or later")
         self._deployment = deployment
@@ -275,10 +283,10 @@ class Connector:
 
 
 def check_url(text: str) -> None:
-    """Checks that a process can connect to this address.
+    """Checks that a server address is well-formed.
 
     Raises:
-        ValueError: it can't.
+        ValueError: The address isn't an HTTP, HTTPS or Unix socket URL.
     """
     if socket_path(text):
         return

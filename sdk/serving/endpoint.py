@@ -35,7 +35,7 @@ INVOCATION_TYPE = "application/vnd.restate.invocation.v{}"
 SERVER = f"perdure-sdk-python/{perdure.__version__}"
 _DISCOVER, _INVOKE, _HEALTH = "/discover", "/invoke/", "/health"
 CREDENTIALS = "/credentials"
-"""The server asks for them again and again over connections that this process has opened."""
+"""The path at which the server periodically checks the credentials of a connected worker."""
 _CLEAN_UP_S = 2.0  # for steps that are cancelled by a shutdown
 _CLOSE_S = 1.0  # for connections without requests
 _FRAMES, _FRAMES_VERSION = stream_frames.HEADER.encode(), stream_frames.VERSION.encode()
@@ -68,11 +68,11 @@ class Endpoint:
     def __init__(
         self, app: Services, clock: Clock | None = None, streams_max: int | None = None
     ) -> None:
-        """``streams_max``: how many requests at a time a server may send over one connection."""
+        """``streams_max`` limits the number of concurrent requests on each connection."""
         self._app = app
         self._attempts: set[_Attempt] = set()
         self._watched: dict[_Attempt, None] = {}  # an ordered set
-        self._is_look_due = False
+        self._is_check_due = False
         self._is_idle = asyncio.Event()
         self._is_stopping = False
         self._clock = clock or SystemClock()
@@ -85,11 +85,11 @@ class Endpoint:
         self.on_drain: Callable[[bool], None] | None = None
         """Called with True when the endpoint starts to drain, and with False when it is done."""
         self.routes: dict[str, Callable[[Exchange], None]] = {}
-        """Further paths that a worker answers."""
+        """Additional paths that a worker serves."""
 
     @cached_property
     def server(self) -> "HttpServer":
-        """The server of its ports. An engine in the same process needs none."""
+        """The HTTP server. It is created on demand, because an embedded engine doesn't need one."""
         from perdure.web.codec_selection import make_server_codec
         from perdure.web.server import HttpServer
 
@@ -97,13 +97,14 @@ class Endpoint:
         return HttpServer(self, make_codec, self._clock, on_head=self.on_head)
 
     async def listen(self, host: str, port: int) -> int:
-        """Starts to serve; returns the port, which matters if ``port`` is 0."""
+        """Starts serving, and returns the actual port, which is useful if ``port`` is 0."""
         return await self.server.listen(host, port)
 
     async def aclose(self, grace_s: float) -> None:
-        """Takes no further requests. Waiting handlers pause, running steps have ``grace_s``.
+        """Stops accepting requests, suspends waiting handlers, and lets running steps finish.
 
-        The server repeats at once what doesn't end by then.
+        Steps get ``grace_s`` seconds. The server immediately retries any that are still running
+        after that.
         """
         self._is_stopping = True
         server: HttpServer | None = vars(self).get("server")
@@ -117,7 +118,9 @@ class Endpoint:
         with suppress(TimeoutError):
             async with asyncio.timeout(None if grace_s == inf else grace_s):
                 await self._wait_until_idle()
-        if self.is_worker:  # while it is connected, or the server would take its steps for ended
+        # Cancel while still connected, or the server would assume that the steps have already
+        # stopped.
+        if self.is_worker:
             await self._cancel_steps()
         if self.on_drain is not None:
             self.on_drain(False)
@@ -162,22 +165,22 @@ class Endpoint:
             self._is_idle.set()
 
     def watch(self, attempt: "_Attempt") -> None:
-        """Looks after the attempt if it doesn't move for a while."""
+        """Checks the attempt periodically, to find out whether it is blocked."""
         self._watched[attempt] = None
-        if not self._is_look_due:
-            self._is_look_due = True
-            asyncio.get_running_loop().call_later(AWAITING_ON_DELAY_MS / 1000, self._look)
+        if not self._is_check_due:
+            self._is_check_due = True
+            asyncio.get_running_loop().call_later(AWAITING_ON_DELAY_MS / 1000, self._check_attempts)
 
-    def _look(self) -> None:
-        attempts, self._watched, self._is_look_due = self._watched, {}, False
+    def _check_attempts(self) -> None:
+        attempts, self._watched, self._is_check_due = self._watched, {}, False
         for attempt in attempts:
-            if attempt.look():
+            if attempt.check_progress():
                 self.watch(attempt)
 
     # --- web.exchange.Application -----------------------------------------------------------------
 
     def on_exchange(self, exchange: Exchange) -> None:
-        """Answers a complete request. Over HTTP/1.1 that may be an invocation."""
+        """Handles a complete request. Over HTTP/1.1, this includes invocations."""
         path = exchange.target.partition("?")[0]
         if path == CREDENTIALS and self.credentials is not None:
             exchange.respond(200, self.credentials(exchange), b"")
@@ -197,7 +200,7 @@ class Endpoint:
             exchange.respond(200, [], encode(status))
             return
         is_call = _INVOKE in path
-        is_health = path.endswith(_HEALTH) and not is_call  # also below the path of a mount
+        is_health = path.endswith(_HEALTH) and not is_call  # possibly under a mount prefix
         if not is_health and self._is_refused(exchange, path):
             return
         if is_call:
@@ -229,7 +232,7 @@ class Endpoint:
             exchange.respond(200, [], b"")
 
     def _describe(self, exchange: Exchange) -> None:
-        """Answers with all services and their types."""
+        """Responds with the discovery document."""
         if not self.is_worker and (sticky := find_sticky(self._app.services.values())):
             reason = f"{sticky} has sticky=True, which needs a worker: use `perdure run --connect`"
             _refuse(exchange, 422, reason)  # a server can't choose among the hosts at an address
@@ -237,18 +240,18 @@ class Endpoint:
         accept = (exchange.header(b"accept") or b"").decode("latin-1")
         try:
             kind, document = self._app.discover(accept, is_streaming=exchange.is_http2)
-        except Exception as error:  # bulkhead: types of users have code that writes their schema
+        except Exception as error:  # bulkhead: generating schemas runs user code
             _log.exception("service discovery failed")
             _refuse(exchange, 500, f"service discovery failed: {describe_error(error)}")
             return
         exchange.respond(200, [(b"content-type", kind.encode()), _SERVER], document)
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
-        """Refuses a request that is too long."""
+        """Rejects a request whose body is too large."""
         _refuse(exchange, 413, "the request is too large")
 
     def on_head(self, exchange: Exchange) -> None:
-        """Begins an invocation over HTTP/2, whose body arrives as it goes on."""
+        """Starts an HTTP/2 invocation as soon as its headers arrive, since the body is streamed."""
         path = exchange.target.partition("?")[0]
         if exchange.is_http2 and _INVOKE in path and not self._is_refused(exchange, path):
             attempt = self._begin_attempt(exchange, path)
@@ -256,14 +259,14 @@ class Endpoint:
                 exchange.stream_body(attempt.on_streamed_data, attempt.on_end)
 
     def _is_refused(self, exchange: Exchange, path: str) -> bool:
-        """Refuses a request without a valid signature, if there are identity keys."""
+        """Rejects a request without a valid signature, if identity keys are configured."""
         if self._app.verifier is None:
             return False
         mount = path.rfind(_INVOKE if _INVOKE in path else _DISCOVER)
-        fault = self._app.verifier.find_fault(path[max(mount, 0) :], exchange.header)
-        if fault is None:
+        problem = self._app.verifier.find_problem(path[max(mount, 0) :], exchange.header)
+        if problem is None:
             return False
-        _refuse(exchange, 401, fault)
+        _refuse(exchange, 401, problem)
         return True
 
     def _begin_attempt(self, exchange: Exchange, path: str) -> "_Attempt | None":
@@ -289,7 +292,7 @@ class Endpoint:
         if exchange.is_http2 and exchange.header(_FRAMES) == _FRAMES_VERSION:
             streams.offer_channel(attempt.invocation.journal, attempt.write, self._publishing)
         self.watch(attempt)
-        if self._is_stopping:  # the request was on its way
+        if self._is_stopping:  # the request was already in flight
             attempt.invocation.end_input()
         return attempt
 
@@ -304,7 +307,7 @@ class _Attempt:
         self._endpoint = endpoint
         self._is_input_ended = self._is_closed = False
         self._is_watched = True
-        self._turns = self._looks = 0  # of the invocation; since it has moved
+        self._turns = self._idle_checks = 0  # the invocation's turns; checks since they changed
         exchange.on_disconnect = self._on_disconnect
         exchange.on_writable = self._on_writable
         kind = INVOCATION_TYPE.format(version).encode()
@@ -335,17 +338,18 @@ class _Attempt:
     def _on_writable(self) -> None:
         self.invocation.resume_writing()
 
-    def look(self) -> bool:
-        """Called every 100 ms. Returns whether to call again."""
+    def check_progress(self) -> bool:
+        """Checks whether the attempt is blocked. Repeated every 100 ms while it returns True."""
         if self._is_closed:
             return False
-        if self._turns and self.invocation.steps.are_running:  # not at the first look
+        # Most steps finish before the second check.
+        if self._turns and self.invocation.steps.are_running:
             self.invocation.report_steps()
         if self.invocation.turns != self._turns:
-            self._turns, self._looks = self.invocation.turns, 0
+            self._turns, self._idle_checks = self.invocation.turns, 0
             return True
-        self._looks += 1
-        self._is_watched = self.invocation.note_waiting(self._looks * AWAITING_ON_DELAY_MS)
+        self._idle_checks += 1
+        self._is_watched = self.invocation.note_waiting(self._idle_checks * AWAITING_ON_DELAY_MS)
         return self._is_watched
 
     def write(self, data: bytes) -> None:
@@ -356,7 +360,7 @@ class _Attempt:
             self._watch()
 
     def _watch(self) -> None:
-        """Looks again whether the attempt waits for long, because something has happened."""
+        """Resumes the periodic checks after new activity."""
         if not self.invocation.is_over:
             self._is_watched = True
             self._endpoint.watch(self)
@@ -373,7 +377,7 @@ class _Attempt:
 
 @lru_cache(maxsize=64)
 def protocol_version(content_type: str) -> int | None:
-    """Returns the version of the protocol that a request uses, or None if it is unknown."""
+    """Returns the protocol version for a request's content type, or None if it is unsupported."""
     for version in range(PROTOCOL_MIN, PROTOCOL_MAX + 1):
         if content_type == INVOCATION_TYPE.format(version):
             return version

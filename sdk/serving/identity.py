@@ -20,10 +20,11 @@ class RequestVerifier:
             raise ImportError(_INSTALL) from error
         self._keys = {key: Ed25519PublicKey.from_public_bytes(_read_key(key)) for key in keys}
 
-    def find_fault(self, path: str, header: Callable[[bytes], bytes | None]) -> str | None:
-        """Returns why a request isn't accepted, or None if its signature is right.
+    def find_problem(self, path: str, header: Callable[[bytes], bytes | None]) -> str | None:
+        """Returns the reason to reject a request, or None if its signature is valid.
 
-        ``path`` is that of the protocol: /discover or /invoke/S/h.
+        ``path`` is the protocol's path, without any mount prefix: /discover or
+        /invoke/Service/handler.
         """
         try:
             import jwt

@@ -31,7 +31,7 @@ class IsolatedWorkers:
         self._is_closing = False
 
     def on_request(self, exchange: Exchange) -> None:
-        """Answers ``ISOLATE_PATH``. The child outlives the request if the connection breaks."""
+        """Handles ``ISOLATE_PATH``. The child outlives the request if the connection breaks."""
         if self._is_closing:
             exchange.respond(503, [], b"")
             return
@@ -80,7 +80,8 @@ class IsolatedWorkers:
         code = await worker.watch()
         startup.cancel()
         del self._watchers[worker]
-        # Whoever kills all workers must have reached this one too before the server hears of it.
+        # Wait briefly: if something is killing all workers, this parent must die before it can blame
+        # the invocation.
         await asyncio.sleep(limits.ISOLATED_ALONE_MS / 1000 if code else 0)
         cause = "froze" if worker.was_frozen else f"died with {describe_exit(code)}"
         _respond(

@@ -1,4 +1,4 @@
-"""The discovery document: what a server needs to know of the services."""
+"""Builds the discovery document, which describes a program's services to the server."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -22,7 +22,7 @@ PROTOCOL_MIN, PROTOCOL_MAX = 5, 7
 
 _STICKY = "perdure.sticky"
 _EAGER_STATE = "perdure.eager-state"
-_UNLIMITED = 2**31 - 1  # without a number, the server has a limit of its own
+_UNLIMITED = 2**31 - 1  # if the field is omitted, the server applies its own limit
 _MILLISECONDS = {
     "retention": "idempotencyRetention",
     "journal_retention": "journalRetention",
@@ -32,7 +32,7 @@ _MILLISECONDS = {
 
 
 def make_manifest(services: Iterable[ServiceLike], version: int, *, is_streaming: bool) -> bytes:
-    """Returns the document in a version of its format, which decides what it may contain."""
+    """Returns the discovery document, with only the fields that its ``version`` allows."""
     return msgspec.json.encode(
         {
             "protocolMode": "BIDI_STREAM" if is_streaming else "REQUEST_RESPONSE",
@@ -105,7 +105,7 @@ def _handler(handler: Handler[..., Any], version: int) -> dict[str, Any]:
 
 
 def _declared(handler: Handler[..., Any]) -> dict[str, str]:
-    """Returns the metadata by which the server knows options of its own."""
+    """Returns the metadata for options that only perdure's server understands."""
     found = {inputs.METADATA: inputs.declared_by(handler)}
     if handler.options.gather is not None:
         found |= gather_metadata(handler.options.gather)

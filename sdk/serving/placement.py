@@ -1,7 +1,8 @@
 """Workers that serve only some of a program's services: ``perdure run shop.py --only Gpu``.
 
-Each selection of services is announced as a version of its own, such as ``1a2b+Gpu``. The server
-already routes each service to a version that has both that service and a worker.
+Each selection of services is registered as a separate version, such as ``1a2b+Gpu``. That needs no
+special routing, because the server already sends each call to a version that has both the service
+and a worker.
 """
 
 from collections.abc import Iterable
@@ -13,7 +14,7 @@ from perdure.sdk.serving.program import UnusableProgram
 HOSTNAME_VARIABLE = "PERDURE_HOSTNAME"
 """Overrides a worker's host name, by which sticky invocations find it."""
 ZONE_VARIABLE = "PERDURE_ZONE"
-"""Names a worker's zone. Leaders prefer workers in their own."""
+"""Sets a worker's zone. Leaders prefer workers in their own zone."""
 
 _VERSION_MAX = 128  # the server's limit
 _DIGITS = 12

@@ -1,4 +1,4 @@
-"""Loads a Python program for its services."""
+"""Imports a Python program and finds its services."""
 
 import importlib
 import sys
@@ -15,17 +15,17 @@ _IMPORT = str(Path(importlib.__file__).parent)
 
 
 class UnusableProgram(ValueError):
-    """A program can't be found, or has nothing to serve."""
+    """The program can't be found or loaded, or has nothing to serve."""
 
 
 def load_app(program: str) -> App:
     """Imports a file (``shop.py``) or a module (``shop``), and returns its services.
 
-    ``shop:app`` names an ``App`` in it.
+    Use ``shop:app`` to select a particular ``App``.
 
     Raises:
-        UnusableProgram: there is no such file, module or App, it declares no services, or it ends
-            the process.
+        UnusableProgram: The file, module or App doesn't exist, declares no services, or exits
+            during the import.
     """
     path, _, name = program.partition(":")
     finder = ProgramFinder()
@@ -39,7 +39,7 @@ def load_app(program: str) -> App:
             module = importlib.import_module(finder.name(file))
         else:
             raise UnusableProgram(f"{path} doesn't exist")
-    except SystemExit as end:  # commands would end with its code, as if all was well
+    except SystemExit as end:  # otherwise the command would exit as if it had succeeded
         text = end.code if isinstance(end.code, str) else f"exit code {end.code or 0}"
         raise UnusableProgram(
             f"{find_raising_line(end)} exits the process while {path} is being imported: {text}. "
@@ -58,22 +58,22 @@ def load_app(program: str) -> App:
 
 
 def load_for_command(program: str) -> App:
-    """Does the same for commands that end if the program fails.
+    """Like ``load_app``, but reports any exception in the program as ``UnusableProgram``.
 
     Raises:
-        UnusableProgram: for the reasons above, or with the traceback of the program.
+        UnusableProgram: Loading failed. The message includes the program's traceback.
     """
     try:
         return load_app(program)
     except UnusableProgram:
         raise
-    except Exception as error:  # bulkhead: any mistake in the user's program
+    except Exception as error:  # bulkhead: any bug in the user's program
         text = f"{program} can't be loaded:\n{describe_failure(error)}"
         raise UnusableProgram(text) from error
 
 
 def describe_failure(error: BaseException) -> str:
-    """Returns the traceback of a program without the lines of perdure and of the import."""
+    """Formats a traceback without the frames of perdure and the import machinery."""
     found = traceback.TracebackException.from_exception(error)
     lines = [line for line in found.stack if not line.filename.startswith((_OURS, _IMPORT, "<"))]
     found.stack = traceback.StackSummary.from_list(lines)
@@ -92,9 +92,9 @@ def _import_module(name: str) -> object:
 
 
 def _find_hidden(name: str) -> Path | None:
-    """Returns the file of a module whose name belongs to the standard library, if there is one."""
+    """Returns the user's file for a module name that clashes with the standard library, if any."""
     if name.partition(".")[0] not in sys.stdlib_module_names:
         return None
-    place = Path.cwd().joinpath(*name.split("."))
-    files = (place / "__init__.py", place.with_name(f"{place.name}.py"))
+    path = Path.cwd().joinpath(*name.split("."))
+    files = (path / "__init__.py", path.with_name(f"{path.name}.py"))
     return next((file for file in files if file.is_file()), None)

@@ -1,9 +1,10 @@
-"""Finds the modules of a program, so that it may lie and be named as its author likes.
+"""An import hook that lets users name and lay out their programs however they like.
 
-- A file in a package is a module of it, also if its folder has no ``__init__.py``.
-- A file is one module, by whatever name it is imported. Otherwise its services would exist twice.
-- A file named like a module of the standard library hides it from no library. Nor does one that
-  imports a library of its own name.
+- A file inside a package is imported as part of it, even if its folder has no ``__init__.py``.
+- A file is loaded only once, under whatever names it is imported. Otherwise its services would be
+  declared twice.
+- A file never shadows a standard library module of the same name, or a library that it imports
+  under its own name.
 """
 
 import ast
@@ -22,38 +23,38 @@ _PACKAGE = "__init__.py"
 
 
 class ProgramFinder:
-    """A finder of modules, which knows the folders of the program."""
+    """A meta path finder that knows which folders belong to the program."""
 
     is_inherited_by_steps = True  # the process of a process=True step gets a pickled copy
 
     def __init__(self) -> None:
         self._folders = set[str]()
-        self._renamed = dict[str, Path]()  # modules and packages whose name belongs to others
+        self._renamed = dict[str, Path]()  # modules and packages whose names clash with a library
         self._names = dict[str, str]()  # by file
-        self._of_others = {*sys.stdlib_module_names, "perdure"}
+        self._library_names = {*sys.stdlib_module_names, "perdure"}
 
     def install(self) -> None:
-        """Lets Python ask this before it searches ``sys.path``."""
+        """Registers this finder ahead of the one that searches ``sys.path``."""
         sys.meta_path.insert(1, self)  # the first may be one that watches all imports
 
     def add_folder(self, folder: Path) -> None:
-        """Lets the program import what is in a folder."""
+        """Makes a folder's modules importable."""
         self._folders.add(str(folder))
         if str(folder) not in sys.path:
             sys.path.insert(0, str(folder))
 
     def name(self, file: Path) -> str:
         """Returns the name with which to import a file."""
-        place = file.parent if file.name == _PACKAGE else file.with_suffix("")
+        location = file.parent if file.name == _PACKAGE else file.with_suffix("")
         imports = _find_imports(file)
         root = _find_root(file, imports)
         self.add_folder(file.parent)
-        self.add_folder(root)  # first: a package may have a module of its own name
-        first, *others = place.relative_to(root).parts
-        top = root / first if others or place == file.parent else file
-        if not (others or place == file.parent) and _imports_itself(first, imports):
-            self._of_others.add(first)
-        if first in self._of_others or not _is_found(first, top):
+        self.add_folder(root)  # goes first, because a package may contain a module of the same name
+        first, *others = location.relative_to(root).parts
+        top = root / first if others or location == file.parent else file
+        if not (others or location == file.parent) and _imports_itself(first, imports):
+            self._library_names.add(first)
+        if first in self._library_names or not _is_found(first, top):
             first = f"program_{first}".replace(".", "_")
             self._renamed[first] = top
         return ".".join([first, *others])
@@ -68,25 +69,25 @@ class ProgramFinder:
             others = sys.meta_path[sys.meta_path.index(self) + 1 :]
             specs = (finder.find_spec(name, path, target) for finder in others)
             found = next((spec for spec in specs if spec is not None), None)
-        if path is None and name in self._of_others and self._hides(found):
+        if path is None and name in self._library_names and self._is_in_program(found):
             entries = [each for each in sys.path if os.path.abspath(each) not in self._folders]
             found = PathFinder.find_spec(name, entries) or found
         if found is None or not found.has_location or not is_users(str(found.origin)):
             return found
         known = self._names.setdefault(os.path.realpath(str(found.origin)), name)
         module = sys.modules.get(known) if known != name else None
-        return found if module is None else spec_from_loader(name, _Known(module))
+        return found if module is None else spec_from_loader(name, _AliasLoader(module))
 
-    def _hides(self, found: ModuleSpec | None) -> bool:
-        """Returns whether a module lies in a folder of the program."""
+    def _is_in_program(self, found: ModuleSpec | None) -> bool:
+        """Returns whether a module is in one of the program's folders."""
         if found is None:
             return False
-        places = found.submodule_search_locations or [str(found.origin)]
-        return any(os.path.dirname(os.path.abspath(each)) in self._folders for each in places)
+        locations = found.submodule_search_locations or [str(found.origin)]
+        return any(os.path.dirname(os.path.abspath(each)) in self._folders for each in locations)
 
 
-class _Known(Loader):
-    """Loads a module that is there already, under another name."""
+class _AliasLoader(Loader):
+    """Makes an already loaded module available under another name."""
 
     def __init__(self, module: ModuleType) -> None:
         self._module, self._spec = module, module.__spec__
@@ -101,13 +102,13 @@ class _Known(Loader):
 def _find_imports(file: Path) -> list[ast.Import | ast.ImportFrom]:
     try:
         tree = ast.parse(file.read_bytes())
-    except (SyntaxError, ValueError):  # its import says so
+    except (SyntaxError, ValueError):  # the import will report it
         return []
     return [node for node in ast.walk(tree) if isinstance(node, ast.Import | ast.ImportFrom)]
 
 
 def _find_root(file: Path, imports: list[ast.Import | ast.ImportFrom]) -> Path:
-    """Returns the folder that has the file, or the outermost package around it."""
+    """Returns the folder that contains the file or, if there is one, its outermost package."""
     folder = file.parent
     while (folder / _PACKAGE).is_file():
         folder = folder.parent
@@ -117,7 +118,7 @@ def _find_root(file: Path, imports: list[ast.Import | ast.ImportFrom]) -> Path:
 
 
 def _imports_itself(name: str, imports: list[ast.Import | ast.ImportFrom]) -> bool:
-    """Returns whether a file imports its own name, by which it means a library."""
+    """Returns whether a file imports its own name, which must then refer to a library."""
     found = set[str]()
     for node in imports:
         if isinstance(node, ast.Import):
@@ -127,22 +128,24 @@ def _imports_itself(name: str, imports: list[ast.Import | ast.ImportFrom]) -> bo
     return name in {each.partition(".")[0] for each in found}
 
 
-def _is_found(name: str, place: Path) -> bool:
-    """Returns whether the import of a name leads to a file or the folder of a package."""
+def _is_found(name: str, location: Path) -> bool:
+    """Returns whether importing ``name`` would load this file or package folder."""
     loaded = sys.modules.get(name)
     found = PathFinder.find_spec(name) if loaded is None else loaded.__spec__
     if found is None:
         return False
-    places = found.submodule_search_locations or [str(found.origin)]
-    return any(os.path.realpath(each) == str(place) for each in places)
+    locations = found.submodule_search_locations or [str(found.origin)]
+    return any(os.path.realpath(each) == str(location) for each in locations)
 
 
-def _spec_of(name: str, place: Path) -> ModuleSpec | None:
-    if place.is_file():
-        return spec_from_file_location(name, place)
-    folders = [str(place)]
-    if (place / _PACKAGE).is_file():
-        return spec_from_file_location(name, place / _PACKAGE, submodule_search_locations=folders)
+def _spec_of(name: str, location: Path) -> ModuleSpec | None:
+    if location.is_file():
+        return spec_from_file_location(name, location)
+    folders = [str(location)]
+    if (location / _PACKAGE).is_file():
+        return spec_from_file_location(
+            name, location / _PACKAGE, submodule_search_locations=folders
+        )
     package = ModuleSpec(name, None, is_package=True)
     package.submodule_search_locations = folders
     return package

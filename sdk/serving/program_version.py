@@ -1,7 +1,7 @@
-"""The name and the version of a program, which are the same in all its processes.
+"""Derives a program's name and version, which must be the same in all of its processes.
 
-The version changes with any file of the program. So replicas of one image have the same, and a new
-one is a new version even if its services look alike.
+The version is a hash of the program's source files. Replicas of one image therefore agree on it,
+while any code change produces a new version, even if the service definitions are the same.
 """
 
 import re
@@ -18,23 +18,23 @@ _DIGITS = 12
 
 
 def name_of(program: str) -> str:
-    """Returns the name of a program, as ``load_app`` gets it: that of its file or module."""
+    """Derives a program's name from the file or module that is passed to ``load_app``."""
     path = program.partition(":")[0]
     stem = Path(path).stem if path.endswith(".py") else path.replace(".", "-")
     return re.sub(r"[^a-z0-9]+", "-", stem.lower()).strip("-") or "program"
 
 
 def name_of_module(names: Mapping[str, Any]) -> str:
-    """Returns the name of a program whose module has these names, also if Python runs its file."""
+    """Derives a program's name from the globals of its module, which may be run as a script."""
     spec = names.get("__spec__")
     return name_of(spec.name if spec is not None else Path(names["__file__"]).stem)
 
 
 def find_module(application: object) -> Mapping[str, Any]:
-    """Returns the names of the module that has a web application.
+    """Returns the globals of the module that defines a web application.
 
     Raises:
-        LookupError: there is none.
+        LookupError: No module has the application as a global variable.
     """
     for module in [*sys.modules.values()]:
         names = getattr(module, "__dict__", {})
@@ -44,10 +44,10 @@ def find_module(application: object) -> Mapping[str, Any]:
 
 
 def version_of(app: App) -> str:
-    """Returns a digest of the sources of a program that is loaded.
+    """Returns a hash of a loaded program's source files.
 
-    These are the modules that belong to no installed package, and the packages that declare its
-    handlers, wherever they are.
+    It covers every module outside of installed packages, and the packages that declare handlers,
+    even if those are installed.
     """
     digest = sha256()
     for name, file in sorted(_sources(_packages(app)).items()):
@@ -56,13 +56,13 @@ def version_of(app: App) -> str:
 
 
 def _packages(app: App) -> set[str]:
-    """Returns the packages or modules at the top that declare the handlers."""
+    """Returns the top-level packages or modules that declare the handlers."""
     handlers = (each for service in app.services.values() for each in service.handlers.values())
     return {each.function.__module__.partition(".")[0] for each in handlers}
 
 
 def _sources(packages: Iterable[str]) -> dict[str, Path]:
-    """Returns the files of the program by the names of their modules."""
+    """Returns the program's source files by module name."""
     found = dict[str, Path]()
     for name, module in [*sys.modules.items()]:
         top, path = name.partition(".")[0], getattr(module, "__file__", None)

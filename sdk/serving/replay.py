@@ -1,6 +1,6 @@
-"""Replays a recorded journal with the code of this program, without running a step.
+"""Replays a recorded journal against this program's code, without running any steps.
 
-A replay ends where the journal ends: what the code would do beyond it isn't known.
+The replay stops at the end of the journal, so it says nothing about what the code does after that.
 """
 
 import asyncio
@@ -25,10 +25,13 @@ from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
 
 
 class Recording(NamedTuple):
-    """A journal: the bytes that a server sends to a service for a replay.
+    """A recorded journal, as the frames that a server would send to replay it.
 
-    ``version``: of the protocol in which it was recorded. ``failure``: with which the invocation
-    fails already, so that it is no difference. ``has_begun``: False if it was only accepted.
+    Attributes:
+        version: The protocol version in which the journal was recorded.
+        failure: The error that the invocation is already failing with. It isn't blamed on the new
+            code.
+        has_begun: False if the invocation was accepted, but hasn't started.
     """
 
     service: str
@@ -40,7 +43,7 @@ class Recording(NamedTuple):
 
     @property
     def has_result(self) -> bool:
-        """Returns whether the handler has ended by itself."""
+        """Whether the handler has returned a result or raised a terminal error."""
         return self._output is not None
 
     @property
@@ -56,9 +59,10 @@ class Recording(NamedTuple):
 
 
 class ReplayProblem(msgspec.Struct, frozen=True):
-    """The reason why new code doesn't fit a journal.
+    """The reason why new code is incompatible with a journal.
 
-    ``is_harmless``: only values differ, and the invocation goes on with the recorded ones.
+    If ``is_harmless`` is set, only values differ, and the invocation can continue with the recorded
+    ones.
     """
 
     text: str
@@ -66,7 +70,7 @@ class ReplayProblem(msgspec.Struct, frozen=True):
 
 
 async def check_replay(app: App, recording: Recording) -> ReplayProblem | None:
-    """Returns why the code of an application doesn't fit a journal, or None if it does."""
+    """Returns why an application is incompatible with a journal, or None if it is compatible."""
     name = f"{recording.service}/{recording.handler}"
     handler = app.find(recording.service, recording.handler)
     if handler is None:
@@ -75,12 +79,13 @@ async def check_replay(app: App, recording: Recording) -> ReplayProblem | None:
         return ReplayProblem(
             f"  recorded     in version {recording.version} of the service protocol"
         )
-    if not recording.has_begun:  # the handler may do as it likes, if it can read its input
+    if not recording.has_begun:  # any code is compatible, provided that it can read the input
         invocation = app.invoke(handler, recording.version, _Output(), SystemClock())
         invocation.journal.feed(recording.frames)
-        unreadable = _input_fault(invocation, handler, UnreadableInput)
+        unreadable = _find_input_problem(invocation, handler, UnreadableInput)
         return ReplayProblem(unreadable) if unreadable else None
-    # A replay that compares values, too, mostly fits. An encryption gives other bytes each time.
+    # Try a strict replay first, which also compares values and usually succeeds. Skip it if there
+    # is a codec, because encryption produces different bytes each time.
     strict = "" if app.encodes_payloads else await _replay(app, handler, recording, is_strict=True)
     if not strict and not app.encodes_payloads:
         return None
@@ -90,7 +95,7 @@ async def check_replay(app: App, recording: Recording) -> ReplayProblem | None:
 
 
 class _Output:
-    """Keeps what the invocation sends."""
+    """Collects what the invocation sends."""
 
     def __init__(self) -> None:
         self.sent = bytearray()
@@ -106,7 +111,7 @@ class _Output:
 async def _replay(
     app: App, handler: Handler[..., object], recording: Recording, *, is_strict: bool
 ) -> str:
-    """Returns what doesn't fit, or an empty text."""
+    """Returns a description of the mismatch, or "" if there is none."""
     output = _Output()
     invocation = app.invoke(handler, recording.version, output, SystemClock())
     invocation.runs_steps = False
@@ -118,13 +123,13 @@ async def _replay(
     if not invocation.journal.is_complete:
         return "  recorded     an incomplete journal: fetch it again"
     await output.closed
-    fault = _fault(invocation, bytes(output.sent), recording.failure)
-    if recording.has_failed:  # maybe because of its input
-        return fault
-    return _input_fault(invocation, handler, TerminalError, UnreadableInput) or fault
+    problem = _find_problem(invocation, bytes(output.sent), recording.failure)
+    if recording.has_failed:  # possibly because its input was invalid
+        return problem
+    return _find_input_problem(invocation, handler, TerminalError, UnreadableInput) or problem
 
 
-def _input_fault(
+def _find_input_problem(
     invocation: Invocation, handler: Handler[..., object], *kinds: type[Exception]
 ) -> str:
     try:
@@ -133,14 +138,14 @@ def _input_fault(
         reason = error.__cause__ if isinstance(error, UnreadableInput) else error
         return f"  recorded #0  the input\n  now          {handler.name} rejects it: {reason}"
     except TerminalError:
-        pass  # the caller's mistake, which fails the invocation with any code
+        pass  # the input is invalid, so the invocation would fail with any code
     except Exception as error:  # bulkhead: the codec is the program's code
         return f"  recorded #0  the input\n  now          it can't be decoded: {name_error(error)}"
     return ""
 
 
-def _fault(invocation: Invocation, sent: bytes, known: str) -> str:
-    """Returns the failure with which the attempt has ended, unless the handler asked for it."""
+def _find_problem(invocation: Invocation, sent: bytes, known: str) -> str:
+    """Describes the error that ended the attempt, or returns "" if it was expected."""
     frames = FrameReader(FRAME_BYTES_MAX).feed(sent)
     ended = next((each for each in frames if each.type == MessageType.ERROR), None)
     if ended is None:
@@ -155,7 +160,8 @@ def _fault(invocation: Invocation, sent: bytes, known: str) -> str:
         return f"  now          {message}"
     if known and message == known:
         return ""
-    if error is None or 8 in found or 9 in found:  # a later retry, or a pause, is no mistake
+    # The handler asked for a delayed retry or a pause.
+    if error is None or 8 in found or 9 in found:
         return ""
     recorded = invocation.journal.peek()
     next_one = f"next is {describe(recorded)}" if recorded is not None else "nothing further"

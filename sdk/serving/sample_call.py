@@ -1,4 +1,4 @@
-"""A command that calls one of a program's handlers: what ``perdure dev`` suggests at its start."""
+"""Builds the example ``curl`` command that ``perdure dev`` prints on startup."""
 
 import json
 import shlex
@@ -20,9 +20,10 @@ _VALUES = {"string": "...", "integer": 1, "number": 1.5, "boolean": True}
 
 
 def sample_call(services: Iterable[ServiceLike], url: str) -> str:
-    """Returns a ``curl`` command for the last service without a key, or for the last of all.
+    """Returns a ``curl`` command for the last plain service or, failing that, the last object.
 
-    Empty if all services are perdure's own, as those for Django's tasks: a project sends tasks.
+    Returns "" if all services are perdure's own, such as those for Django tasks, which users don't
+    call directly.
     """
     users = [each for each in services if not any(map(_is_own, each.handlers.values()))]
     if not users:
@@ -49,7 +50,7 @@ def _body(handler: Handler[..., Any]) -> str:
 
 
 def _sample(schema: dict[str, Any], definitions: dict[str, Any], depth: int) -> Any:
-    """Returns a value that fits a JSON schema."""
+    """Returns an example value that matches a JSON schema."""
     if depth == 0:
         return None
     if "$ref" in schema:

@@ -1,4 +1,4 @@
-"""Answers servers that ask a worker for its free slots or its status."""
+"""Responds to servers that ask a worker for its free slots or its status."""
 
 import asyncio
 from collections import Counter

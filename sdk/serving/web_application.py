@@ -1,8 +1,8 @@
-"""Serves handlers in the process of a web application: it connects to a server.
+"""Serves handlers inside a web application's process, over connections to a server.
 
     app = FastAPI(lifespan=perdure.lifespan)
 
-The process needs no mount, port or registration, and there may be any number of them.
+The process needs no mount, port or registration, and you can run as many of them as you like.
 """
 
 import asyncio
@@ -23,9 +23,9 @@ from perdure.sdk.serving.program_version import find_module, name_of_module, ver
 
 URL_VARIABLE, DEFAULT_URL = "PERDURE_INGRESS_URL", "http://localhost:8080"
 _PYTEST_PLUGIN = "perdure.embed.testing.plugin"
-"""Only pytest imports it, at the start of each run."""
-_FIRST_TRY_S = 3.0
-"""So long the application waits for its handlers, as its first request may call one."""
+"""Only pytest imports this module, so its presence means that tests are running."""
+_FIRST_ATTEMPT_S = 3.0
+"""How long startup waits for the connection, since the first web request may call a handler."""
 
 
 def connected(
@@ -110,8 +110,8 @@ async def _serve(app: App, program: Program, url: str) -> AsyncIterator[None]:
     connector = Connector(app, endpoint, program, url, _log.log)
     connecting = asyncio.create_task(connector.run())
     try:
-        with suppress(TimeoutError):  # the application starts without the server, too
-            async with asyncio.timeout(_FIRST_TRY_S):
+        with suppress(TimeoutError):  # start even if the server is down
+            async with asyncio.timeout(_FIRST_ATTEMPT_S):
                 await connector.has_tried.wait()
         yield
     finally:
