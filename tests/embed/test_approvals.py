@@ -114,6 +114,6 @@ def test_bytes_and_none_arrive_as_they_were_sent(durable: Durable) -> None:
 def test_signal_of_another_type_is_named(durable: Durable) -> None:
     run = durable.start(ask)
     run.signal("decision", "yes")
-    with pytest.raises(Exception, match=r"signal decision got something else .*in ask\)"):
+    with pytest.raises(Exception, match=r"signal decision received a value .*in ask\)"):
         _ = run.result
     run.cancel()

@@ -99,7 +99,7 @@ def test_server_is_asked_for_what_is_in_flight(tmp_path: Path) -> None:
             swapped = _write(tmp_path, f"{noisy}; await charge(900); await reserve(item)")
             code, text = await asyncio.to_thread(_check, swapped, *server)
             assert code == 1 and text.startswith("Shop/buy: 3 invocations can't continue")
-            assert "Traceback" not in text and "is tried again" not in text
+            assert "Traceback" not in text and "will be retried" not in text
             assert (
                 'recorded #1  step "reserve"' in text and f"{swapped.name}:{_LINE} in buy" in text
             )
@@ -131,7 +131,7 @@ def test_call_that_has_not_started_needs_a_readable_input(tmp_path: Path) -> Non
                 _check, _write(tmp_path, runs, "item: int"), *server
             )
             assert code == 1 and text.startswith("Shop/buy: 1 invocation can't continue")
-            assert "buy refuses it: item: Expected `int`, got `str`" in text
+            assert "buy rejects it: item: Expected `int`, got `str`" in text
 
     asyncio.run(work())
 
@@ -210,8 +210,8 @@ def recording(tmp_path_factory: pytest.TempPathFactory) -> Recording:
             {"reserved": "int"},
             ["the result of reserve", "Expected `int`, got `str`", "LINE in buy"],
         ),
-        (_KEPT, {"arguments": "item: int"}, ["the input", "buy refuses it: item: Expected `int`"]),
-        (_KEPT, {"arguments": "item: str, count: int"}, ["the input", "buy refuses it"]),
+        (_KEPT, {"arguments": "item: int"}, ["the input", "buy rejects it: item: Expected `int`"]),
+        (_KEPT, {"arguments": "item: str, count: int"}, ["the input", "buy rejects it"]),
     ],
 )
 def test_trouble_names_record_and_line(

@@ -328,7 +328,7 @@ def test_templates_and_built_in_services_work(codec: Any) -> None:
 
 @pytest.mark.parametrize(
     ("wrong", "advice"),
-    [({"new": NEW}, "has only 'new'"), ({"old": NEW}, "a different key with this id")],
+    [({"new": NEW}, "has only 'new'"), ({"old": NEW}, "a different key that has the same id")],
 )
 def test_missing_key_pauses_even_a_handler_that_catches_everything_or_gives_up(
     tmp_path: Path, wrong: dict[str, bytes], advice: str

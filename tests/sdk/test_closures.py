@@ -152,7 +152,7 @@ async def _each_second() -> AsyncIterator[int]:
 
 @pytest.mark.parametrize(
     ("iterate", "said"),
-    [(_each_second, "asynchronous generator"), (lambda: iter("a" * 10), "no end")],
+    [(_each_second, "async generator"), (lambda: iter("a" * 10), "infinite")],
 )
 def test_iterator_that_a_step_cannot_get(
     iterate: Callable[[], Any], said: str, monkeypatch: pytest.MonkeyPatch

@@ -55,7 +55,7 @@ def test_bytes_come_back_whatever_they_begin_with(value: bytes) -> None:
 
 
 def test_bytes_that_look_like_optional_ones_are_refused() -> None:
-    with pytest.raises(ValueError, match=r"look like those of `bytes \| None`"):
+    with pytest.raises(ValueError, match=r"mistaken for a serialized `bytes \| None`"):
         codec_for(bytes, Use.STATE).encode(b' \t"Kg=="')
 
 
@@ -71,7 +71,7 @@ def test_years_of_pydantic_are_read_without_it(value: timedelta) -> None:
 def test_field_of_a_result_that_may_have_another_name_is_refused() -> None:
     old, new = _order(("cents", int, 0)), _order(("price", int, 0))
     recorded = codec_for(list[old], Use.STATE).encode([old("tea", 5)])
-    with pytest.raises(ValueError, match="cents is gone and price is new"):
+    with pytest.raises(ValueError, match="cents was removed and price was added"):
         codec_for(list[new], Use.STEP_RESULT).decode(recorded)
     assert codec_for(list[_order()], Use.STEP_RESULT).decode(recorded)[0].item == "tea"
     both = _order(("cents", int, 0), ("price", int, 0))

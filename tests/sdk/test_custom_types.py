@@ -121,7 +121,7 @@ def test_lossy_conversion_is_rejected():
             self.count = count
 
     register_type(Counter, stored_as=int, encode=lambda c: c.count, decode=lambda _: Counter(0))
-    with pytest.raises(ValueError, match="would come back"):
+    with pytest.raises(ValueError, match="would be deserialized"):
         codec_for(Counter).encode(Counter(5))
 
 

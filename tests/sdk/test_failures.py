@@ -273,7 +273,7 @@ def test_last_try_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     assert "failed 1 times: KeyError" in run(make(lambda: give_up())).failure.message
     (record,) = caplog.records
     assert record.levelname == "ERROR" and record.exc_info
-    assert "failed, and isn't tried again: KeyError: 'custmer'" in record.getMessage()
+    assert "failed and won't be retried: KeyError: 'custmer'" in record.getMessage()
 
 
 def test_task_groups_end_quietly_with_the_attempt(caplog: pytest.LogCaptureFixture) -> None:

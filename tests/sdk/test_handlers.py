@@ -226,7 +226,7 @@ def test_faults_are_logged_with_their_line(caplog: pytest.LogCaptureFixture) -> 
 
     run(work, cut=0, close=0)
     text = caplog.records[0].getMessage()
-    assert "step divide of inv_" in text and "failed, and is tried again: ZeroDivisionError" in text
+    assert "step divide of inv_" in text and "failed and will be retried: ZeroDivisionError" in text
     assert "test_handlers.py" in text and "in divide" in text
 
 

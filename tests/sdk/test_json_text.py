@@ -53,7 +53,7 @@ def test_dataclass_reads_what_a_model_has_written() -> None:
 
 
 def test_model_refuses_the_base64_of_a_dataclass() -> None:
-    with pytest.raises(ValueError, match=r"in base64, as dataclasses .*model_config"):
+    with pytest.raises(ValueError, match=r"stored as base64.*model_config"):
         codec_for(Image).decode(codec_for(Photo).encode(Photo(b"text")))
 
 

@@ -253,7 +253,7 @@ def test_clock_and_files_are_allowed_but_the_journal_is_out_of_reach(durable, tm
     done = durable.run(buy, False)
     assert done.result is None and done.journal == []
     assert (tmp_path / "succeeded").exists()
-    with pytest.raises(Stuck, match="another result in each replay"):
+    with pytest.raises(Stuck, match="not deterministic"):
         _ = durable.run(buy, True).result
 
 

@@ -186,12 +186,12 @@ async def _return() -> int:
     ("main", "said"),
     [
         (_open, "opens .*test_mistakes.py.*@step"),
-        (_sleep, r"sleeps in the process.*asyncio.sleep\("),
+        (_sleep, r"calls time.sleep.*asyncio.sleep\("),
         (_start, "starts a process.*@step"),
-        (_look, r"another result in each replay.*perdure.now\(\)"),
-        (_draw, r"another result in each replay.*perdure.rng\(\)"),
-        (_name, r"another result in each replay.*perdure.uuid4\(\)"),
-        (_forget, r"doesn't wait for step charge.*await charge\("),
+        (_look, r"not deterministic.*perdure.now\(\)"),
+        (_draw, r"not deterministic.*perdure.rng\(\)"),
+        (_name, r"not deterministic.*perdure.uuid4\(\)"),
+        (_forget, r"calls step charge without awaiting.*await charge\("),
         (_misdeclare, r"step misdeclared \(test_mistakes.py:\d+\) has run, but .*`str`, got `int`"),
         (_connect, "uses loop.create_connection.*@step"),
     ],
@@ -333,7 +333,7 @@ def _make_object(**members: Any) -> None:
         (lambda: Retry(tries=0), "tries must be an integer of at least 1"),
         (lambda: TerminalError("sold out", code="409"), "HTTP status code such as 409, not '409'"),
         (lambda: _make_object(key=state("")), "Made.key can't be state"),
-        (lambda: _make_object(go=handler(lambda: None)), r"\(test_mistakes.py:\d+\) needs self"),
+        (lambda: _make_object(go=handler(lambda: None)), r"\(test_mistakes.py:\d+\) is a method"),
         (lambda: state(int), r"state\(factory=int\)"),
         (lambda: step(charge.function, final="no"), "final must be an exception class"),
         (
@@ -344,7 +344,7 @@ def _make_object(**members: Any) -> None:
         (lambda: step(charge.function, timeout=0), "would fail every attempt"),
         (lambda: Retry(first=-1), "first can't be negative, but is -1"),
         (lambda: Gather(quiet=True), "quiet must be a number of seconds"),
-        (lambda: App(charge), "is neither a Service nor an Object"),
+        (lambda: App(charge), "is not a Service"),
         (lambda: target_of(Stock.reserve), r'reserve without an object key. Use Stock\("key'),
         (lambda: handler(_open)(), r'_open .* is not a method.*Service\("Shop"\)'),
         (lambda: target_of(charge), "calls <step charge>, which is not a handler"),
@@ -411,7 +411,7 @@ def test_step_whose_result_is_lost_pauses(caplog: pytest.LogCaptureFixture) -> N
     with pytest.raises(AssertionError, match=r"make_object .test_mistakes.py:\d+. has run, but"):
         run(main, cut=0, close=0)
     assert ran == [1]
-    assert "is paused until it is resumed: step make_object" in caplog.messages[0]
+    assert "is paused until you resume it: step make_object" in caplog.messages[0]
 
 
 def test_steps_may_do_all_of_it() -> None:
@@ -477,5 +477,5 @@ def test_handler_that_never_waits_is_named(
         while True:  # noqa: ASYNC110
             await asyncio.sleep(0)
 
-    with pytest.raises(AssertionError, match=r"test_mistakes.py:\d+ in spin never waits"):
+    with pytest.raises(AssertionError, match=r"test_mistakes.py:\d+ in spin is in a busy loop"):
         run(spin, cut=0, close=0)

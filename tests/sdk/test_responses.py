@@ -117,9 +117,9 @@ def test_responses_that_a_test_makes_up_come_back() -> None:
 def test_declared_response_is_no_other_value() -> None:
     codec = codec_for(result_type(httpx.get), Use.STEP_RESULT)
     for other in "text", requests.Response():
-        with pytest.raises(TypeError, match="a Response is declared"):
+        with pytest.raises(TypeError, match="expected a Response"):
             codec.record(other)
-        with pytest.raises(ValueError, match="no Response of httpx"):
+        with pytest.raises(ValueError, match="expected a Response from httpx"):
             codec.decode(UNTYPED.encode(other))
 
 

@@ -190,24 +190,28 @@ def test_field_of_a_generic_base_has_its_type() -> None:
     schema = codec_for(Days).schema()
     assert schema is not None
     assert schema["properties"]["items"]["items"] == {"type": "string", "format": "date"}
-    with pytest.raises(Ambiguous, match=r"^items\[0\] is of type str, and would come back as UUID"):
+    with pytest.raises(
+        Ambiguous, match=r"^items\[0\] is of type str, but would be deserialized as UUID"
+    ):
         codec_for(Mixed).encode(Mixed([str(UUID(int=5))]))
 
 
 def test_field_whose_type_pydantic_loses_is_refused_where_it_is_declared() -> None:
-    with pytest.raises(TypeError, match=r"has items from a generic base\. Declare it in"):
+    with pytest.raises(
+        TypeError, match=r"inherits items from a generic base class\. Declare it again in"
+    ):
         codec_for(Sorted[date])
 
 
 def test_member_that_would_come_back_as_another_is_refused() -> None:
-    with pytest.raises(Ambiguous, match="would come back as NoneType"):
+    with pytest.raises(Ambiguous, match="would be deserialized as NoneType"):
         codec_for(Part | None).encode(Part.NOTHING)
-    with pytest.raises(ValueError, match="other keys"):
+    with pytest.raises(ValueError, match="different keys"):
         codec_for(dict[Number, int]).encode({Number.ONE: 1})
 
 
 def test_objects_of_python_are_refused_where_they_are_declared() -> None:
-    with pytest.raises(TypeError, match="JSON has no functions"):
+    with pytest.raises(TypeError, match="not JSON-serializable"):
         codec_for(list[Missing])
     with pytest.raises(TypeError, match="keys that JSON lacks"):
         codec_for(dict[Enum("Sides", {"BOTH": {"left", "right"}}), int])  # type: ignore[misc]

@@ -337,7 +337,7 @@ def test_value_that_is_too_large_pauses(
     size = MESSAGE_BYTES_MAX + 1024 * 1024
     with pytest.raises(AssertionError, match=said):
         run(main, cut=0, close=0, key="a", input=b"%d" % size)
-    assert "is paused until it is resumed" in caplog.messages[0]
+    assert "is paused until you resume it" in caplog.messages[0]
 
 
 class Response:
@@ -354,7 +354,7 @@ def test_result_that_cannot_be_recorded_is_refused_where_it_is_declared(hint: An
 
 
 def test_function_of_a_library_gets_another_advice() -> None:
-    with pytest.raises(TypeError, match=r"build_request \(.*Request.*in a function of your own"):
+    with pytest.raises(TypeError, match=r"build_request \(.*Request.*in your own function"):
         step(httpx.Client.build_request)
 
 
@@ -368,11 +368,11 @@ def test_handler_that_returns_a_secret_is_refused() -> None:
 @pytest.mark.parametrize(
     ("hint", "value", "said"),
     [
-        (Order, Rush(), "the value is of type Rush, and would come back as Order"),
+        (Order, Rush(), "the value is of type Rush, but would be deserialized as Order"),
         (dict[str, list[Order]], {"a": [Rush()]}, r"\['a'\]\[0\] is of type Rush"),
         (str, 5, "Expected `str`, got `int`"),
         (int, 1.5, "Expected `int`, got `float`"),
-        (bytes, 5, "bytes are declared"),
+        (bytes, 5, "expected bytes"),
         (Any, Response(), "Response"),
         (list[str], [1], r"Expected `str`, got `int` - at `\$\[0\]`"),
     ],

@@ -206,7 +206,7 @@ def test_text_that_would_come_back_as_something_else_is_refused_in_tests(
     assert codec.decode(codec.encode("tea")) == "tea"
     guard.install()
     try:
-        with pytest.raises(ValueError, match=r"of type str, and would come back as .*both"):
+        with pytest.raises(ValueError, match=r"of type str, but would be deserialized as .*both"):
             codec.encode(text)
     finally:
         guard.remove()
@@ -225,7 +225,7 @@ class WithClient(BaseModel):
 
 @pytest.mark.parametrize("hint", [Callable[[], int], list[type[int]], type, WithClient])
 def test_objects_of_python_are_refused_where_they_are_declared(hint: Any) -> None:
-    with pytest.raises(TypeError, match="JSON has no functions"):
+    with pytest.raises(TypeError, match="not JSON-serializable"):
         codec_for(hint)
 
 
@@ -290,7 +290,7 @@ def test_type_that_has_itself_comes_back() -> None:
 
 @pytest.mark.parametrize("key", [NewType("Place", tuple[int, int]), tuple[int, int], frozenset])
 def test_keys_that_have_parts_are_refused_where_they_are_declared(key: Any) -> None:
-    with pytest.raises(TypeError, match=r"keys that JSON lacks\. Write a list of pairs"):
+    with pytest.raises(TypeError, match=r"keys that JSON doesn't support\. Use a list of pairs"):
         codec_for(dict[key, int])
 
 
@@ -402,5 +402,5 @@ def test_default_that_its_type_lacks_is_left_to_the_handler() -> None:
 def test_argument_without_a_name_is_refused() -> None:
     def buy(item: str, /) -> None: ...
 
-    with pytest.raises(TypeError, match="item has to have a name"):
+    with pytest.raises(TypeError, match="item can't be positional-only"):
         read_signature(buy)

@@ -183,7 +183,7 @@ def test_key_that_would_come_back_as_text_is_refused(
 ) -> None:
     hint = enclose(dict[type(key) | str, Path | None])  # type: ignore[misc]
     value = {key: None} if enclose(int) is int else hint(a={key: None})
-    with pytest.raises(Ambiguous, match="other keys"):
+    with pytest.raises(Ambiguous, match="different keys"):
         codec_for(hint).encode(value)
 
 
@@ -218,7 +218,7 @@ def test_state_and_arguments_are_refused_with_their_name() -> None:
         AssertionError, match=r"in write gives Shelf.label .* as UUID, because both"
     ):
         run(Shelf.handlers["write"], key="a", input=f'"{ID}"'.encode())
-    with pytest.raises(TypeError, match=r"the argument label can't be sent: .* as UUID"):
+    with pytest.raises(TypeError, match=r"the argument label can't be serialized: .* as UUID"):
         Shelf.handlers["copy"].signature.encode((ID,), {})
 
 
@@ -230,7 +230,8 @@ def test_result_for_other_callers_is_sent_with_a_warning(caplog: pytest.LogCaptu
     with caplog.at_level(logging.WARNING):
         assert run(main).value.content == b'"2026-01-02T00:00:00"'
     assert (
-        "main has a result that changes for callers: the value is of type datetime" in caplog.text
+        "main returned a value that callers will receive as a different type: the value is of type datetime"
+        in caplog.text
     )
 
 

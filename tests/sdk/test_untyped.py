@@ -134,7 +134,7 @@ def test_generic_value_is_sent_also_during_development() -> None:
 
 @pytest.mark.parametrize("value", [{"ratio": Fraction(1, 3)}, {"at": object()}])
 def test_value_that_json_would_change_is_refused_without_a_type(value: Any) -> None:
-    with pytest.raises(TypeError, match="JSON has nothing for objects of type"):
+    with pytest.raises(TypeError, match="objects of type .* are not JSON-serializable"):
         codec_for(Any).encode(value)
 
 
@@ -167,7 +167,7 @@ def test_bytes_beside_another_type_are_refused_where_they_are_declared() -> None
     async def main() -> None:
         await signal("photo", bytes | str | None)
 
-    said = r"they can look like str. Declare `bytes`, .*\(test_untyped.py:\d+ in main\)"
+    said = r"can't be distinguished from str. Declare `bytes`, .*\(test_untyped.py:\d+ in main\)"
     with pytest.raises(AssertionError, match=said):
         run(main, cut=0, close=0)
 

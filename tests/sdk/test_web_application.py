@@ -148,7 +148,9 @@ def test_program_has_the_name_of_the_module_with_the_application(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     site = object()
-    with pytest.raises(RuntimeError, match=r"of your own that contains `async with perdure\.conn"):
+    with pytest.raises(
+        RuntimeError, match=r"your own lifespan that contains `async with perdure\.conn"
+    ):
         perdure.lifespan(site)
     monkeypatch.setattr(sys.modules[__name__], "site", site, raising=False)
     assert name_of_module(find_module(site)) == "tests-sdk-test-web-application"
@@ -158,7 +160,7 @@ def test_program_has_the_name_of_the_module_with_the_application(
 
 def test_mistakes_are_errors_at_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PERDURE_INGRESS_URL", "localhost:8080")
-    with pytest.raises(ValueError, match=r"localhost:8080 doesn't begin with http://"):
+    with pytest.raises(ValueError, match=r"localhost:8080 must start with http://"):
         perdure.connected(letters)
     monkeypatch.setattr("perdure.sdk.serving.app.declared", [])
     with pytest.raises(ValueError, match="declares no services: import the modules"):
