@@ -102,7 +102,7 @@ class Journal:
         self.on_much_unsent: Callable[[], None] = _ignore  # called when a limit is reached
         self.on_stored: Callable[[bytes], None] = _ignore_stored  # messages for streams
         self.has_unsent_value = False  # which steps may depend on
-        self.last_location = ""  # the source location of the last command
+        self.last_place = ""  # the source location of the last command
         self.is_strict = False  # compare payloads, too
         self.mismatch: JournalMismatch | None = None
 
@@ -200,13 +200,13 @@ class Journal:
                 check_size(command.payload, describe(command), location)
                 self.on_much_unsent()
             self._output.append(encode_frame(command.kind, command.payload))
-            self.last_location = location
+            self.last_place = location
             return command
         recorded = self._recorded.popleft()
         if recorded != command and not fits(recorded, command, is_strict=self.is_strict):
             was, now = describe_difference(recorded, command)
             raise self._mismatch(was, f"{now}   {location}" if location != "?" else now)
-        self.last_location = location
+        self.last_place = location
         if self._commands == self._awaited_command and (callback := self._on_command):
             self._on_command = None
             callback()
@@ -295,8 +295,8 @@ class Journal:
             f"  recorded #{self._commands}  {recorded}",
             f"  now          {now}",
         ]
-        if self.last_location:
-            lines.append(f"  before that  #{self._commands - 1}, {self.last_location}")
+        if self.last_place:
+            lines.append(f"  before that  #{self._commands - 1}, {self.last_place}")
         lines.append('Restore the old steps, or branch with perdure.changed("...").')
         self.mismatch = JournalMismatch("\n".join(lines))
         return self.mismatch

@@ -71,7 +71,7 @@ class Items:
 
 
 def read_iterators(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
-    """Replaces iterators with ``Items``. Returns new ``args``, and updates ``kwargs`` in location."""
+    """Replaces iterators with ``Items``. Returns new ``args``, and updates ``kwargs`` in place."""
     for name, each in kwargs.items():
         if type(each) in _ONCE:
             kwargs[name] = Items(each)

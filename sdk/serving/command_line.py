@@ -127,8 +127,8 @@ def _find_ignored(options: argparse.Namespace) -> Iterator[str]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         "perdure run",
-        description="Run a worker that serves the handlers of a Python program. With --connect, the "
-        "worker connects to a server and registers itself. Otherwise it listens on a port, "
+        description="Run a worker that serves the handlers of a Python program. With --connect, it "
+        "connects to a server and registers itself. Otherwise it listens on a port, "
         "and you register the printed address with `perdure deployments register`.",
         formatter_class=_Formatter,
     )

@@ -80,7 +80,7 @@ class IsolatedWorkers:
         code = await worker.watch()
         startup.cancel()
         del self._watchers[worker]
-        # Wait briefly: if something is killing all workers, this parent must die before it can blame
+        # Wait briefly: if something is killing all workers, the parent must die before it can blame
         # the invocation.
         await asyncio.sleep(limits.ISOLATED_ALONE_MS / 1000 if code else 0)
         cause = "froze" if worker.was_frozen else f"died with {describe_exit(code)}"

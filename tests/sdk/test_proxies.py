@@ -71,7 +71,7 @@ def keyed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, st
 def node(keyed: tuple[Server, str], monkeypatch: pytest.MonkeyPatch) -> Server:
     clear_proxy_variables(monkeypatch)
     monkeypatch.setenv("PERDURE_AUTH_TOKEN", keyed[1])
-    monkeypatch.setattr(connecting, "_REPORTED_PAUSE_S", 0)
+    monkeypatch.setattr(connecting, "_REPORTED_DELAY_S", 0)
     return keyed[0]
 
 

@@ -152,7 +152,7 @@ def test_crash_is_reported_with_its_signal(durable):
 
 
 def test_failure_is_logged_with_its_line_and_a_readable_traceback(durable, caplog, monkeypatch):
-    monkeypatch.setattr("perdure.sdk.runtime.failures._noted", {})
+    monkeypatch.setattr("perdure.sdk.runtime.failures._counts", {})
     monkeypatch.setattr("perdure.sdk.own_log.log.handlers", [caplog.handler])
     run(durable, fail)
     record = next(each for each in caplog.records if each.exc_info)

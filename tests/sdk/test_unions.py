@@ -229,10 +229,7 @@ def test_result_for_other_callers_is_sent_with_a_warning(caplog: pytest.LogCaptu
 
     with caplog.at_level(logging.WARNING):
         assert run(main).value.content == b'"2026-01-02T00:00:00"'
-    assert (
-        "main returned a value that callers will receive as a different type: the value is of type datetime"
-        in caplog.text
-    )
+    assert "as a different type: the value is of type datetime" in caplog.text
 
 
 class Bill(Object, elsewhere=True):

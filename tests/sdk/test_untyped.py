@@ -134,7 +134,7 @@ def test_generic_value_is_sent_also_during_development() -> None:
 
 @pytest.mark.parametrize("value", [{"ratio": Fraction(1, 3)}, {"at": object()}])
 def test_value_that_json_would_change_is_refused_without_a_type(value: Any) -> None:
-    with pytest.raises(TypeError, match="objects of type .* are not JSON-serializable"):
+    with pytest.raises(TypeError, match=r"objects of type .* are not JSON-serializable"):
         codec_for(Any).encode(value)
 
 

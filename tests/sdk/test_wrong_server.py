@@ -18,7 +18,7 @@ async def buy() -> None: ...
 
 
 def test_page_in_place_of_an_answer_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connecting, "_REPORTED_PAUSE_S", 0)
+    monkeypatch.setattr(connecting, "_REPORTED_DELAY_S", 0)
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
