@@ -174,9 +174,8 @@ class Connector:
                     problem = reason
                 self.has_tried.set()
                 # A new leader waits only briefly for claims on running steps.
-                delay = (
-                    min(backoff, _CLAIM_DELAY_S) if self._endpoint.has_running_steps else backoff
-                )
+                has_steps = self._endpoint.has_running_steps
+                delay = min(backoff, _CLAIM_DELAY_S) if has_steps else backoff
                 await asyncio.sleep(delay * random.uniform(0.5, 1))
                 backoff = min(2 * backoff, _DELAY_MAX_S)
 
@@ -217,9 +216,7 @@ class Connector:
         target = f"{PATH}/{quote(self._deployment)}?{role}={self._id}&{self._details}&node={node}"
         response = await self._route.upgrade(target)
         if response.transport is None:
-            if (
-                response.status == _NOT_FOUND and not self._is_isolated
-            ):  # the deployment was removed
+            if response.status == _NOT_FOUND and not self._is_isolated:  # deployment removed
                 self._deployment = ""
             raise refusal(response)
         if was_draining != self._is_draining or not self._wanted:
