@@ -150,6 +150,21 @@ def _parser() -> argparse.ArgumentParser:
         type=_at_least(int, 0),
         help=f"port to listen on, or 0 to pick a free one (default: {_PORT})",
     )
+    _add_connect_options(parser)
+    parser.add_argument(
+        "--processes",
+        "--workers",
+        dest="workers",
+        metavar="N",
+        default=1,
+        type=_at_least(int, 1),
+        help="number of worker processes",
+    )
+    _add_worker_options(parser)
+    return parser
+
+
+def _add_connect_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--connect",
         metavar="URL",
@@ -180,17 +195,6 @@ def _parser() -> argparse.ArgumentParser:
         help="with --connect: availability zone of the workers; nodes prefer workers in their own "
         "zone (default: PERDURE_ZONE)",
     )
-    parser.add_argument(
-        "--processes",
-        "--workers",
-        dest="workers",
-        metavar="N",
-        default=1,
-        type=_at_least(int, 1),
-        help="number of worker processes",
-    )
-    _add_worker_options(parser)
-    return parser
 
 
 def _add_worker_options(parser: argparse.ArgumentParser) -> None:

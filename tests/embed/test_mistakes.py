@@ -208,8 +208,8 @@ def test_what_others_send_gives_a_warning_without_await(durable: Durable) -> Non
     with pytest.warns(RuntimeWarning) as found:
         assert durable.run(Order("1").run).result == "yes"
     said = "\n".join(sorted(str(each.message) for each in found))
-    assert "asks for promise approved without `await`" in said
-    assert "asks for signal paid without `await`" in said
+    assert "requests promise approved without `await`" in said
+    assert "requests signal paid without `await`" in said
     assert "tests promise approved without `await`" in said
 
 

@@ -88,7 +88,7 @@ class Bill(BaseModel):
 @pytest.mark.parametrize(
     ("function", "said"),
     [
-        (_exists, "looks at .*test_guard.py.*@step"),
+        (_exists, "checks .*test_guard.py.*@step"),
         (_look_up, "looks up an address.*@step"),
         (_compress, "opens none.zip.*@step"),
         (_start_thread, "starts a thread.*@step"),

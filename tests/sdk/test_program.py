@@ -120,7 +120,7 @@ def test_program_that_ends_the_process_is_named(tmp_path: Path, code: str, said:
     """A check in CI would pass otherwise."""
     program = tmp_path / f"program_that_ends_{len(code)}.py"
     program.write_text(f"import argparse, sys\n{code}")
-    with pytest.raises(UnusableProgram, match=rf"{program.name}:2 in <module> ends .*: {said}\."):
+    with pytest.raises(UnusableProgram, match=rf"{program.name}:2 in <module> exits .*: {said}\."):
         load_for_command(str(program))
 
 

@@ -213,7 +213,7 @@ def test_member_that_would_come_back_as_another_is_refused() -> None:
 def test_objects_of_python_are_refused_where_they_are_declared() -> None:
     with pytest.raises(TypeError, match="not JSON-serializable"):
         codec_for(list[Missing])
-    with pytest.raises(TypeError, match="keys that JSON lacks"):
+    with pytest.raises(TypeError, match="keys that JSON doesn't support"):
         codec_for(dict[Enum("Sides", {"BOTH": {"left", "right"}}), int])  # type: ignore[misc]
     assert codec_for(str | Missing).encode("tea") == b'"tea"'
 

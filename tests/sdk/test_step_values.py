@@ -326,7 +326,7 @@ async def echo(text: str) -> str:
     [
         (from_step, r"step load \(.*\) has run, but its result has 33.0 MiB"),
         (to_caller, "the end of the handler has 33.0 MiB"),
-        (to_other, r"call of echo/echo has 33.0 MiB.* \(test_step_values.py:\d+ in to_other\)"),
+        (to_other, r"call to echo/echo is 33.0 MiB.* \(test_step_values.py:\d+ in to_other\)"),
         (Shelf.handlers["write"], r'"text" has 33.0 MiB.* \(test_step_values.py:\d+ in write\)'),
         (Shelf.handlers["fill"], 'write of state "items" has 33.0 MiB'),
     ],

@@ -274,7 +274,7 @@ def test_defaults_are_passed_on() -> None:
 
 
 def test_type_that_has_itself_without_a_name_is_refused() -> None:
-    with pytest.raises(TypeError, match="write it as a TypeAliasType"):
+    with pytest.raises(TypeError, match="declare it as a TypeAliasType"):
         codec_for(Json)
 
 

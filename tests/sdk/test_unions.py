@@ -196,7 +196,7 @@ def test_step_pauses_with_its_name_and_line() -> None:
     async def main() -> None:
         await find()
 
-    found = r"step find \(test_unions.py:\d+\) .*type str, .* as UUID, .*Declare one .* in main\)"
+    found = r"step find \(test_unions.py:\d+\) .*type str, .* as UUID, .*only one .* in main\)"
     with pytest.raises(AssertionError, match=found):
         run(main, cut=0, close=0)
 

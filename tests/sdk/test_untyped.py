@@ -152,13 +152,13 @@ def test_value_that_json_would_change_is_refused_without_a_type(value: Any) -> N
 )
 def test_keys_that_json_writes_alike_are_refused(value: Any) -> None:
     for encode in (encode_untyped, encode_message):
-        with pytest.raises(ValueError, match="two keys that JSON writes alike"):
+        with pytest.raises(ValueError, match="two keys that both become"):
             encode(value)
 
 
 def test_keys_that_json_writes_alike_are_refused_without_a_type() -> None:
     for value in ({5: {1: "a", "1": "b"}}, {"items": {5: {1: float("nan"), "1": 2}}}):
-        with pytest.raises(ValueError, match="two keys that JSON writes alike"):
+        with pytest.raises(ValueError, match="two keys that both become"):
             codec_for(dict[str, Any]).encode(value)
 
 
