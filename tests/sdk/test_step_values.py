@@ -324,11 +324,11 @@ async def echo(text: str) -> str:
 @pytest.mark.parametrize(
     ("main", "said"),
     [
-        (from_step, r"step load \(.*\) has run, but its result has 33.0 MiB"),
-        (to_caller, "the end of the handler has 33.0 MiB"),
+        (from_step, r"step load \(.*\) has run, but its result is 33.0 MiB"),
+        (to_caller, "the end of the handler is 33.0 MiB"),
         (to_other, r"call to echo/echo is 33.0 MiB.* \(test_step_values.py:\d+ in to_other\)"),
-        (Shelf.handlers["write"], r'"text" has 33.0 MiB.* \(test_step_values.py:\d+ in write\)'),
-        (Shelf.handlers["fill"], 'write of state "items" has 33.0 MiB'),
+        (Shelf.handlers["write"], r'"text" is 33.0 MiB.* \(test_step_values.py:\d+ in write\)'),
+        (Shelf.handlers["fill"], 'write of state "items" is 33.0 MiB'),
     ],
 )
 def test_value_that_is_too_large_pauses(
