@@ -23,10 +23,10 @@ _ERRORS = (400, 409, 415, 422, 503)
 
 
 class Me(msgspec.Struct, kw_only=True):
-    """The caller: its name, and all its rights.
+    """The caller's name and permissions.
 
-    `rights`: those that it has for at least some services; `grants` has the limits. `is_closed`:
-    this port asks for an API key.
+    `rights` lists the permissions that it has for at least one service, and `grants` gives their
+    restrictions. `is_closed` is true if this port requires an API key.
     """
 
     name: str
@@ -36,7 +36,7 @@ class Me(msgspec.Struct, kw_only=True):
 
 
 class Stranger(msgspec.Struct, kw_only=True):
-    """Requests from one address and program (`user-agent`), none of them with a valid key."""
+    """Unauthenticated requests from one address and `user-agent`."""
 
     address: str
     program: str
@@ -45,11 +45,12 @@ class Stranger(msgspec.Struct, kw_only=True):
 
 
 class DoorStatus(msgspec.Struct, kw_only=True):
-    """State of a port: whether it asks for API keys, and why.
+    """Whether a port requires an API key, and why.
 
-    `setting`: of this node, which wins unless it is `auto`. `cluster`: of the whole cluster.
-    `is_local`: the port listens on loopback. `strangers`: callers without credentials since the
-    start of the nodes, the latest one first. `refused`: those with wrong ones.
+    `setting` is this node's setting, which overrides the cluster-wide `cluster` unless it is
+    `auto`. `is_local` is true if the port listens on loopback. `strangers` lists the callers that
+    have sent no credentials since the nodes started, most recent first, and `refused` lists callers
+    with invalid credentials.
     """
 
     port: Port
@@ -62,9 +63,9 @@ class DoorStatus(msgspec.Struct, kw_only=True):
 
 
 class IssuerState(msgspec.Struct, kw_only=True):
-    """An issuer of accepted tokens, as this node sees it.
+    """A trusted token issuer, as this node sees it.
 
-    `keys`: how many of its public keys are in use. `failure`: why they can't be fetched now.
+    `keys` is the number of its public keys in use. `failure` explains why they can't be fetched.
     """
 
     name: str
@@ -74,14 +75,14 @@ class IssuerState(msgspec.Struct, kw_only=True):
 
 
 class Doors(msgspec.Struct):
-    """The doors of the ingress and the admin port, and the issuers of accepted tokens."""
+    """The authentication status of the ingress and admin ports, and the trusted issuers."""
 
     doors: list[DoorStatus]
     issuers: list[IssuerState] = []
 
 
 class DoorChange(msgspec.Struct):
-    """New states of doors, for the whole cluster."""
+    """New cluster-wide authentication settings for the ports."""
 
     ingress: Given[Door] = UNSET
     admin: Given[Door] = UNSET
@@ -89,7 +90,7 @@ class DoorChange(msgspec.Struct):
 
 @ROUTES.add("GET", "/perdure/me", right=Entry.ANY_CALLER)
 async def get_me(context: Context, request: Request) -> Me:
-    """The name and the rights of the caller."""
+    """Get the caller's name and permissions."""
     caller = request.caller
     return Me(
         name=caller.name,
@@ -101,7 +102,7 @@ async def get_me(context: Context, request: Request) -> Me:
 
 @ROUTES.add("GET", _DOORS_AT, right=Right.OWN, query=(ONE_PARTITION,))
 async def get_doors(context: Context, request: Request) -> Doors:
-    """The doors of the ports, and the callers that came without credentials, of all nodes."""
+    """Show which ports require authentication, and list unauthenticated callers on all nodes."""
     doors = [_status(gate, context.doors.store.table.access) for gate in context.doors.gates]
     if request.get(ONE_PARTITION) is None:
         others = context.forwarder.other_nodes()
@@ -122,9 +123,9 @@ async def get_doors(context: Context, request: Request) -> Doors:
 
 @ROUTES.add("PATCH", _DOORS_AT, right=Right.OWN, body=DoorChange, errors=_ERRORS)
 async def change_doors(context: Context, request: Request) -> Doors:
-    """Open or close ports for callers without an API key, on all nodes.
+    """Turn authentication on or off for ports, on all nodes.
 
-    The admin port can be closed only if an API key could open it again.
+    The admin port can require authentication only if an API key with the admin role exists.
     """
     body = request.json(DoorChange)
     now_ms = context.clock.now_ms()
@@ -140,8 +141,8 @@ async def change_doors(context: Context, request: Request) -> Doors:
         Right.OWN in key.grant.all_rights() and key.newest.is_valid(now_ms) for key in keys
     ):
         raise Conflict(
-            "no API key has the role admin, so none could open the admin port again: make one "
-            "first, with `perdure auth create NAME --role admin`"
+            "no API key has the admin role, so requiring authentication would lock you out: "
+            "create one first with `perdure auth create NAME --role admin`"
         )
     await context.doors.store.change(edit)
     return await get_doors(context, request)
@@ -182,11 +183,11 @@ def _counted(callers: UnidentifiedCallers) -> list[Stranger]:
 
 @ROUTES.add("DELETE", "/perdure/sessions/{caller}", right=Right.OWN, errors=(400, 503))
 async def end_sessions(context: Context, request: Request) -> None:
-    """Sign a caller out from all its browsers. Its API key or its rule stays valid."""
+    """Sign a caller out of all browser sessions. Its API key or rule remains valid."""
     caller = request.parameters["caller"]
     if "/" not in caller:
         raise BadRequest(
-            f"{caller!r} names no caller: write it as in the audit log, such as key/shop or "
-            "oidc/corp/ada"
+            f"{caller!r} is not a valid caller: use the form shown in the audit log, such as "
+            "key/shop or oidc/corp/ada"
         )
     await context.doors.store.end_sessions(caller, context.clock.now_ms())

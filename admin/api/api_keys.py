@@ -32,10 +32,10 @@ ROUTES = Routes("access")
 
 
 class Rights(msgspec.Struct, kw_only=True):
-    """A role or a list of rights, and their limits.
+    """A role or a list of permissions, with optional restrictions.
 
-    `services` and `handlers` may end in `*`. `keys` are prefixes of object keys. Without limits,
-    the rights are for everything.
+    `services` and `handlers` may end in `*`, and `keys` lists prefixes of object keys. Without
+    restrictions, the permissions apply to everything.
     """
 
     role: Given[str] = UNSET
@@ -46,9 +46,9 @@ class Rights(msgspec.Struct, kw_only=True):
 
 
 class KeyLimits(Rights, kw_only=True):
-    """The rights of a key, and how much it may send to each port of each node.
+    """An API key's permissions and its request limits, which apply per port and node.
 
-    `rate`: requests a second. `at_once`: requests that are open at the same time.
+    `rate` is in requests per second. `at_once` is the maximum number of concurrent requests.
     """
 
     rate: Given[_Count] = UNSET
@@ -56,9 +56,9 @@ class KeyLimits(Rights, kw_only=True):
 
 
 class Secret(msgspec.Struct, kw_only=True):
-    """A secret of a key. `start`: its first characters after `pdk_`.
+    """One of an API key's secrets. `start` is its first few characters after `pdk_`.
 
-    `last_used_at` is exact to a minute on the node that is asked, and to an hour on others.
+    `last_used_at` is accurate to a minute for the responding node, and to an hour for other nodes.
     """
 
     start: str
@@ -70,8 +70,8 @@ class Secret(msgspec.Struct, kw_only=True):
 class KeySummary(KeyLimits, kw_only=True):
     """An API key without its secret.
 
-    `secrets`: the newest one first. A key that was rolled has several for a while. `is_in_file`:
-    the key comes from the access file of this node.
+    `secrets` is sorted newest first, and has several entries during a rotation. `is_in_file` is
+    true if the key is defined in this node's access file.
     """
 
     name: str
@@ -93,21 +93,24 @@ class Keys(msgspec.Struct):
 
 
 class KeyRequest(KeyLimits, kw_only=True):
-    """A key to make. Without `expires_in_ms` it doesn't expire, unless a setting demands it."""
+    """An API key to create.
+
+    Without `expires_in_ms`, the key never expires, unless the configuration requires an expiry.
+    """
 
     name: str
     expires_in_ms: Given[_DurationMs] = UNSET
 
 
 class Roll(msgspec.Struct, kw_only=True):
-    """A new secret for a key. `overlap_ms`: how long the former one stays valid."""
+    """A key rotation. `overlap_ms` is how long the previous secret remains valid."""
 
     overlap_ms: _OverlapMs = 0
 
 
 @ROUTES.add("GET", _AT, right=Right.OWN)
 async def list_keys(context: Context, request: Request) -> Keys:
-    """All API keys with their rights, without their secrets."""
+    """List API keys and their permissions, without their secrets."""
     access, used = context.doors.store.table.access, await context.doors.use.read_all()
     found = [_summary(context, name, access, used) for name in sorted(access.keys)]
     return Keys(found)
@@ -115,7 +118,7 @@ async def list_keys(context: Context, request: Request) -> Keys:
 
 @ROUTES.add("GET", f"{_AT}/{{name}}", right=Right.OWN, errors=(404,))
 async def get_key(context: Context, request: Request) -> KeySummary:
-    """An API key with its rights, without its secret."""
+    """Get an API key and its permissions, without its secret."""
     access = context.doors.store.table.access
     find_key(access, request.parameters["name"])
     used = await context.doors.use.read_all()
@@ -129,7 +132,7 @@ def check_role(context: Context, role: str | None, rights: Iterable[str]) -> Non
         NotImplementedHere: some nodes couldn't read the register with them.
     """
     if role == Role.SERVICE or Right.CONNECT in rights:
-        context.gateway.check_version(CONNECTED_HANDLERS, "keys for handlers that connect")
+        context.gateway.check_version(CONNECTED_HANDLERS, "API keys for workers")
 
 
 @ROUTES.add(
@@ -141,7 +144,7 @@ def check_role(context: Context, role: str | None, rights: Iterable[str]) -> Non
     errors=(400, 409, 415, 422, 503),
 )
 async def create_key(context: Context, request: Request) -> NewKey:
-    """Make an API key. Only this response has the key itself."""
+    """Create an API key. The secret is returned only in this response."""
     body = request.json(KeyRequest)
     try:
         grant = make_grant(body.role or None, body.rights, body.services, body.handlers, body.keys)
@@ -170,7 +173,7 @@ async def create_key(context: Context, request: Request) -> NewKey:
     id="roll_key",
 )
 async def roll(context: Context, request: Request) -> NewKey:
-    """Replace the secret of an API key. The former one stays valid for `overlap_ms`."""
+    """Rotate an API key's secret. The previous secret remains valid for `overlap_ms`."""
     name = request.parameters["name"]
     overlap_ms = request.json(Roll).overlap_ms if request.body else 0
     context.doors.store.check_changeable(name)
@@ -185,7 +188,7 @@ async def roll(context: Context, request: Request) -> NewKey:
 
 @ROUTES.add("DELETE", f"{_AT}/{{name}}", right=Right.OWN, errors=(404, 409, 503))
 async def delete_key(context: Context, request: Request) -> None:
-    """Remove an API key. Its callers are refused from now on."""
+    """Revoke an API key. Further requests that use it are rejected."""
     name = request.parameters["name"]
     context.doors.store.check_changeable(name)
     await context.doors.store.change(lambda known: remove_key(known, name))

@@ -114,7 +114,7 @@ _OWN = Routes("node")
 
 @_OWN.add("GET", "/openapi", right=Entry.ANY_CALLER, returns=Document)
 async def get_openapi(context: Context, request: Request) -> Response:
-    """The admin API as an OpenAPI document."""
+    """Get the OpenAPI document for the admin API."""
     return json_response(200, api_document(ROUTES, request.version))
 
 
@@ -233,7 +233,9 @@ class AdminApplication:
         try:
             pending = len(self._tasks) - len(self._context.activity.hints)  # streams only wait
             if limit is not None and pending >= limit:
-                raise TooManyRequests(f"{limit} requests are pending: try again shortly")
+                raise TooManyRequests(
+                    f"too many pending requests (the limit is {limit}): retry shortly"
+                )
             request = _forward_request(exchange)
             match = self._router.match(request.method, request.target)
             self._gate.throttle.begin(exchange.caller)
@@ -371,7 +373,7 @@ class AdminApplication:
             return error_response(error)
         except Exception as error:  # bulkhead: one request's bug must not take the node down
             log.error("admin.request.failed", cause=error, target=forwarded.target)
-            return error_response(PerdureError("internal error: see the log of the node"))
+            return error_response(PerdureError("internal error: see the node's log"))
 
     def _check_invocation(self, caller: Caller, match: Match[Endpoint]) -> None:
         """Checks the rights of a caller with limits for the invocation that the path names.

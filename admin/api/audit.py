@@ -19,16 +19,18 @@ from perdure.node.access.audit_reader import read_newest, read_page
 from perdure.node.access.rights import Right
 
 _AT = "/perdure/audit"
-LIMIT = parameters.number("limit", "Maximum number of lines.", 1, AUDIT_PAGE_LINES_MAX, 100)
-TEXT = parameters.text("text", "Only lines that contain this text.")
-AFTER = parameters.text("after", "`next` of the previous page.")
+LIMIT = parameters.number(
+    "limit", "The maximum number of lines to return.", 1, AUDIT_PAGE_LINES_MAX, 100
+)
+TEXT = parameters.text("text", "Return only lines that contain this text.")
+AFTER = parameters.text("after", "The `next` value from the previous page.")
 ROUTES = Routes("access")
 
 
 class AuditLines(msgspec.Struct):
-    """The newest lines of the audit log, the newest one first.
+    """The latest audit log lines, newest first.
 
-    `is_complete`: all nodes that are up have responded.
+    `is_complete` is true if all live nodes responded.
     """
 
     lines: list[Line]
@@ -36,10 +38,10 @@ class AuditLines(msgspec.Struct):
 
 
 class AuditPage(msgspec.Struct, kw_only=True):
-    """Lines of the audit log as they are written, the oldest one first, for a check of their chain.
+    """Raw audit log lines, oldest first, for verifying the hash chain.
 
-    `next`: where the following page begins; null after the last one. `published`: the last line
-    that the node had written before it read these.
+    `next` is the start of the next page, or null on the last page. `published` is the last line
+    that the node had written before it read this page.
     """
 
     node: str
@@ -50,7 +52,7 @@ class AuditPage(msgspec.Struct, kw_only=True):
 
 @ROUTES.add("GET", _AT, right=Right.OWN, query=(LIMIT, TEXT, ONE_PARTITION), errors=(501,))
 async def list_audit_lines(context: Context, request: Request) -> AuditLines:
-    """The newest lines of the audit logs of all nodes, or of the one that leads a partition."""
+    """List the latest audit log lines from all nodes, or from a partition's leader."""
     audit, limit, text = _log(context), request.get(LIMIT), request.get(TEXT) or ""
     lines = _decode(await audit.run_reader(partial(read_newest, audit.folder, limit, text)))
     others: list[AuditLines | None] = []
@@ -66,7 +68,7 @@ async def list_audit_lines(context: Context, request: Request) -> AuditLines:
 
 @ROUTES.add("GET", f"{_AT}/export", right=Right.OWN, query=(AFTER,), errors=(501,))
 async def export_audit_log(context: Context, request: Request) -> AuditPage:
-    """The audit log of the node that is asked, as it is written, page by page."""
+    """Export this node's raw audit log, one page at a time."""
     audit = _log(context)
     published = audit.head
     page = await audit.run_reader(partial(read_page, audit.folder, request.get(AFTER) or ""))
@@ -96,5 +98,5 @@ def _decode(found: list[bytes]) -> list[Line]:
 
 def _log(context: Context) -> AuditLog:
     if context.audit is None:
-        raise NotImplementedHere("this node runs within a program, and has no audit log")
+        raise NotImplementedHere("this node is embedded in a program and has no audit log")
     return context.audit

@@ -35,11 +35,11 @@ ReadEntry = Callable[[int], Entry | None]
 
 
 class Awaited(msgspec.Struct, kw_only=True):
-    """Something that an invocation waits for. `invocation`: the one that has to end before.
+    """Something that an invocation is waiting for.
 
-    `index`: the journal entry that began it. `name`: the key of an object, a scope with its limit
-    key, or the name of a promise, signal or step. `id`: that of an awakeable. `until`: when a timer
-    ends.
+    `invocation` is the invocation that must finish first, and `index` the journal entry that
+    started the wait. `name` is an object key, a scope with its limit key, or the name of a promise,
+    signal or step. `id` identifies an awakeable, and `until` is when a timer fires.
     """
 
     kind: AwaitedKind

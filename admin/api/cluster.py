@@ -47,7 +47,7 @@ if TYPE_CHECKING:  # a single node starts sooner without them
 
 _DIGITS_MAX = 9
 _AT = "/perdure/cluster"
-TO = parameters.text("to", "The node, by name or number.")
+TO = parameters.text("to", "The node's name or number.")
 ROUTES = Routes("cluster")
 _CHANGED = (404, 409, 503)
 
@@ -65,9 +65,9 @@ class NodeRemoved(msgspec.Struct):
 
 @ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
 async def get_cluster(context: Context, request: Request) -> Cluster:
-    """Status of the cluster as this node sees it, and what only other nodes know to be wrong.
+    """Get the cluster's status as this node sees it, including problems reported by other nodes.
 
-    With `partition`, only as the leader of that partition sees it.
+    With `partition`, return only the view of that partition's leader.
     """
     found = cluster_json(context.cluster.status())
     if limited_viewer(request.caller) is not None:  # what parts of nodes do names services
@@ -90,21 +90,21 @@ async def _problems_of(context: Context, node: OtherNode) -> list[Problem]:
 
 @ROUTES.add("GET", "/perdure/nodes", right=Right.LOOK, is_filtered=True)
 async def list_nodes(context: Context, request: Request) -> Nodes:
-    """All nodes of the cluster."""
+    """List the cluster's nodes."""
     seen = context.cluster.status()
     return Nodes([node_json(node, seen) for node in seen.nodes])
 
 
 @ROUTES.add("GET", "/perdure/nodes/{node}", right=Right.LOOK, is_filtered=True, errors=(404,))
 async def get_node(context: Context, request: Request) -> NodeDetail:
-    """A node, by name or number, and the reasons why it can't be removed yet."""
+    """Get a node by name or number, including anything that blocks its removal."""
     seen = context.cluster.status()
     return node_detail(find_node(seen, request.parameters["node"]), seen)
 
 
 @ROUTES.add("GET", "/perdure/partitions", right=Right.LOOK, is_filtered=True)
 async def list_partitions(context: Context, request: Request) -> Partitions:
-    """All partitions, with leader, epoch and replicas."""
+    """List partitions with their leaders, epochs and replicas."""
     seen = context.cluster.status()
     return Partitions([partition_json(part, seen) for part in seen.partitions])
 
@@ -113,7 +113,7 @@ async def list_partitions(context: Context, request: Request) -> Partitions:
     "GET", "/perdure/partitions/{partition}", right=Right.LOOK, is_filtered=True, errors=(404,)
 )
 async def get_partition(context: Context, request: Request) -> Partition:
-    """One partition, with its replicas."""
+    """Get a partition and its replicas."""
     seen = context.cluster.status()
     return partition_json(find_partition(seen, request), seen)
 
@@ -123,7 +123,7 @@ async def get_partition(context: Context, request: Request) -> Partition:
 
 @ROUTES.add("PATCH", "/perdure/nodes/{node}/drain", right=Right.RUN, errors=_CHANGED)
 async def drain_node(context: Context, request: Request) -> NodeDetail:
-    """Start to move everything off a node: leaderships, tables, log."""
+    """Drain a node by moving its leaderships, tables and log records to other nodes."""
     plane = plane_of(context)
     seen = context.cluster.status()
     found = find_node(seen, request.parameters["node"])
@@ -148,31 +148,32 @@ async def drain_node(context: Context, request: Request) -> NodeDetail:
 
 @ROUTES.add("PATCH", "/perdure/nodes/{node}/undrain", right=Right.RUN, errors=_CHANGED)
 async def undrain_node(context: Context, request: Request) -> NodeDetail:
-    """Cancel a drain: the node gets work again."""
+    """Cancel a drain, so that the node is assigned work again."""
     return await _edit_named(context, request, edits.undrain)
 
 
 @ROUTES.add("PATCH", "/perdure/nodes/{node}/resume", right=Right.RUN, errors=_CHANGED)
 async def resume_node(context: Context, request: Request) -> NodeDetail:
-    """Let a node store log records again after its log was lost, from its next start on."""
+    """Allow a node that lost its log to store log records again after its next start."""
     return await _edit_named(context, request, edits.resume)
 
 
 @ROUTES.add("PATCH", "/perdure/nodes/{node}/mark-lost", right=Right.OWN, errors=_CHANGED)
 async def mark_lost_node(context: Context, request: Request) -> NodeDetail:
-    """Declare the disk of a dead node lost for good."""
+    """Mark a dead node's disk as permanently lost."""
     plane = plane_of(context)
     node = find_node(context.cluster.status(), request.parameters["node"])
     if not plane.detector.state(node.node).is_gone:
         raise MembershipRefused(
-            f"node {node.value.name!r} is {node.state.value}: stop it first, if its disk is lost"
+            f"node {node.value.name!r} is {node.state.value}: stop it before marking its disk as "
+            "lost"
         )
     return await _edit_node(context, node.node, edits.mark_lost)
 
 
 @ROUTES.add("DELETE", "/perdure/nodes/{node}", right=Right.OWN, errors=_CHANGED)
 async def remove_node(context: Context, request: Request) -> NodeRemoved:
-    """Remove a drained node for good."""
+    """Permanently remove a drained node."""
     plane = plane_of(context)
     await plane.membership.refresh()  # what holds it may be newer than what this node has seen
     node = find_node(context.cluster.status(), request.parameters["node"])
@@ -213,13 +214,15 @@ async def _edit_node(
     right=Right.RUN,
     query=(TO,),
     returns=(
-        Success(200, Partition, "The node leads the partition."),
-        Success(202, Partition, "The request was accepted, and takes longer than ten seconds."),
+        Success(200, Partition, "The node is now the partition's leader."),
+        Success(
+            202, Partition, "The request was accepted, but is still in progress after ten seconds."
+        ),
     ),
     errors=(400, 404, 409),
 )
 async def lead_partition(context: Context, request: Request) -> Response:
-    """Move the leadership to a node now. Balancing may move it again later."""
+    """Transfer a partition's leadership to a node. Rebalancing may move it again later."""
     plane = plane_of(context)
     seen = context.cluster.status()
     part, to = find_partition(seen, request), _to(seen, request)
@@ -242,26 +245,26 @@ async def lead_partition(context: Context, request: Request) -> Response:
     errors=(400, *_CHANGED),
 )
 async def pin_partition(context: Context, request: Request) -> Partition:
-    """Choose a preferred leader: a node that leads whenever it is able to."""
+    """Set a preferred leader, which leads the partition whenever it can."""
     node = _to(context.cluster.status(), request).node
     return await _edit_partition(context, request, lambda meta: pin(meta, node))
 
 
 @ROUTES.add("PATCH", "/perdure/partitions/{partition}/unpin", right=Right.RUN, errors=_CHANGED)
 async def unpin_partition(context: Context, request: Request) -> Partition:
-    """Remove the preferred leader: any node may lead."""
+    """Clear the preferred leader, so that any node can lead the partition."""
     return await _edit_partition(context, request, lambda meta: pin(meta, None))
 
 
 @ROUTES.add("PATCH", "/perdure/partitions/{partition}/freeze", right=Right.RUN, errors=_CHANGED)
 async def freeze_partition(context: Context, request: Request) -> Partition:
-    """Exclude the partition from balancing, so that its leader stays where it is."""
+    """Exclude a partition from rebalancing, so that its leader doesn't move."""
     return await _edit_partition(context, request, lambda meta: freeze(meta, True))
 
 
 @ROUTES.add("PATCH", "/perdure/partitions/{partition}/unfreeze", right=Right.RUN, errors=_CHANGED)
 async def unfreeze_partition(context: Context, request: Request) -> Partition:
-    """Include the partition in balancing again."""
+    """Include a partition in rebalancing again."""
     return await _edit_partition(context, request, lambda meta: freeze(meta, False))
 
 
@@ -288,8 +291,8 @@ def plane_of(context: Context) -> "ControlPlane":
     """
     if context.cluster.control_plane is None:
         raise MembershipRefused(
-            "this command needs a cluster, and this is a single node: `perdure cluster promote` "
-            "makes it the first node of one"
+            "this command requires a cluster, but this is a single node: run `perdure cluster "
+            "promote` to turn it into a cluster"
         )
     return context.cluster.control_plane
 
@@ -318,11 +321,13 @@ def find_partition(seen: ClusterStatus, request: Request) -> PartitionStatus:
         for part in seen.partitions:
             if part.partition == int(text):
                 return part
-    raise NotFound(f"there is no partition {text!r}: they are 0 to {len(seen.partitions) - 1}")
+    raise NotFound(
+        f"there is no partition {text!r}: partitions are numbered 0 to {len(seen.partitions) - 1}"
+    )
 
 
 def _to(seen: ClusterStatus, request: Request) -> NodeStatus:
     text = request.get(TO)
     if text is None:
-        raise BadRequest("name the node: ?to=NODE")
+        raise BadRequest("specify the node with ?to=NODE")
     return find_node(seen, text)

@@ -29,9 +29,10 @@ State = Annotated[str, msgspec.Meta(extra_json_schema={"enum": [each.value for e
 
 
 class Node(msgspec.Struct, kw_only=True):
-    """A node. `leads`, `holds`: numbers of partitions.
+    """A cluster node.
 
-    `clock_error_ms`: how far its clock is ahead of the other nodes' clocks.
+    `leads` and `holds` count the partitions that it leads and stores. `clock_error_ms` is how far
+    its clock is ahead of the other nodes' clocks.
     """
 
     name: str
@@ -55,7 +56,7 @@ class Node(msgspec.Struct, kw_only=True):
 
 
 class NodeDetail(Node, kw_only=True):
-    """A node, with the reasons that keep it from being removed."""
+    """A node, including anything that blocks its removal."""
 
     held_by: list[str]
 
@@ -67,7 +68,7 @@ class Nodes(msgspec.Struct):
 
 
 class Replica(msgspec.Struct, kw_only=True):
-    """A partition's replica. `is_coming`: it was named, and copies the tables."""
+    """A partition's replica. `is_coming` is true while a new replica is copying the tables."""
 
     node: str
     role: str
@@ -78,10 +79,10 @@ class Replica(msgspec.Struct, kw_only=True):
 
 
 class Partition(msgspec.Struct, kw_only=True):
-    """A partition, with its replicas and where its log is stored.
+    """A partition, with its replicas and the nodes that store its log.
 
-    `pinned`: the preferred leader. `waits_for`, `waits_because`: what a takeover is waiting
-    for.
+    `pinned` is the preferred leader. `waits_for` and `waits_because` describe what is blocking a
+    takeover.
     """
 
     partition: Count
@@ -107,7 +108,7 @@ class Partitions(msgspec.Struct):
 
 
 class Problem(msgspec.Struct):
-    """Something that is wrong, and what to do about it. `node`: the one that alone can know it."""
+    """A problem and its remedy. `node` is set if only that node can detect it."""
 
     severity: Severities
     what: str
@@ -116,10 +117,10 @@ class Problem(msgspec.Struct):
 
 
 class Cluster(msgspec.Struct, kw_only=True):
-    """The cluster's status as the node named in `seen_by` sees it; the worst problem first.
+    """The cluster's status as seen by the node in `seen_by`, most severe problem first.
 
-    `zone_quorum`: `on` if records are committed in two zones, and otherwise the reason.
-    `leader_zones`: the preferred zones for leaders that are in effect.
+    `zone_quorum` is `on` if records are committed in two zones, and otherwise gives the reason.
+    `leader_zones` lists the zones that are currently preferred for leaders.
     """
 
     name: str

@@ -9,7 +9,7 @@ from perdure.node.connected.processes import Process
 
 
 class ConnectedProcess(msgspec.Struct, kw_only=True):
-    """A process of a program, where it runs, and since when it is connected."""
+    """A connected worker, with its location and the time at which it connected."""
 
     id: str
     deployment: str

@@ -22,14 +22,16 @@ log = logger("admin")
 
 _AT = "/perdure/databases"
 _PREFIX = f"{POSTGRES}/"
-FORCE = parameters.flag("force", "Also if there are subscriptions. They wait for a new database.")
+FORCE = parameters.flag(
+    "force", "Remove the database even if it has subscriptions. They wait until it is added again."
+)
 ROUTES = Routes("subscriptions")
 
 
 class DatabaseProperties(msgspec.Struct):
-    """The address of a database, as properties of libpq: `host`, `dbname`, `user` and others.
+    """A database's libpq connection properties, such as `host`, `dbname` and `user`.
 
-    The password may be `env:NAME` or `file:/path`, a place on each node.
+    The password can be `env:NAME` or `file:/path`, which each node resolves locally.
     """
 
     properties: dict[str, str]
@@ -44,14 +46,14 @@ class Database(msgspec.Struct):
 
 
 class DatabaseList(msgspec.Struct):
-    """The databases that subscriptions can name."""
+    """The databases that subscriptions can use."""
 
     databases: list[Database]
 
 
 @ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True)
 async def list_databases(context: Context, request: Request) -> DatabaseList:
-    """PostgreSQL databases. Callers with a right for some services see none."""
+    """List PostgreSQL databases. The list is empty for callers restricted to certain services."""
     known = context.rule_store.ruleset.connections if request.caller.may(Right.LOOK) else {}
     found = [_database(*each) for each in sorted(known.items()) if each[0].startswith(_PREFIX)]
     return DatabaseList(found)
@@ -65,17 +67,22 @@ async def list_databases(context: Context, request: Request) -> DatabaseList:
     errors=(400, 415, 422, 501, 503),
 )
 async def put_database(context: Context, request: Request) -> Database:
-    """Add a PostgreSQL database, or replace its properties. Its subscriptions connect again."""
+    """Add a PostgreSQL database or replace its properties. Its subscriptions reconnect."""
     name, properties = request.parameters["name"], request.json(DatabaseProperties).properties
     check_name(name)
     check_options(properties)
     if unknown := sorted(properties.keys() - PROPERTIES):
-        raise BadRequest(f"there is no property {unknown[0]}: use {', '.join(sorted(PROPERTIES))}")
+        raise BadRequest(
+            f"unknown property {unknown[0]}: expected one of {', '.join(sorted(PROPERTIES))}"
+        )
     if properties.get("sslkey", "").startswith("engine:"):
-        raise BadRequest("sslkey: name a file")
+        raise BadRequest("sslkey must be the path of a file")
     for each in ("host", "dbname"):  # a URL may have a password, and these are shown
         if "://" in properties.get(each, ""):
-            raise BadRequest(f"{each}: no URL, please: give host, port, dbname, user and password")
+            raise BadRequest(
+                f"{each}: URLs are not accepted here; set host, port, dbname, user and password "
+                "separately"
+            )
     context.gateway.check_version(SOURCES, "subscriptions")
     address, now_ms = _PREFIX + name, context.clock.now_ms()
 

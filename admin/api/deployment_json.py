@@ -34,7 +34,7 @@ _RETENTION_CLAMPED = "RT0022"
 
 
 class Remark(msgspec.Struct):
-    """A setting that doesn't take effect as it was stated."""
+    """A warning about a setting that doesn't take effect as specified."""
 
     message: str
     code: str
@@ -50,7 +50,7 @@ StatePreloadPolicy = Literal["All"] | PartialState
 
 
 class RetryPolicy(msgspec.Struct, kw_only=True):
-    """The retry policy of attempts. `max_attempts`: null for no limit."""
+    """The retry policy for attempts. `max_attempts` is null if there is no limit."""
 
     max_attempts: Count | None
     initial_interval: Given[Duration] = UNSET
@@ -60,7 +60,7 @@ class RetryPolicy(msgspec.Struct, kw_only=True):
 
 
 class Handler(msgspec.Struct, kw_only=True):
-    """A handler, with what its deployment states for it; the rest is its service's."""
+    """A handler and its own settings. Other settings are inherited from its service."""
 
     name: str
     public: bool
@@ -88,7 +88,7 @@ class Handlers(msgspec.Struct):
 
 
 class Service(msgspec.Struct, kw_only=True):
-    """A service in one revision, with the settings in effect."""
+    """One revision of a service, with its effective settings."""
 
     name: str
     ty: model.ServiceType
@@ -140,7 +140,7 @@ class _DeploymentFields(msgspec.Struct, kw_only=True):
 
 
 class Deployment(_DeploymentFields, kw_only=True):
-    """A deployment, with names and revisions of its services."""
+    """A deployment, with the names and revisions of its services."""
 
     services: list[ServiceRevision]
 
@@ -368,8 +368,8 @@ def _remarks(
     ):
         if stated is not None and limit is not None and stated > limit:
             message = (
-                f"{name} {format_duration(stated)} exceeds the server's maximum: "
-                f"{format_duration(limit)} applies"
+                f"{name} {format_duration(stated)} exceeds the server's maximum, so "
+                f"{format_duration(limit)} is used instead"
             )
             remarks.append(Remark(message, _RETENTION_CLAMPED))
     return remarks

@@ -44,7 +44,7 @@ from perdure.node.registry.model import Registry
 log = logger("admin")
 
 _UNFINISHED = [status for status in Status if status is not Status.COMPLETED]
-FORCE = parameters.flag("force", "Remove it even if something needs it.")
+FORCE = parameters.flag("force", "Remove the deployment even if it is in use.")
 ROUTES = Routes("deployments")
 
 
@@ -137,7 +137,7 @@ async def count_pinned(context: Context, partition: int) -> Counter[str | None]:
     group="reading",
 )
 async def get_deployment_uses(context: Context, request: Request) -> DeploymentUses:
-    """Services and invocations that still need a deployment."""
+    """List the services and invocations that still use a deployment."""
     deployment_id = check_deployment_id(request.parameters["id"])
     known = context.registry.registry.deployments.get(deployment_id)
     if known is not None:
@@ -165,21 +165,21 @@ async def get_deployment_uses(context: Context, request: Request) -> DeploymentU
     errors=(400, 404, 409),
 )
 async def delete_deployment(context: Context, request: Request) -> None:
-    """Remove a deployment that nothing needs; with `force`, in any case."""
+    """Remove an unused deployment, or any deployment with `force`."""
     deployment_id = check_deployment_id(request.parameters["id"])
     is_forced = request.get(FORCE)
     if not is_forced:
         if any(each.deployment == deployment_id for each in context.processes()):
             raise Conflict(
-                f"processes of {deployment_id} are connected, and would register it again: stop "
-                "them first"
+                f"workers of {deployment_id} are still connected and would register it again: "
+                "stop them first"
             )
         uses = await uses_of(context, deployment_id)
         if not uses.services and uses.invocations:
             raise Conflict(
-                f"{uses.invocations} invocations need {deployment_id} until they have completed. "
-                "force=true removes it anyway; they then retry until they are paused and "
-                "resumed on another deployment, or cancelled"
+                f"{uses.invocations} in-flight invocations still use {deployment_id}. If you "
+                "remove it anyway with force=true, they retry until you cancel them, or pause "
+                "them and resume them on another deployment"
             )
 
     def edit(registry: Registry) -> Registry:
@@ -187,8 +187,8 @@ async def delete_deployment(context: Context, request: Request) -> None:
         services = _latest(registry, deployment_id)
         if services and not is_forced:
             raise Conflict(
-                f"{deployment_id} serves new calls of {', '.join(services)}: first "
-                "register their next revision at another deployment; force=true removes it anyway"
+                f"{deployment_id} serves new calls to {', '.join(services)}: register a newer "
+                "revision on another deployment first, or use force=true to remove it anyway"
             )
         return remove_deployment(registry, deployment_id)
 
@@ -204,18 +204,18 @@ async def delete_deployment(context: Context, request: Request) -> None:
     errors=(400, 415, 501),
 )
 async def delete_deployments(context: Context, request: Request) -> RemovalOutcome:
-    """Remove up to 1,000 deployments at once, even if something needs them."""
+    """Remove up to 1,000 deployments, even if they are in use."""
     try:
         body = request.json(DeploymentBatch)
     except Unprocessable as error:
         raise BadRequest(error.message) from error
     if len(body.deployment_ids) > BATCH_DEPLOYMENTS_MAX:
-        raise BadRequest(f"deployment_ids: at most {BATCH_DEPLOYMENTS_MAX} at once")
+        raise BadRequest(f"deployment_ids: at most {BATCH_DEPLOYMENTS_MAX} are allowed per request")
     targets = list(dict.fromkeys(check_deployment_id(text) for text in body.deployment_ids))
     if targets and not body.force:
         raise NotImplementedHere(
-            "only `force: true` in the body removes several deployments at once, whatever needs "
-            "them; DELETE /deployments/{id} removes one that nothing needs"
+            "removing several deployments requires `force: true` in the body, and removes them "
+            "even if they are in use. To remove an unused deployment, use DELETE /deployments/{id}"
         )
     succeeded: list[str] = []
 

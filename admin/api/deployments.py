@@ -57,7 +57,7 @@ _UPDATE_ERRORS = (400, 404, 409, 415, 422, 500)
 
 
 class Registration(msgspec.Struct):
-    """An endpoint to discover: an HTTP one by `uri`, an AWS Lambda function by `arn`."""
+    """An endpoint to discover: either an HTTP `uri` or an AWS Lambda `arn`."""
 
     uri: str | None = None
     arn: str | None = None
@@ -72,7 +72,7 @@ class Registration(msgspec.Struct):
 
 
 class DeploymentUpdate(msgspec.Struct):
-    """The fields to change; the others stay."""
+    """The fields to update. Omitted fields are unchanged."""
 
     uri: str | None = None
     arn: str | None = None
@@ -85,7 +85,7 @@ class DeploymentUpdate(msgspec.Struct):
 
 @ROUTES.add("GET", "/deployments", right=Right.LOOK, is_filtered=True)
 async def list_deployments(context: Context, request: Request) -> Deployments:
-    """All deployments, oldest first."""
+    """List deployments, oldest first."""
     found = sorted(
         context.registry.registry.deployments.values(), key=lambda d: (d.created_at_ms, d.id)
     )
@@ -105,7 +105,7 @@ async def list_deployments(context: Context, request: Request) -> Deployments:
     errors=(400, 404),
 )
 async def get_deployment(context: Context, request: Request) -> DeploymentDetail:
-    """One deployment, with its services in full."""
+    """Get a deployment with full details of its services."""
     deployment = _find(context.registry.registry, check_deployment_id(request.parameters["id"]))
     check_services(request.caller, Right.LOOK, deployment.services)
     return _detail(context, request, deployment)
@@ -118,13 +118,17 @@ async def get_deployment(context: Context, request: Request) -> DeploymentDetail
     is_filtered=True,
     body=Registration,
     returns=(
-        Success(200, Registered, "It was registered before, and is overwritten only if forced."),
-        Success(201, Registered, "It is new."),
+        Success(
+            200,
+            Registered,
+            "The deployment already exists. It is overwritten only if you set `force`.",
+        ),
+        Success(201, Registered, "The deployment was created."),
     ),
     errors=(400, 409, 415, 422, 500, 501),
 )
 async def register_deployment(context: Context, request: Request) -> Response:
-    """Discover and register the services of an endpoint. A known one changes only if forced."""
+    """Discover and register an endpoint's services. Use `force` to overwrite a deployment."""
     body = request.json(Registration)
     endpoint = _endpoint(body)
     _warn_about_other_kind(request, body, endpoint)
@@ -162,7 +166,7 @@ async def register_deployment(context: Context, request: Request) -> Response:
     is_filtered=True,
     body=DeploymentUpdate,
     errors=_UPDATE_ERRORS,
-    summary="The same as PATCH.",
+    summary="Equivalent to PATCH.",
     id="replace_deployment",
     only=_FORCING_VERSION,
     is_deprecated=True,
@@ -176,7 +180,7 @@ async def register_deployment(context: Context, request: Request) -> Response:
     errors=_UPDATE_ERRORS,
 )
 async def update_deployment(context: Context, request: Request) -> DeploymentDetail:
-    """Change the address or the headers of a deployment, or discover its services again."""
+    """Update a deployment's address or headers, or rediscover its services."""
     if request.method == "PUT" and request.version != _FORCING_VERSION:
         raise MethodNotAllowed("update deployments with PATCH", "DELETE, GET, HEAD, PATCH")
     deployment_id = check_deployment_id(request.parameters["id"])
@@ -254,9 +258,9 @@ def _warn_about_other_kind(
 
 def _endpoint(body: Registration) -> discovery_protocol.Endpoint:
     if body.uri is None and body.arn is None:
-        raise Unprocessable("the body doesn't fit: it needs a `uri` or an `arn`")
+        raise Unprocessable("invalid request body: either `uri` or `arn` is required")
     if body.uri is not None and body.arn is not None:
-        raise BadRequest("a deployment is at a `uri` or an `arn`, not at both")
+        raise BadRequest("specify either `uri` or `arn`, not both")
     if body.auth is not None:
         raise NotImplementedHere("`auth` is not supported: use additional_headers (authorization)")
     headers = discovery_protocol.check_headers(body.additional_headers or {})
@@ -289,21 +293,23 @@ def _changes_nothing(body: DeploymentUpdate) -> bool:
 def _moved(known: Deployment, body: DeploymentUpdate) -> discovery_protocol.Endpoint:
     """Returns the deployment's endpoint after the change."""
     if body.uri is not None and body.arn is not None:
-        raise BadRequest("a deployment is at a `uri` or an `arn`, not at both")
+        raise BadRequest("specify either `uri` or `arn`, not both")
     headers = known.headers
     if body.additional_headers is not None:
         headers = discovery_protocol.check_headers(body.additional_headers)
     function = known.function
     if body.arn is not None or (body.uri is None and function is not None):
         if body.use_http_11 is not None:
-            raise BadRequest("`use_http_11` doesn't fit: AWS Lambda functions aren't called so")
+            raise BadRequest("`use_http_11` can't be used with AWS Lambda functions")
         role = function.assume_role_arn if function is not None else None
         arn = body.arn if body.arn is not None else known.address
         return discovery_protocol.Endpoint(
             function=_function(arn, body.assume_role_arn or role), headers=headers
         )
     if body.assume_role_arn is not None:
-        raise BadRequest(f"deployment {known.id} is no AWS Lambda function: it assumes no role")
+        raise BadRequest(
+            f"deployment {known.id} is not an AWS Lambda function, so it can't assume a role"
+        )
     uses_http_11 = known.http_version == HTTP_1 if body.use_http_11 is None else body.use_http_11
     uri = known.uri if body.uri is None else normalize_uri(body.uri)
     return discovery_protocol.Endpoint(uri=uri, use_http_11=uses_http_11, headers=headers)
@@ -322,7 +328,8 @@ def _registered(
     is_old = request.version == _FORCING_VERSION
     if is_old and change is Change.UNCHANGED:
         raise Conflict(
-            f"{deployment.address} is registered as {deployment.id}: `force` registers it anew"
+            f"{deployment.address} is already registered as {deployment.id}: use `force` to "
+            "overwrite it"
         )
     status = {
         Change.CREATED: 201,

@@ -12,10 +12,10 @@ ROUTES = Routes("node")
 
 
 class PartitionDisk(msgspec.Struct, kw_only=True):
-    """The size of a partition's tables, and of the live data in them.
+    """The size of a partition's tables and of the live data in them.
 
-    `is_compacting`: a compaction is requested or running. `copied_bytes`: how much of the live data
-    the running one has copied. `failure`: why the tables can't be compacted.
+    `is_compacting` is true while a compaction is requested or running, and `copied_bytes` is how
+    much live data it has copied. `failure` explains why the tables can't be compacted.
     """
 
     partition: Count
@@ -27,9 +27,9 @@ class PartitionDisk(msgspec.Struct, kw_only=True):
 
 
 class Disk(msgspec.Struct, kw_only=True):
-    """The disk space of one node. `is_full`: it refuses new work to protect its reserve.
+    """A node's disk usage. `is_full` is true while it rejects new work to protect its reserve.
 
-    `reclaimed_bytes`: what compactions have freed since the node started.
+    `reclaimed_bytes` is the space freed by compactions since the node started.
     """
 
     node: str
@@ -43,13 +43,13 @@ class Disk(msgspec.Struct, kw_only=True):
 
 @ROUTES.add("GET", "/perdure/disk", right=Right.LOOK, is_filtered=True)
 async def get_disk(context: Context, request: Request) -> Disk:
-    """Free space and reserve of this node, the size of its tables, and compaction progress."""
+    """Get this node's free space, disk reserve, table sizes and compaction progress."""
     return _disk_json(context)
 
 
 @ROUTES.add("POST", "/perdure/disk/compact", right=Right.RUN, status=202)
 async def compact_disk(context: Context, request: Request) -> Disk:
-    """Start to compact the tables of this node, one partition at a time."""
+    """Start compacting this node's tables, one partition at a time."""
     context.runtime.disk_space.compact()
     return _disk_json(context)
 

@@ -18,9 +18,10 @@ _CHARACTER_BYTES_MAX = 4
 
 
 class Payload(msgspec.Struct, kw_only=True):
-    """A value: its beginning as text, or else in base64. `size`: of the whole value, in bytes.
+    """The start of a value, as text if possible and otherwise in base64.
 
-    `is_hidden`: the caller lacks the right `read`.
+    `size` is the size of the whole value in bytes. `is_hidden` is true if the caller lacks the
+    `read` permission.
     """
 
     size: Count

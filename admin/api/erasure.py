@@ -74,9 +74,10 @@ class ErasedObject(msgspec.Struct, frozen=True, order=True):
 
 
 class ErasureRequest(msgspec.Struct, kw_only=True):
-    """What to erase: all invocations with `label` (`name=value`), and all of `objects`.
+    """What to erase: all invocations with `label` (`name=value`), and all `objects`.
 
-    `compact`: remove the bytes from all files now. `dry_run`: only report what matches.
+    Set `compact` to remove the data from all files immediately, or `dry_run` to only report what
+    matches.
     """
 
     label: str | None = None
@@ -86,11 +87,12 @@ class ErasureRequest(msgspec.Struct, kw_only=True):
 
 
 class Erasure(msgspec.Struct, kw_only=True):
-    """What was erased, and what may still hold related data.
+    """What was erased, and what may still contain related data.
 
-    `invocations` counts the matches, without their descendants. `kept_objects` have state that
-    labelled invocations could write. `kept_callers` called an erased invocation, so their journals
-    have its input. Both lists end after 1,000 entries. `failures` require another request.
+    `invocations` counts the matches, excluding their descendants. `kept_objects` have state that
+    the labelled invocations may have written. `kept_callers` called an erased invocation, so their
+    journals contain its input. Both lists are limited to 1,000 entries. If there are `failures`,
+    repeat the request.
     """
 
     invocations: Count
@@ -102,7 +104,7 @@ class Erasure(msgspec.Struct, kw_only=True):
 
 
 class ErasureStep(msgspec.Struct, kw_only=True):
-    """One page of a partition's invocations of `object`, or else with `label`."""
+    """One page of a partition's invocations, selected by `object` or by `label`."""
 
     partition: Count
     label: tuple[str, str] | None = None
@@ -124,8 +126,8 @@ class ErasedPage(msgspec.Struct, kw_only=True):
 class Redaction(msgspec.Struct):
     """Object keys and label values to remove from a node's audit log and jobs.
 
-    `lsns` has the erasure's record in each partition, for nodes that aren't its replicas. They
-    scrub their files within `delay_ms`.
+    `lsns` gives the position of the erasure in each partition, for nodes that aren't its replicas.
+    Nodes scrub their files within `delay_ms`.
     """
 
     values: list[str]
@@ -141,7 +143,7 @@ class Redacted(msgspec.Struct):
 
 @ROUTES.add("POST", ERASURE_AT, right=Right.OWN, body=ErasureRequest, errors=(400, 415, 422, 501))
 async def erase(context: Context, request: Request) -> Erasure:
-    """Erase everything with a label value or an object key. It is safe to repeat."""
+    """Erase all data for a label value or an object key. This request is safe to repeat."""
     body = request.json(ErasureRequest)
     steps = _first_steps(body, context.gateway.partition_count)
     context.gateway.check_version(ERASURE, "erasures")
@@ -180,7 +182,7 @@ async def erase(context: Context, request: Request) -> Erasure:
 
 @ROUTES.add("POST", _STEP_AT, right=Right.OWN, body=ErasureStep, errors=(400, 415, 422))
 async def erase_page(context: Context, request: Request) -> ErasedPage:
-    """Erase one page of a partition that this node leads. Nodes send this to each other."""
+    """Erase one page of a partition that this node leads. Used internally between nodes."""
     step = request.json(ErasureStep)
     if step.partition >= context.gateway.partition_count:
         raise BadRequest(f"there is no partition {step.partition}")
@@ -203,7 +205,7 @@ async def erase_page(context: Context, request: Request) -> ErasedPage:
 
 @ROUTES.add("POST", _REDACT_AT, right=Right.OWN, body=Redaction, errors=(400, 415, 422))
 async def redact_node(context: Context, request: Request) -> Redacted:
-    """Remove erased values from this node's audit log and jobs. Nodes send this to each other."""
+    """Redact erased values from this node's audit log and jobs. Used internally between nodes."""
     return Redacted(await _redact(context, request.json(Redaction)))
 
 
@@ -269,7 +271,7 @@ def _read_page(store: PartitionStore, step: ErasureStep) -> tuple[ErasedPage, li
         index, label = store.labels, step.label[0]
         prefix = selector = label_prefix(*step.label)
     else:
-        raise BadRequest("a step needs `label` or `object`")
+        raise BadRequest("each erasure step requires `label` or `object`")
     try:
         upper = prefix + bytes.fromhex(step.cursor) if step.cursor else after_prefix(prefix)
     except ValueError as error:
@@ -308,7 +310,9 @@ async def _wait_until_delivered(store: PartitionStore, partition_count: int) -> 
     for partition, sequence in last.items():
         while store.outbox.get(outbox_key(partition, sequence)) is not None:
             if loop.time() >= deadline:
-                raise PartitionUnavailable(f"partition {partition} doesn't accept messages now")
+                raise PartitionUnavailable(
+                    f"partition {partition} is not accepting messages at the moment"
+                )
             await asyncio.sleep(_POLL_S)
 
 
@@ -353,7 +357,7 @@ async def _redact(context: Context, redaction: Redaction) -> int:
     try:
         await context.scrubber.adopt(lsns, redaction.delay_ms)
     except OSError as error:
-        raise PartitionUnavailable(f"the scrub can't be stored: {error}") from error
+        raise PartitionUnavailable(f"the scrub request can't be stored: {error}") from error
     erased = {*values} - {""}
 
     def is_erased(text: str) -> bool:

@@ -20,10 +20,10 @@ ROUTES = Routes("invocations")
 
 
 class NodeErasure(msgspec.Struct, kw_only=True):
-    """The places of one node that may still hold erased data.
+    """The locations on one node that may still contain erased data.
 
-    `pending` has the estimated time for each place, or null if there is no estimate. `lsns` has the
-    record of the last erasure in each of the node's partitions.
+    `pending` gives the estimated completion time for each location, or null if it is unknown.
+    `lsns` gives the position of the last erasure in each of the node's partitions.
     """
 
     node: str
@@ -33,9 +33,10 @@ class NodeErasure(msgspec.Struct, kw_only=True):
 
 
 class ErasureStatus(msgspec.Struct, kw_only=True):
-    """Where the data of all erasures so far may remain: `tables`, `log` or `snapshots`.
+    """Where erased data may still remain: `tables`, `log` or `snapshots`.
 
-    `pending` has the latest estimate of all nodes for each place. Empty: the data is gone.
+    `pending` gives the latest estimate across all nodes for each location. If it is empty, the data
+    is gone.
     """
 
     pending: dict[str, Time | None]
@@ -44,7 +45,7 @@ class ErasureStatus(msgspec.Struct, kw_only=True):
 
 @ROUTES.add("GET", ERASURE_AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
 async def get_erasure_status(context: Context, request: Request) -> ErasureStatus:
-    """Whether erased data has left the tables, the log and the snapshots, or when it will."""
+    """Check whether erased data is gone from the tables, log and snapshots, or when it will be."""
     return await read_status(context, is_local=request.get(ONE_PARTITION) is not None)
 
 
@@ -81,7 +82,7 @@ async def _read_nodes(context: Context, wait_s: float = _FOLLOWER_WAIT_S) -> lis
         await asyncio.sleep(_FOLLOWER_WAIT_S / 10)
     for node in behind:
         node.pending = dict.fromkeys(PLACES)
-        node.problems.append("it has missed the last erasure. If this persists, erase again")
+        node.problems.append("it missed the last erasure. If this persists, run the erasure again")
     return nodes
 
 
@@ -95,7 +96,7 @@ async def _read_other(context: Context, node: NodeId, name: str) -> NodeErasure:
     try:
         found = await context.forwarder.get_from(OtherNode(node, None), ERASURE_AT, {})
     except PerdureError:
-        problem = "it is down or doesn't respond, and scrubs its files when it is back"
+        problem = "it is down or not responding, and will scrub its files when it returns"
         return NodeErasure(node=name, pending=dict.fromkeys(PLACES), problems=[problem])
     return msgspec.convert(found, ErasureStatus).nodes[0]
 

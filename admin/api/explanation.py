@@ -22,18 +22,22 @@ from perdure.node.access.rights import Right
 
 _ALONE = 1
 LINKS = parameters.number(
-    "links", "Length of the chain. `1`: only this invocation.", _ALONE, LINKS_MAX, LINKS_MAX
+    "links",
+    "The maximum length of the chain. Use `1` for this invocation only.",
+    _ALONE,
+    LINKS_MAX,
+    LINKS_MAX,
 )
 ROUTES = Routes("reading")
 
 
 class Why(msgspec.Struct, kw_only=True):
-    """The reason for an invocation's state, with the invocations that it waits for.
+    """The reason for an invocation's status, and the invocations that it is waiting for.
 
-    `sentence`: the whole chain in words. `chain`: this invocation, then the one that it waits for,
-    and so on. `circle`: those that wait for each other, so that none can go on, and `objects`: the
-    objects that they wait for. `is_cut`: the chain is longer than this. `actions`: what an operator
-    can do with this invocation.
+    `chain` starts with this invocation, and each entry is waiting for the next. `sentence`
+    describes the whole chain, and `is_cut` is true if it was truncated. In a deadlock, `circle`
+    lists the invocations involved and `objects` the objects that they are waiting for. `actions`
+    lists what an operator can do with this invocation.
     """
 
     id: str
@@ -49,9 +53,9 @@ class Why(msgspec.Struct, kw_only=True):
     "GET", "/perdure/invocations/{id}/why", right=Right.LOOK, query=(LINKS,), errors=(400, 404)
 )
 async def explain_invocation(context: Context, request: Request) -> Why:
-    """The reason for an invocation's state, and the chain of those that it waits for.
+    """Explain an invocation's status, including the chain of invocations it is waiting for.
 
-    For callers whose rights are limited to some services, the others have no names.
+    If the caller is restricted to certain services, the names of other services are hidden.
     """
     target = parse_invocation(request.parameters["id"])
     reader = InvocationReader(context, ENTRIES_SHOWN, caller=request.caller)
@@ -110,5 +114,5 @@ async def _ask(context: Context, partition: int, id: str, seconds: float) -> Lin
     except PerdureError as error:
         return Link(id=id, unknown=str(error))
     except TimeoutError:
-        return Link(id=id, unknown=f"the leader of partition {partition} has not answered in time")
+        return Link(id=id, unknown=f"the leader of partition {partition} did not respond in time")
     return msgspec.convert(document, Why).chain[0]

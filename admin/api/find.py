@@ -45,14 +45,15 @@ from perdure.node.registry.model import Registry, Service
 
 _FOUND_AT = "/perdure/find"
 _TOGETHER = 3
-QUERY = parameters.text("q", "The word to look up.")
+QUERY = parameters.text("q", "The term to search for.")
 ROUTES = Routes("reading")
 
 
 class Hit(msgspec.Struct, kw_only=True):
-    """Something that a word stands for. `is_exact`: by its whole name or id.
+    """A search result. `is_exact` is true if the whole name or ID matched.
 
-    `invocation`: as lists show it, for kinds `invocation`, `awakeable` and `idempotency-key`.
+    `invocation` is set, in list format, for the kinds `invocation`, `awakeable` and
+    `idempotency-key`.
     """
 
     kind: Literal[
@@ -68,10 +69,10 @@ class Hit(msgspec.Struct, kw_only=True):
 
 
 class Hits(msgspec.Struct, kw_only=True):
-    """Everything that a word stands for, exact matches first.
+    """Search results, with exact matches first.
 
-    `is_complete`: all leaders answered. Of very many names, only those are found that begin with
-    the word.
+    `is_complete` is true if all leaders responded. If there are very many names, only prefix
+    matches are returned.
     """
 
     hits: list[Hit]
@@ -80,7 +81,7 @@ class Hits(msgspec.Struct, kw_only=True):
 
 @ROUTES.add("GET", _FOUND_AT, right=Right.LOOK, is_filtered=True, query=(QUERY, ONE_PARTITION))
 async def find(context: Context, request: Request) -> Hits:
-    """Everything that a word stands for: an id, a key, a name or an error code."""
+    """Search for an ID, key, name or error code."""
     text = request.get(QUERY) or ""
     registry = context.registry.registry
     partition, caller = request.get(ONE_PARTITION), request.caller

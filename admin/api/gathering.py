@@ -28,10 +28,10 @@ ROUTES = Routes("limits")
 
 
 class ListedGathering(GatherSettings, frozen=True, kw_only=True):
-    """A handler that gathers calls, and how.
+    """A handler's debounce or batch settings.
 
-    `modified_at`: an operator has changed the settings that the code declares. `problem`: why they
-    have no effect.
+    `modified_at` is set if an operator has overridden the settings in code. `problem` explains why
+    the settings have no effect.
     """
 
     service: str
@@ -41,14 +41,14 @@ class ListedGathering(GatherSettings, frozen=True, kw_only=True):
 
 
 class GatheringList(msgspec.Struct):
-    """All handlers that gather calls."""
+    """All handlers that debounce or batch calls."""
 
     gatherings: list[ListedGathering]
 
 
 @ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True)
 async def list_gatherings(context: Context, request: Request) -> GatheringList:
-    """Handlers that gather calls, by name."""
+    """List handlers that debounce or batch calls, sorted by name."""
     declared = declaring_handlers(context.registry.registry)
     paths = sorted(declared | context.rule_store.ruleset.gatherings.keys())
     names = [path.split("/") for path in paths]
@@ -64,9 +64,9 @@ async def list_gatherings(context: Context, request: Request) -> GatheringList:
     "PUT", _ONE, right=Right.DEPLOY, body=GatherSettings, errors=(400, 404, 415, 422, 501, 503)
 )
 async def put_gathering(context: Context, request: Request) -> ListedGathering:
-    """Let calls of a handler gather. It holds for new calls, and goes over what the code declares.
+    """Configure debouncing or batching for new calls, overriding the settings in code.
 
-    With `off`, each call runs.
+    With `off`, every call runs individually.
     """
     service_name, name = request.parameters["service"], request.parameters["handler"]
     wanted = read_settings(request.json(GatherSettings))
@@ -75,7 +75,7 @@ async def put_gathering(context: Context, request: Request) -> ListedGathering:
     if service is None or handler is None:
         raise NotFound(f"there is no handler {service_name}/{name}: register its deployment first")
     check_handler(service, handler, wanted)
-    context.gateway.check_version(GATHERING, "gathered calls")
+    context.gateway.check_version(GATHERING, "debouncing and batching")
     path, stored = f"{service_name}/{name}", replace(wanted, modified_at_ms=context.clock.now_ms())
 
     def edit(ruleset: Ruleset) -> Ruleset:
@@ -84,8 +84,8 @@ async def put_gathering(context: Context, request: Request) -> ListedGathering:
             return ruleset
         if known is None and len(ruleset.gatherings) >= GATHERINGS_MAX:
             raise Unprocessable(
-                f"a cluster has settings for at most {GATHERINGS_MAX} handlers that gather calls: "
-                "declare them in the code"
+                f"a cluster can store debounce or batch settings for at most {GATHERINGS_MAX} "
+                "handlers: declare further settings in code"
             )
         ruleset = forward_events(ruleset, (path,), context.registry.catalogue)
         return replace(ruleset, gatherings={**ruleset.gatherings, path: stored})
@@ -96,13 +96,15 @@ async def put_gathering(context: Context, request: Request) -> ListedGathering:
 
 @ROUTES.add("DELETE", _ONE, right=Right.DEPLOY, errors=(404, 503))
 async def remove_gathering(context: Context, request: Request) -> None:
-    """Remove the settings of a handler. Those that its code declares hold again, if there are any.
+    """Remove a handler's debounce or batch settings. Any settings in code apply again.
 
-    Calls that have gathered still run together.
+    Calls that have already been grouped still run together.
     """
     path = f"{request.parameters['service']}/{request.parameters['handler']}"
     if path not in context.rule_store.ruleset.gatherings:
-        raise NotFound(f"{path} has no settings for gathering, besides those in its code")
+        raise NotFound(
+            f"{path} has no debounce or batch settings, apart from any declared in its code"
+        )
 
     def edit(ruleset: Ruleset) -> Ruleset:
         left = {name: each for name, each in ruleset.gatherings.items() if name != path}

@@ -47,16 +47,18 @@ from perdure.node.partition.invocation_phases import (
 _HISTORY_AT = "/perdure/history"
 # Open pages share a response, as the journals of slow invocations are read for it.
 _SHARED_SECONDS = 5.0
-SERVICE = parameters.text("service", "Only this service.")
-HANDLER = parameters.text("handler", "Only this handler.")
-RANGE = parameters.choice("range", "`1h`: in steps of 10 s. `24h`: of 5 min.", ("1h", "24h"), "1h")
+SERVICE = parameters.text("service", "Include only this service.")
+HANDLER = parameters.text("handler", "Include only this handler.")
+RANGE = parameters.choice(
+    "range", "`1h` has a resolution of 10 seconds, and `24h` of 5 minutes.", ("1h", "24h"), "1h"
+)
 ROUTES = Routes("reading")
 
 
 class SlowInvocation(msgspec.Struct, kw_only=True):
-    """One of the slowest invocations, and when it ended.
+    """One of the slowest invocations, and when it finished.
 
-    `spent`: how it spent its time. Only the slowest of all have it.
+    `spent` is a breakdown of its duration, and is present only for the very slowest.
     """
 
     id: str
@@ -66,14 +68,17 @@ class SlowInvocation(msgspec.Struct, kw_only=True):
 
 
 class Sampled(TimeSpent, kw_only=True):
-    """Sums of `count` invocations whose duration is in a class of `durations`."""
+    """Totals for `count` invocations in one bucket of `durations`."""
 
     duration_class: Count
     count: Count
 
 
 class StepTotals(msgspec.Struct, kw_only=True):
-    """Steps with one name. `duration_ms` is a sum. `slowest`: the invocation with the longest."""
+    """Totals for the steps with one name.
+
+    `duration_ms` is a sum. `slowest` is the invocation in which the step took longest.
+    """
 
     name: str
     count: Count
@@ -83,11 +88,12 @@ class StepTotals(msgspec.Struct, kw_only=True):
 
 
 class HandlerTotals(msgspec.Struct, kw_only=True):
-    """Invocations of a handler that ended on one deployment. Empty names stand for all others.
+    """Totals for a handler's finished invocations on one deployment.
 
-    `duration_ms` and `turn_ms` are sums; the latter is the time before the first attempts.
-    `durations` counts by class: class n is around 2^(n/2) ms. `sampled` and `steps` follow from the
-    latest invocations whose journals were read, up to 128.
+    An entry with empty names aggregates all other handlers. `duration_ms` is the total duration,
+    and `turn_ms` the total time queued before the first attempt. `durations` is a histogram in
+    which bucket n is centred on 2^(n/2) ms. `sampled` and `steps` are based on the journals of up
+    to 128 recent invocations.
     """
 
     service: str
@@ -107,7 +113,7 @@ class HandlerTotals(msgspec.Struct, kw_only=True):
 
 
 class HistoryPoint(msgspec.Struct, kw_only=True):
-    """The invocations that ended in one step of time. `duration_ms` is a sum."""
+    """The invocations that finished in one time interval. `duration_ms` is a sum."""
 
     at: Time
     ended: Count = 0
@@ -116,10 +122,10 @@ class HistoryPoint(msgspec.Struct, kw_only=True):
 
 
 class History(msgspec.Struct, kw_only=True):
-    """Invocations that ended, by handler and by time. Steps without any are left out.
+    """Finished invocations, by handler and by time. Empty intervals are omitted.
 
-    `since`: nothing is known from before, because a node has started then. `missing`: partitions of
-    nodes that didn't answer.
+    No data is available before `since`, because a node started at that time. `missing` lists the
+    partitions of nodes that didn't respond.
     """
 
     since: Time
@@ -138,7 +144,7 @@ class History(msgspec.Struct, kw_only=True):
     errors=(400,),
 )
 async def get_history(context: Context, request: Request) -> History:
-    """Numbers, failures and durations of invocations that ended within the last hour or day."""
+    """Get counts, failures and durations of invocations that finished in the last hour or day."""
     if request.get(ONE_PARTITION) is not None:
         return _read(context, request)
     viewer = limited_viewer(request.caller)

@@ -31,7 +31,7 @@ ROUTES = Routes("hooks")
 
 
 class HookCalls(msgspec.Struct, omit_defaults=True):
-    """The handler that gets the events of a hook: a filter for lists of invocations."""
+    """The handler that receives a hook's events, as a filter for listing invocations."""
 
     service: str
     handler: str
@@ -39,7 +39,7 @@ class HookCalls(msgspec.Struct, omit_defaults=True):
 
 
 class HookSummary(HookSettings, frozen=True, kw_only=True):
-    """A hook. Callers without the right `run` see only the host of its URL."""
+    """A hook. Callers without the `run` permission see only the host of its URL."""
 
     name: str
     modified_at: Time
@@ -53,7 +53,7 @@ class HookList(msgspec.Struct):
 
 
 class TestedHook(msgspec.Struct):
-    """The answer to a test event."""
+    """The response to a test event."""
 
     is_accepted: bool
     message: str
@@ -61,14 +61,14 @@ class TestedHook(msgspec.Struct):
 
 @ROUTES.add("GET", _AT, right=Right.LOOK)
 async def list_hooks(context: Context, request: Request) -> HookList:
-    """All hooks, and where their events go."""
+    """List hooks and their destinations."""
     hooks = sorted(context.rule_store.ruleset.hooks.items())
     return HookList([_summary(name, hook, request.caller) for name, hook in hooks])
 
 
 @ROUTES.add("GET", f"{_AT}/{{name}}", right=Right.LOOK, errors=(404,))
 async def get_hook(context: Context, request: Request) -> HookSummary:
-    """A hook, and where its deliveries are."""
+    """Get a hook and its delivery status."""
     name = request.parameters["name"]
     return _summary(name, _find(context, name), request.caller)
 
@@ -77,7 +77,7 @@ async def get_hook(context: Context, request: Request) -> HookSummary:
     "PUT", f"{_AT}/{{name}}", right=Right.RUN, body=HookSettings, errors=(400, 415, 422, 501, 503)
 )
 async def put_hook(context: Context, request: Request) -> HookSummary:
-    """Create or replace a hook. It gets all events from now on."""
+    """Create or replace a hook. It receives events that occur from now on."""
     context.gateway.check_version(BOOK, "hooks")
     name, settings = request.parameters["name"], request.json(HookSettings)
     source, now_ms = f"/perdure/{context.config.cluster_name}", context.clock.now_ms()
@@ -90,7 +90,7 @@ async def put_hook(context: Context, request: Request) -> HookSummary:
 
 @ROUTES.add("DELETE", f"{_AT}/{{name}}", right=Right.RUN, errors=(404, 503))
 async def delete_hook(context: Context, request: Request) -> None:
-    """Remove a hook. Its deliveries that are still repeated end, too."""
+    """Remove a hook and stop retrying its pending deliveries."""
     name = request.parameters["name"]
     await context.rule_store.change(
         lambda ruleset: replace(ruleset, hooks=without_entry(ruleset.hooks, name, _WHAT))
@@ -99,7 +99,7 @@ async def delete_hook(context: Context, request: Request) -> None:
 
 @ROUTES.add("POST", f"{_AT}/{{name}}/test", right=Right.RUN, errors=(404, 503))
 async def test_hook(context: Context, request: Request) -> TestedHook:
-    """Send an event of the type `perdure.invocation.test` once, and wait for the answer."""
+    """Send a single `perdure.invocation.test` event and wait for the response."""
     name = request.parameters["name"]
     hook, now_ms = _find(context, name), context.clock.now_ms()
     draw = context.entropy.bits
@@ -116,19 +116,20 @@ async def test_hook(context: Context, request: Request) -> TestedHook:
     event = make_event(f"evt_{draw(128):032x}", hook.source, TEST, now_ms, details)
     if not hook.to.startswith(HANDLER_PREFIX):
         problem = await context.webhooks.delivery.send_once(name, hook, encode_event(event))
-        return TestedHook(not problem, problem or f"{hook.to} has accepted it")
+        return TestedHook(not problem, problem or f"{hook.to} accepted the event")
     command = make_call(name, hook, event, partition_key_of(invocation), Source(SourceKind.HOOK))
     try:
         async with asyncio.timeout(HOOK_TIMEOUT_MS / 1000):
             result = await _call(context, command)
     except TimeoutError:
         message = (
-            f"it still runs: see `perdure invocations describe {format_invocation_id(command.id)}`"
+            "the handler is still running: see `perdure invocations describe "
+            f"{format_invocation_id(command.id)}`"
         )
         return TestedHook(False, message)
     if isinstance(result, Failure):
-        return TestedHook(False, f"the handler has failed: {result.message}")
-    return TestedHook(True, f"{hook.to} has returned")
+        return TestedHook(False, f"the handler failed: {result.message}")
+    return TestedHook(True, f"{hook.to} completed successfully")
 
 
 async def _call(context: Context, command: Invoke) -> Result:

@@ -24,7 +24,7 @@ Edit = Callable[[NodeMeta], NodeMeta]
 
 
 class Host(msgspec.Struct):
-    """A machine with its nodes. `held_by`: the reasons why they can't be removed yet."""
+    """A machine and its nodes. `held_by` lists anything that blocks their removal."""
 
     name: str
     nodes: list[NodeDetail]
@@ -41,13 +41,13 @@ class HostRemoved(msgspec.Struct):
 
 @ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True, errors=(404,))
 async def get_host(context: Context, request: Request) -> Host:
-    """The nodes of a host, and the reasons why they can't be removed yet."""
+    """List a host's nodes, including anything that blocks their removal."""
     return _describe(context, request)
 
 
 @ROUTES.add("PATCH", f"{_AT}/drain", right=Right.RUN, errors=_CHANGED)
 async def drain_host(context: Context, request: Request) -> Host:
-    """Start to move everything off all nodes of a host."""
+    """Drain all nodes on a host."""
     await _refresh(context, request)
     membership, host = plane_of(context).membership, request.parameters["host"]
     cluster = context.cluster.status().cluster
@@ -69,27 +69,27 @@ async def drain_host(context: Context, request: Request) -> Host:
 
 @ROUTES.add("PATCH", f"{_AT}/undrain", right=Right.RUN, errors=_CHANGED)
 async def undrain_host(context: Context, request: Request) -> Host:
-    """Cancel the drain of all nodes of a host."""
+    """Cancel the drain of all nodes on a host."""
     await _edit_all(context, await _refresh(context, request), edits.undrain)
     return _describe(context, request)
 
 
 @ROUTES.add("PATCH", f"{_AT}/resume", right=Right.RUN, errors=_CHANGED)
 async def resume_host(context: Context, request: Request) -> Host:
-    """Let all nodes of a host store log records again, from their next start on."""
+    """Allow all nodes on a host to store log records again after their next start."""
     await _edit_all(context, await _refresh(context, request), edits.resume)
     return _describe(context, request)
 
 
 @ROUTES.add("PATCH", f"{_AT}/mark-lost", right=Right.OWN, errors=_CHANGED)
 async def mark_lost_host(context: Context, request: Request) -> Host:
-    """Declare the disks of all nodes of a dead host permanently lost."""
+    """Mark the disks of all nodes on a dead host as permanently lost."""
     nodes = await _refresh(context, request)
     for node in nodes:
         if not plane_of(context).detector.state(node.node).is_gone:
             raise MembershipRefused(
-                f"node {node.value.name!r} of host {node.value.host_name!r} is {node.state.value}: "
-                "stop the host first, if its disk is lost"
+                f"node {node.value.name!r} of host {node.value.host_name!r} is "
+                f"{node.state.value}: stop the host before marking its disks as lost"
             )
     await _edit_all(context, nodes, edits.mark_lost)
     return _describe(context, request)
@@ -97,7 +97,7 @@ async def mark_lost_host(context: Context, request: Request) -> Host:
 
 @ROUTES.add("DELETE", _AT, right=Right.OWN, errors=_CHANGED)
 async def remove_host(context: Context, request: Request) -> HostRemoved:
-    """Permanently remove all nodes of a drained host."""
+    """Permanently remove all nodes on a drained host."""
     nodes = await _refresh(context, request)
     plane = plane_of(context)
     membership = plane.membership

@@ -32,23 +32,23 @@ _CHANGE_ERRORS = (400, 409, 415, 422, 503)
 
 
 class NewRule(Rights, kw_only=True):
-    """Callers get these rights if they have all claims in `when`, such as `{"groups": "shop"}`."""
+    """Permissions for callers that have all the claims in `when`, such as `{"groups": "shop"}`."""
 
     when: dict[str, Any]
 
 
 class IdentityRule(NewRule, kw_only=True):
-    """A rule with its id, which follows from its content. `is_in_file`: of the access file."""
+    """A rule, whose ID is derived from its content. `is_in_file` marks access file rules."""
 
     id: str
     is_in_file: bool
 
 
 class SourceSettings(msgspec.Struct, kw_only=True):
-    """Settings of an issuer, or the names of the headers in which a proxy names its users.
+    """An issuer's settings, or the headers that a proxy uses to identify users.
 
-    An issuer needs `url` and `audience`, as its tokens have them. `jwks_url`: the address of its
-    keys, if it has no discovery document. `client_id` and `scope` let users of the web UI sign in.
+    An issuer requires `url` and `audience`, which must match its tokens. Set `jwks_url` if it has
+    no discovery document, and `client_id` and `scope` to enable web UI sign-in.
     """
 
     url: Given[str] = UNSET
@@ -62,9 +62,9 @@ class SourceSettings(msgspec.Struct, kw_only=True):
 
 
 class IdentitySource(SourceSettings, kw_only=True):
-    """A source of identities: `certificates`, `proxy` or the name of an issuer.
+    """An identity source: `certificates`, `proxy` or the name of an issuer.
 
-    `is_in_file`: it is in the access file of this node, and can only be changed there.
+    If `is_in_file` is true, it is defined in this node's access file and can only be changed there.
     """
 
     name: str
@@ -73,14 +73,14 @@ class IdentitySource(SourceSettings, kw_only=True):
 
 
 class IdentitySources(msgspec.Struct):
-    """All sources of identities that have settings or rules."""
+    """All identity sources that have settings or rules."""
 
     sources: list[IdentitySource]
 
 
 @ROUTES.add("GET", _AT, right=Right.OWN)
 async def list_sources(context: Context, request: Request) -> IdentitySources:
-    """Issuers of tokens, client certificates and a proxy, with the rules for their callers."""
+    """List identity sources (token issuers, client certificates and the proxy) and their rules."""
     access = context.doors.store.table.access
     names = [*sorted(access.issuers)]
     names += [CERTIFICATES] if access.certificates else []
@@ -90,13 +90,13 @@ async def list_sources(context: Context, request: Request) -> IdentitySources:
 
 @ROUTES.add("PUT", f"{_AT}/{{source}}", right=Right.OWN, body=SourceSettings, errors=_CHANGE_ERRORS)
 async def put_source(context: Context, request: Request) -> IdentitySource:
-    """Trust an issuer, or change its settings or those of the proxy. Rules stay as they are."""
+    """Trust an issuer, or update the settings of an issuer or the proxy. Rules are unchanged."""
     name, body = request.parameters["source"], request.json(SourceSettings)
     _check_changeable(context, name)
     if name == CERTIFICATES:
         raise Unprocessable(
-            "client certificates have no settings here, only rules. The setting "
-            "tls.client-authority-file names their authority"
+            "client certificates have only rules here, not settings. Set their certificate "
+            "authority with tls.client-authority-file"
         )
     if name == PROXY:
         request.ignore(
@@ -116,7 +116,9 @@ async def put_source(context: Context, request: Request) -> IdentitySource:
         await context.doors.store.change(lambda access: set_proxy(access, proxy))
     else:
         if not body.url or not body.audience:
-            raise Unprocessable("an issuer needs `url` and `audience`, as its tokens have them")
+            raise Unprocessable(
+                "an issuer requires `url` and `audience`, which must match its tokens"
+            )
         request.ignore(
             "it applies only to the proxy",
             user_header=body.user_header,
@@ -124,7 +126,7 @@ async def put_source(context: Context, request: Request) -> IdentitySource:
             address_header=body.address_header,
         )
         if not body.client_id:
-            request.ignore("it needs `client_id`", scope=body.scope)
+            request.ignore("it requires `client_id`", scope=body.scope)
         issuer = Issuer(
             url=body.url,
             audience=body.audience,
@@ -138,7 +140,7 @@ async def put_source(context: Context, request: Request) -> IdentitySource:
 
 @ROUTES.add("DELETE", f"{_AT}/{{source}}", right=Right.OWN, errors=(404, 409, 503))
 async def delete_source(context: Context, request: Request) -> None:
-    """Remove an issuer, or all rules for certificates or the proxy. Their callers are refused."""
+    """Remove an issuer, or all certificate or proxy rules. Affected callers are rejected."""
     name = request.parameters["source"]
     _check_changeable(context, name)
     await context.doors.store.change(lambda access: remove_source(access, name))
@@ -153,7 +155,7 @@ async def delete_source(context: Context, request: Request) -> None:
     errors=(404, *_CHANGE_ERRORS),
 )
 async def create_rule(context: Context, request: Request) -> IdentityRule:
-    """Add a rule, which gives rights to callers of a source."""
+    """Add a rule that grants permissions to callers from an identity source."""
     name, body = request.parameters["source"], request.json(NewRule)
     _check_changeable(context, name)
     check_role(context, body.role or None, body.rights)
@@ -175,7 +177,7 @@ async def create_rule(context: Context, request: Request) -> IdentityRule:
 
 @ROUTES.add("DELETE", f"{_AT}/{{source}}/rules/{{rule}}", right=Right.OWN, errors=(404, 409, 503))
 async def delete_rule(context: Context, request: Request) -> None:
-    """Remove a rule. Callers that only it gave rights to are refused."""
+    """Remove a rule. Callers that no other rule covers are rejected."""
     name, id = request.parameters["source"], request.parameters["rule"]
     _check_changeable(context, name)
     await context.doors.store.change(lambda access: remove_rule(access, name, id))
@@ -193,7 +195,7 @@ def _check_changeable(context: Context, name: str) -> None:
         Conflict: it is.
     """
     if _is_in_file(context, name):
-        raise Conflict(f"{name} is in the access file: change it there")
+        raise Conflict(f"{name} is defined in the access file: change it there")
 
 
 def _source(context: Context, name: str) -> IdentitySource:

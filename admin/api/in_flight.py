@@ -37,9 +37,10 @@ ROUTES = Routes("reading")
 
 
 class InFlightHistory(msgspec.Struct, kw_only=True):
-    """Invocations in flight by status, each minute of the last hour.
+    """Per-minute counts of in-flight invocations by status for the last hour.
 
-    `now`: the present numbers of `partition`. Callers with limited rights get no points.
+    `now` contains the current counts for `partition`. Callers with restricted permissions receive
+    no points.
     """
 
     points: list[InFlightPoint]
@@ -48,7 +49,7 @@ class InFlightHistory(msgspec.Struct, kw_only=True):
 
 @ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
 async def get_in_flight_history(context: Context, request: Request) -> InFlightHistory:
-    """Numbers of invocations in flight by status, each minute of the last hour."""
+    """Get per-minute counts of in-flight invocations by status for the last hour."""
     if limited_viewer(request.caller) is not None:
         return InFlightHistory(points=[])
     found = InFlightHistory(points=context.totals.points(context.clock.now_ms()))

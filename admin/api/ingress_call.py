@@ -27,9 +27,9 @@ ROUTES = Routes("invocations")
 
 
 async def call_handler(context: Context, request: Request) -> Response:
-    """Call a handler through the node's ingress, with the headers and the query of this request.
+    """Call a handler through the node's ingress, forwarding this request's headers and query.
 
-    The path continues as at the ingress: also with a key, and with `/send`.
+    The rest of the path is the same as on the ingress, and can include a key and `/send`.
     """
     path, _, query = request.target.partition(_CALLED_AT)[2].partition("?")
     if "key" in request.parameters:
@@ -41,7 +41,7 @@ async def call_handler(context: Context, request: Request) -> Response:
     open_stream = partial(ingress.open, request.method, target, headers)
     response = await fetch(open_stream, request.body)
     if isinstance(response, StreamFailure):
-        raise Unreachable(f"the ingress gave no response: {response.message}")
+        raise Unreachable(f"the ingress did not respond: {response.message}")
     return Response(response.status, [*response.headers, *_SANDBOX], response.body)
 
 
@@ -58,7 +58,7 @@ for _path, _id in (
         has_raw_body=True,
         has_raw_query=True,
         returns=(
-            Success(200, meaning="The result of the handler, or the invocation that was sent."),
+            Success(200, meaning="The handler's result or, for a send, the new invocation."),
             Success(202, meaning="The invocation was sent."),
         ),
         id=_id,

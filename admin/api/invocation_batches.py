@@ -33,14 +33,14 @@ ROUTES = Routes("invocations")
 
 
 class InvocationBatch(msgspec.Struct):
-    """Invocations; `deployment` (`keep`, `latest` or an id) is for resume and restarts."""
+    """A list of invocations. Resume and restart accept `deployment`: `keep`, `latest` or an ID."""
 
     invocation_ids: list[str]
     deployment: Annotated[str, msgspec.Meta(max_length=64)] | None = None
 
 
 class FailedInvocation(msgspec.Struct):
-    """An invocation that the verb was not applied to, and why."""
+    """An invocation for which the operation failed, and why."""
 
     invocation_id: str
     error: str
@@ -61,7 +61,7 @@ class RestartedInvocation(msgspec.Struct):
 
 
 class BatchRestarts(msgspec.Struct):
-    """The outcome for each invocation, with the new ones."""
+    """The outcome for each invocation, including the new invocations."""
 
     succeeded: list[RestartedInvocation]
     failed: list[FailedInvocation]
@@ -93,7 +93,10 @@ def _add_verb(verb: str) -> None:
         body=InvocationBatch,
         returns=_OUTCOMES.get(verb, BatchOutcome),
         errors=(400, 415, 422, *((501,) if verb == _RETRY else ()), 503),
-        summary=f"Apply {verb} to up to {BATCH_INVOCATIONS_MAX} invocations, each by itself.",
+        summary=(
+            f"Apply {verb} to up to {BATCH_INVOCATIONS_MAX} invocations. Each succeeds or fails "
+            "independently."
+        ),
         id=f"batch_{verb.replace('-', '_')}_invocations",
     )
     async def endpoint(context: Context, request: Request) -> Response:
@@ -206,7 +209,7 @@ def _merge(verb: str, outcomes: Sequence[Outcome]) -> BatchOutcome:
 
 def _parse_targets(body: InvocationBatch) -> list[InvocationId]:
     if len(body.invocation_ids) > BATCH_INVOCATIONS_MAX:
-        raise BadRequest(f"invocation_ids: at most {BATCH_INVOCATIONS_MAX} at once")
+        raise BadRequest(f"invocation_ids: at most {BATCH_INVOCATIONS_MAX} are allowed per request")
     try:
         return [parse_invocation(text) for text in body.invocation_ids]
     except BadRequest as error:
@@ -273,5 +276,5 @@ async def _forward(
     except PerdureError as error:
         reason = str(error)
     except msgspec.MsgspecError:  # an error, or the response of another release
-        reason = f"the leader of partition {partition} refused the batch"
+        reason = f"the leader of partition {partition} rejected the batch"
     return BatchOutcome([], [FailedInvocation(id, reason) for id in ids])

@@ -29,19 +29,27 @@ _EVENTS_COUNT = 100
 _JOURNAL_INDEX_MAX = 0xFFFF_FFFF
 _ENTRY_OVERHEAD_BYTES = 256
 
-FROM = parameters.number("from", "The first journal index.", 0, _JOURNAL_INDEX_MAX, 0)
+FROM = parameters.number("from", "The journal index to start from.", 0, _JOURNAL_INDEX_MAX, 0)
 LIMIT = parameters.number(
-    "limit", "Journal entries of a page.", 1, INSPECTION_PAGE_MAX, _JOURNAL_PAGE_COUNT
+    "limit",
+    "The maximum number of journal entries to return.",
+    1,
+    INSPECTION_PAGE_MAX,
+    _JOURNAL_PAGE_COUNT,
 )
 LAST = parameters.number(
-    "last", "The last journal entries, instead of a page.", 1, INSPECTION_PAGE_MAX, None
+    "last",
+    "Return this many entries from the end of the journal, instead of a page.",
+    1,
+    INSPECTION_PAGE_MAX,
+    None,
 )
 PART = parameters.choice(
-    "part", "`value`: the bytes of the value themselves.", ("entry", "value"), "entry"
+    "part", "Use `value` to return the raw bytes of the value.", ("entry", "value"), "entry"
 )
 PAYLOAD_BYTES = parameters.number(
     "bytes",
-    "How much of the value is shown.",
+    "How much of the value to return.",
     0,
     PAYLOAD_SHOWN_BYTES_MAX,
     PAYLOAD_SHOWN_BYTES,
@@ -57,7 +65,7 @@ ROUTES = Routes("reading")
     errors=(400, 404),
 )
 async def get_invocation(context: Context, request: Request) -> InvocationDetail:
-    """An invocation with a page of its journal, and its latest events."""
+    """Get an invocation with a page of its journal and its latest events."""
     viewer = limited_viewer(request.caller)
     reader = InvocationReader(context, ENTRIES_SHOWN, viewer, caller=request.caller)
     await reader.ask_pool(parse_invocation(request.parameters["id"]))
@@ -103,9 +111,9 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
     errors=(400, 404),
 )
 async def get_journal_entry(context: Context, request: Request) -> Response:
-    """A journal entry with its value, or only the bytes of the value.
+    """Get a journal entry with its value, or just the value's raw bytes.
 
-    Without the right `read`, an entry has only the size of its value.
+    Without the `read` permission, only the size of the value is returned.
     """
     target, row = _find(context, request)
     text = request.parameters["index"]

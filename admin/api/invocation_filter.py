@@ -224,7 +224,7 @@ STATUS: Parameter[frozenset[str] | None] = Parameter(
     "status",
     {
         "type": "string",
-        "description": f"One or several, with commas: {', '.join((*STATUSES, *ALIASES))}.",
+        "description": f"Comma-separated statuses: {', '.join((*STATUSES, *ALIASES))}.",
     },
     _parse_statuses,
     None,
@@ -233,7 +233,7 @@ RESULT: Parameter[frozenset[str] | None] = Parameter(
     "result",
     {
         "type": "string",
-        "description": "How completed invocations ended. One or several, with commas: "
+        "description": "One or more outcomes of completed invocations, separated by commas: "
         f"{', '.join(ENDINGS)}.",
     },
     _parse_endings,
@@ -241,7 +241,7 @@ RESULT: Parameter[frozenset[str] | None] = Parameter(
 )
 CALLER: Parameter[InvocationId | None] = Parameter(
     "caller",
-    {"type": "string", "description": "The id of the invocation that made the call."},
+    {"type": "string", "description": "The ID of the calling invocation."},
     parse_invocation_id,
     None,
 )
@@ -249,23 +249,23 @@ LABEL: Parameter[frozenset[tuple[str, str]]] = Parameter(
     "label",
     {
         "type": "string",
-        "description": "Labels that must all match, as `name=value` with commas between them. "
-        "Within a value, write `%2C` for a comma and `%25` for a percent sign.",
+        "description": "Comma-separated `name=value` labels, all of which must match. Within a "
+        "value, write `%2C` for a comma and `%25` for a percent sign.",
     },
     _parse_labels,
     frozenset(),
 )
 SERVICE = parameters.text(
     "service",
-    "The service's name. Lists have timers of `perdure.Subscriptions` and finished calls of "
-    "`perdure.Streams` only if it is named.",
+    "The service name. Timers of `perdure.Subscriptions` and finished calls to `perdure.Streams` "
+    "are listed only if you specify that service.",
 )
-HANDLER = parameters.text("handler", "The handler's name.")
-KEY = parameters.text("key", "The object's or workflow's key.")
-NOT_SERVICE = _names("not_service", "Services that are left out, with commas.")
-NOT_HANDLER = _names("not_handler", "Handlers that are left out, with commas.")
+HANDLER = parameters.text("handler", "The handler name.")
+KEY = parameters.text("key", "The object or workflow key.")
+NOT_SERVICE = _names("not_service", "Services to exclude, separated by commas.")
+NOT_HANDLER = _names("not_handler", "Handlers to exclude, separated by commas.")
 DEPLOYMENT = parameters.text("deployment", "The deployment that an invocation is pinned to.")
-ERROR = parameters.text("error", "Part of the message of the last failure, in any letter case.")
+ERROR = parameters.text("error", "Text to find in the last failure's message, ignoring case.")
 CREATED_AFTER = parameters.time("created_after", "Created at this time or later.")
 CREATED_BEFORE = parameters.time("created_before", "Created before this time.")
 COMPLETED_AFTER = parameters.time("completed_after", "Completed at this time or later.")
@@ -273,7 +273,8 @@ COMPLETED_BEFORE = parameters.time("completed_before", "Completed before this ti
 
 ATTENTION = parameters.flag(
     "attention",
-    "Only invocations that are paused, failed three times, or have waited ten minutes to start.",
+    "Return only invocations that are paused, have failed three times, or have waited ten minutes "
+    "to start.",
 )
 
 FILTERS = (

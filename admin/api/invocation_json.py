@@ -42,7 +42,7 @@ _EVENTS: dict[int, _Event] = {
 
 
 class FailedAttempt(msgspec.Struct, kw_only=True):
-    """The reason why an attempt failed, and the command."""
+    """Why an attempt failed, and the related command."""
 
     code: Count
     message: str
@@ -64,7 +64,7 @@ class Awaited(msgspec.Struct, kw_only=True):
 
 
 class TerminalFailure(msgspec.Struct):
-    """A failure that a handler ended with, or that a step was completed with."""
+    """The terminal error of a handler or step."""
 
     code: Count
     message: str
@@ -79,11 +79,11 @@ class Outcome(msgspec.Struct, kw_only=True):
 
 
 class Invocation(msgspec.Struct, kw_only=True):
-    """An invocation as lists show it.
+    """An invocation in list format.
 
-    `deadlocked_with`: the invocation that holds the object for which this one waits, and that waits
-    for this one itself. `failures_in_a_row`: failed attempts since the last step that was stored.
-    `sticky_host`: the host that runs all its attempts, if its handler is sticky.
+    `deadlocked_with` is the invocation that holds the object this invocation needs, while also
+    waiting for this invocation. `failures_in_a_row` counts the failed attempts since the last
+    recorded step. `sticky_host` is the host that runs all attempts of a sticky handler.
     """
 
     id: str
@@ -122,10 +122,10 @@ class Invocation(msgspec.Struct, kw_only=True):
 
 
 class Invocations(msgspec.Struct, kw_only=True):
-    """A page of invocations. `cursor`: there may be more, from there on.
+    """A page of invocations. If `cursor` is set, pass it to get the next page.
 
-    `looked_until`: the page is short, because older invocations were not searched. `missing`:
-    partitions without a leader, whose invocations are left out.
+    `looked_until` is set if the page is short because older invocations were not searched.
+    `missing` lists partitions that were omitted because they have no leader.
     """
 
     invocations: list[Invocation]
@@ -154,7 +154,7 @@ class JournalEntry(msgspec.Struct, kw_only=True):
 
 
 class InvocationEvent(msgspec.Struct, kw_only=True):
-    """A failed attempt, a pause or a suspension, after the entry of an index."""
+    """A failed attempt, pause or suspension that followed a given journal entry."""
 
     event: _Event
     after_index: Count
@@ -164,10 +164,11 @@ class InvocationEvent(msgspec.Struct, kw_only=True):
 
 
 class InvocationDetail(Invocation, kw_only=True):
-    """An invocation with a page of its journal. `next_from`: there is more, from there on.
+    """An invocation with a page of its journal. The next page starts at `next_from`.
 
-    `step_progress` requires the right `read`. `run_number`: 2 or more if it has continued as new or
-    is a rerun. The journal is that of the latest run. `rerun_as`: its latest rerun or retry.
+    `step_progress` requires the `read` permission. `run_number` is 2 or more if the invocation has
+    continued as new or is a rerun, in which case the journal belongs to the latest run. `rerun_as`
+    is its latest rerun or retry.
     """
 
     completion_retention_ms: Count

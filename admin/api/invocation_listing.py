@@ -95,22 +95,26 @@ _LAST = b"\xff" * 8  # behind all objects
 _ID_PREFIX = "inv_"
 _NO_LEADER = (PartitionUnavailable, Unreachable, OutcomeUnknown)
 
-ORDER = parameters.choice("order", "`newest`: newest first.", ("none", _NEWEST), "none")
-LIMIT = parameters.number("limit", "Rows of a page.", 1, INSPECTION_PAGE_MAX, _PAGE_COUNT)
-CURSOR = parameters.text("cursor", "The `cursor` of the page before.")
+ORDER = parameters.choice(
+    "order", "Use `newest` to list the newest invocations first.", ("none", _NEWEST), "none"
+)
+LIMIT = parameters.number(
+    "limit", "The maximum number of invocations to return.", 1, INSPECTION_PAGE_MAX, _PAGE_COUNT
+)
+CURSOR = parameters.text("cursor", "The `cursor` value from the previous page.")
 PARTIAL = parameters.flag(
     "partial",
-    "Leave out partitions without a leader, and name them in `missing`. Otherwise the list waits "
-    "for them. Only with `order=newest`.",
+    "Skip partitions without a leader and list them in `missing`, instead of waiting for them. "
+    "Requires `order=newest`.",
 )
 BRIEF = parameters.flag(
-    "brief", "Leave out reasons and failures, which is quicker. Only with `order=newest`."
+    "brief", "Omit reasons and failures for a faster response. Requires `order=newest`."
 )
 ROUTES = Routes("reading")
 
 
 class InvocationIds(msgspec.Struct):
-    """Ids of the invocations to return."""
+    """The IDs of the invocations to return."""
 
     ids: Annotated[list[str], msgspec.Meta(max_length=LOOKUP_INVOCATIONS_MAX)]
 
@@ -125,7 +129,7 @@ class InvocationIds(msgspec.Struct):
     errors=(400,),
 )
 async def list_invocations(context: Context, request: Request) -> Response:
-    """A page of invocations, by default in no particular order."""
+    """List invocations, one page at a time. By default, they are unordered."""
     wanted = filter_of(request, context.clock.now_ms())
     has_id_cursor = (request.get(CURSOR) or "").startswith(_ID_PREFIX)
     has_status = wanted.statuses is not None or wanted.endings is not None
@@ -301,7 +305,7 @@ def _parse_place(cursor: str) -> bytes:
     try:
         return parse_place(cursor)
     except ValueError as error:
-        raise BadRequest(f"cursor {cursor!r} is not one of this list") from error
+        raise BadRequest(f"cursor {cursor!r} is not valid for this list") from error
 
 
 def _partitions(context: Context, request: Request) -> range:
@@ -382,7 +386,7 @@ async def _list_parts(
     errors=(400, 415, 422),
 )
 async def look_up_invocations(context: Context, request: Request) -> Invocations:
-    """Up to 200 invocations by id, as lists show them. Unknown ones are left out."""
+    """Look up as many as 200 invocations by ID, in list format. Unknown IDs are omitted."""
     ids = [parse_invocation(text) for text in dict.fromkeys(request.json(InvocationIds).ids)]
     rows, missing = await read_by_id(context, ids, limited_viewer(request.caller))
     invocations = cast("list[invocation_json.Invocation]", list(rows.values()))

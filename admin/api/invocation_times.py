@@ -25,10 +25,11 @@ ROUTES = Routes("reading")
 
 
 class TimeSpent(msgspec.Struct, kw_only=True):
-    """Time that invocations spent, by kind.
+    """A breakdown of the time that invocations took.
 
-    `turn_ms`: waiting for their key. `work_ms`: in attempts. `waiting_ms`: for calls, timers,
-    signals, promises and operators. `back_off_ms`: from a failed attempt to the next success.
+    `turn_ms` is time spent waiting for their key, `work_ms` running attempts, and `waiting_ms`
+    waiting for calls, timers, signals, promises and operators. `back_off_ms` is the time from a
+    failed attempt to the next success.
     """
 
     turn_ms: Count = 0
@@ -38,7 +39,7 @@ class TimeSpent(msgspec.Struct, kw_only=True):
 
 
 class TimePhase(msgspec.Struct):
-    """A part of an invocation's time."""
+    """One phase of an invocation's lifetime."""
 
     kind: PhaseKind
     began_at: Time
@@ -46,10 +47,11 @@ class TimePhase(msgspec.Struct):
 
 
 class InvocationTimes(TimeSpent, kw_only=True):
-    """The phases of an invocation until now, in their order.
+    """An invocation's phases so far, in chronological order.
 
-    Equal failures in a row are recorded once. So later ones are part of a `back_off`, unless the
-    attempts belong to the present session. `is_complete`: the whole journal was read.
+    Identical consecutive failures are recorded only once, so repeats appear as part of a `back_off`
+    phase unless they belong to the current session. `is_complete` is true if the whole journal was
+    read.
     """
 
     phases: list[TimePhase]
@@ -58,7 +60,7 @@ class InvocationTimes(TimeSpent, kw_only=True):
 
 @ROUTES.add("GET", "/perdure/invocations/{id}/times", right=Right.LOOK, errors=(400, 404))
 async def get_times(context: Context, request: Request) -> InvocationTimes:
-    """When an invocation worked, failed and waited, and for how long in all."""
+    """Get the periods in which an invocation ran, failed and waited, with their totals."""
     id = parse_invocation(request.parameters["id"])
     store = context.gateway.store(partition_key_of(id))
     row = store.invocations.get(id)

@@ -77,7 +77,7 @@ VERBS: dict[str, type[Cancel | Kill | Purge | PurgeJournal | Pause]] = {
     "pause": Pause,
 }
 ROUTES = Routes("invocations")
-DEPLOYMENT = parameters.text("deployment", "`keep`, `latest` or the id of a deployment.")
+DEPLOYMENT = parameters.text("deployment", "`keep`, `latest` or a deployment ID.")
 FROM = parameters.number("from", "The first journal index to run again.", 0, _JOURNAL_INDEX_MAX, 0)
 FROM_STEP = parameters.text(
     "from_step",
@@ -86,14 +86,17 @@ FROM_STEP = parameters.text(
 )
 FROM_ENTRY = parameters.number(
     "from_entry",
-    "Like `from_step`, by the journal index of a command. 0 retains only the input.",
+    "Like `from_step`, but takes the journal index of a command. Use 0 to retain only the input.",
     0,
     _JOURNAL_INDEX_MAX,
     0,
 )
-MODE = parameters.choice("mode", "What to do.", ("cancel", "kill", "purge"), "cancel")
+MODE = parameters.choice("mode", "The action to perform.", ("cancel", "kill", "purge"), "cancel")
 HOST = parameters.text("host", "The new host. By default, the next attempt chooses one.")
-_DONE, _ACCEPTED = Success(200), Success(202, meaning="Accepted, and done shortly.")
+_DONE, _ACCEPTED = (
+    Success(200),
+    Success(202, meaning="The request was accepted and will take effect shortly."),
+)
 
 
 class Restarted(msgspec.Struct):
@@ -130,7 +133,7 @@ async def resume(context: Context, target: InvocationId, deployment: str) -> int
     pin = _pin_to_resume_with(context, target, deployment) if deployment != KEEP else None
     verdict = await _propose(context, target, Resume(target, pin))
     if verdict is OperatorResult.NOT_STARTED:
-        raise TooEarly(f"{format_invocation_id(target)} has not started: it can't be resumed")
+        raise TooEarly(f"{format_invocation_id(target)} has not started, so it can't be resumed")
     if verdict is not OperatorResult.DONE:
         raise _refusal(target, "resume", verdict)
     run = context.gateway.session_of(target)
@@ -150,7 +153,7 @@ async def start(context: Context, target: InvocationId) -> int:
     if row is None:
         raise NotFound(f"there is no invocation {text}")
     if not isinstance(row, Scheduled):
-        raise Conflict(f"{text} has started already: start is for scheduled invocations")
+        raise Conflict(f"{text} has already started: only scheduled invocations can be started")
     timer = timer_key(row.spec.execute_at_ms, TimerKind.START, target, 0)
     await context.propose(FireTimers([timer]), partition_key_of(target))
     log.info("admin.invocation.changed", verb="start", id=text)
@@ -172,12 +175,12 @@ async def restart(
     spec = row.spec
     if spec.target.kind in _WORKFLOWS:
         raise Unprocessable(
-            f"{text} belongs to a workflow, which runs once per key. To replace its run, give "
+            f"{text} belongs to a workflow, which runs once per key. To replace its run, pass "
             "from_step, or from_entry=0 to run it from the start"
         )
     entry = store.journal.get(target, index_suffix(0))
     if entry is None:
-        raise Gone(f"the journal of {text} is no longer retained: its input is gone")
+        raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
     if from_index >= row.progress.journal_length:
         raise BadRequest(
             f"from={from_index}: the journal has {row.progress.journal_length} entries"
@@ -197,7 +200,7 @@ async def restart(
     )
     if outcome is OperatorResult.NOT_RESTARTABLE:
         raise Unprocessable(
-            f"{text} can't be restarted from={from_index}: a step before has no result, or was "
+            f"{text} can't be restarted from={from_index}: an earlier step has no result, or was "
             "recorded with service protocol 5"
         )
     if isinstance(outcome, OperatorResult):
@@ -230,7 +233,7 @@ async def rerun(
     if is_retry and row.rerun_as is not None:
         return None
     if not row.progress.journal_length:
-        raise Gone(f"the journal of {text} is no longer retained: its input is gone")
+        raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
     cut = 1
     if point != 0:
         journal = [entry for _, entry in store.journal.scan(target)]
@@ -259,7 +262,7 @@ async def rerun(
     if is_retry and outcome in (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED):
         return None  # another request was first
     if outcome is OperatorResult.JOURNAL_TOO_SHORT:
-        raise Gone(f"the journal of {text} is no longer retained: its input is gone")
+        raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
     if outcome is OperatorResult.NOT_RESTARTABLE:
         raise Unprocessable(f"an earlier call of {text} never started: rerun from that call")
     if isinstance(outcome, OperatorResult):
@@ -295,11 +298,11 @@ def _add_verb(verb: str, summary: str) -> None:
         return empty_response(await act(context, target, verb))
 
 
-_add_verb("cancel", "Ask an invocation to end; its handler may clean up.")
-_add_verb("kill", "End an invocation, and those that it called, at once.")
-_add_verb("purge", "Remove a completed invocation.")
-_add_verb("purge-journal", "Remove the journal of a completed invocation.")
-_add_verb("pause", "Stop an invocation once the step under way is recorded.")
+_add_verb("cancel", "Cancel an invocation, allowing its handler to clean up.")
+_add_verb("kill", "Kill an invocation immediately, along with the invocations that it called.")
+_add_verb("purge", "Purge a completed invocation.")
+_add_verb("purge-journal", "Purge the journal of a completed invocation.")
+_add_verb("pause", "Pause an invocation once its current step has been recorded.")
 
 
 @ROUTES.add(
@@ -310,7 +313,7 @@ _add_verb("pause", "Stop an invocation once the step under way is recorded.")
     errors=(400, 404, 409, 425, 503),
 )
 async def resume_invocation(context: Context, request: Request) -> Response:
-    """Resume an invocation; one that backs off is retried at once."""
+    """Resume an invocation. If it is backing off, it is retried immediately."""
     target = parse_invocation(request.parameters["id"])
     deployment = choose(request.get(DEPLOYMENT), KEEP)
     return empty_response(await resume(context, target, deployment))
@@ -338,7 +341,7 @@ async def move_invocation(context: Context, request: Request) -> Response:
     """Move a sticky invocation to another host, starting with its next attempt."""
     target, host = parse_invocation(request.parameters["id"]), request.get(HOST) or ""
     if len(host) > _HOST_CHARACTERS_MAX or not host.isprintable():
-        raise BadRequest(f"a host name has at most {_HOST_CHARACTERS_MAX} printable characters")
+        raise BadRequest(f"a host name is limited to {_HOST_CHARACTERS_MAX} printable characters")
     row = context.gateway.store(partition_key_of(target)).invocations.get(target)
     if row is None:
         raise _refusal(target, "move", OperatorResult.NOT_FOUND)
@@ -361,11 +364,11 @@ async def move_invocation(context: Context, request: Request) -> Response:
     errors=(400, 404, 409, 410, 422, 425, 501, 503),
 )
 async def restart_invocation(context: Context, request: Request) -> Restarted:
-    """Run a completed invocation again, as a new one, from a step or a journal index."""
+    """Rerun a completed invocation as a new invocation, from a step or journal index."""
     target = parse_invocation(request.parameters["id"])
     given = [each.name for each in (FROM, FROM_STEP, FROM_ENTRY) if each.name in request.query]
     if len(given) > 1:
-        raise BadRequest(f"give only one of {' and '.join(given)}")
+        raise BadRequest(f"specify only one of {' and '.join(given)}")
     if given and given != [FROM.name]:
         step = request.get(FROM_STEP)
         point = request.get(FROM_ENTRY) if step is None else step
@@ -386,12 +389,12 @@ async def restart_invocation(context: Context, request: Request) -> Restarted:
     right=Right.ACT,
     query=(MODE,),
     status=202,
-    meaning="Accepted, and done shortly.",
+    meaning="The request was accepted and will take effect shortly.",
     errors=(400, 503),
     is_deprecated=True,
 )
 async def terminate_invocation(context: Context, request: Request) -> None:
-    """Cancel, kill or purge an invocation; the response doesn't say whether it succeeded."""
+    """Cancel, kill or purge an invocation. The response doesn't report the outcome."""
     target = parse_invocation(request.parameters["id"])
     await _propose(context, target, VERBS[request.get(MODE)](target))
 
@@ -414,13 +417,17 @@ def _refusal(target: InvocationId, verb: str, verdict: OperatorResult) -> Perdur
         case OperatorResult.NOT_FOUND:
             return NotFound(f"there is no invocation {text}")
         case OperatorResult.COMPLETED:
-            return Conflict(f"{text} has completed: {verb} is for invocations that have not")
+            return Conflict(f"{text} has completed: {verb} applies only to in-flight invocations")
         case OperatorResult.NOT_COMPLETED:
-            return Conflict(f"{text} has not completed yet: {verb} is for invocations that have")
+            return Conflict(
+                f"{text} has not completed yet: {verb} applies only to completed invocations"
+            )
         case OperatorResult.KEY_HELD:
             return Conflict(f"{text} can't be restarted: another invocation holds its unique key")
         case _:
-            return Conflict(f"{text} has not started yet: {verb} is for invocations that have")
+            return Conflict(
+                f"{text} has not started yet: {verb} applies only to invocations that have started"
+            )
 
 
 def _completed(row: Invocation | None, text: str) -> Completed:
@@ -430,11 +437,9 @@ def _completed(row: Invocation | None, text: str) -> Completed:
         case Completed():
             return row
         case Scheduled() | Inboxed():
-            raise TooEarly(f"{text} has not started: it can't be restarted")
+            raise TooEarly(f"{text} has not started, so it can't be restarted")
         case _:
-            raise Conflict(
-                f"{text} is still running, or waits to continue: cancel or kill it first"
-            )
+            raise Conflict(f"{text} is still running or waiting: cancel or kill it first")
 
 
 def _pin_to_resume_with(context: Context, target: InvocationId, deployment: str) -> Pin | None:
@@ -451,7 +456,7 @@ def _pin_to_resume_with(context: Context, target: InvocationId, deployment: str)
                 return None  # each attempt chooses the latest one
             if isinstance(row, Invoked):
                 raise Conflict(
-                    f"{text} runs, or tries again: pause it first to change its deployment"
+                    f"{text} is running or retrying: pause it first to change its deployment"
                 )
             if pin is None:
                 raise Conflict(f"{text} is not pinned: it will run on the latest deployment")
@@ -490,8 +495,8 @@ def _repin(context: Context, target: Target, version: int | None, choice: str) -
     wanted = upper if version is None else version
     if not lower <= wanted <= upper:
         raise BadRequest(
-            f"deployment: {route.deployment_id} speaks protocol versions {lower} to {upper}, the "
-            f"journal was recorded with {wanted}"
+            f"deployment: {route.deployment_id} supports protocol versions {lower} to {upper}, "
+            f"but the journal was recorded with {wanted}"
         )
     return Pin(route.deployment_id, wanted)
 

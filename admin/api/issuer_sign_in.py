@@ -49,10 +49,10 @@ from perdure.web.tls_files import read_file
 
 T = TypeVar("T")
 
-CODE = text("code", "The code of the issuer, which is exchanged for a token.")
-STATE = text("state", "The attempt to sign in, as the page has begun it.")
-ERROR = text("error", "Why the issuer refuses the user.")
-ERROR_DESCRIPTION = text("error_description", "The same in words.")
+CODE = text("code", "The authorization code, which is exchanged for a token.")
+STATE = text("state", "The state value that identifies the sign-in attempt.")
+ERROR = text("error", "The issuer's error code, if it rejected the user.")
+ERROR_DESCRIPTION = text("error_description", "A description of the error.")
 _AT = "/perdure/sign-in"
 _SEE_OTHER = 303
 _START = "../../ui/"
@@ -61,13 +61,13 @@ ROUTES = Routes("node")
 
 
 class SignInIssuers(msgspec.Struct):
-    """Names of the issuers at which users of the web UI can sign in."""
+    """The names of the issuers that web UI users can sign in with."""
 
     issuers: list[str]
 
 
 class SignInAttempt(msgspec.Struct):
-    """The issuer, and the address of the page that asks."""
+    """The issuer to sign in with, and the URL of the requesting page."""
 
     issuer: str
     page: str
@@ -81,7 +81,7 @@ class SignInAddress(msgspec.Struct):
 
 @ROUTES.add("GET", _AT, right=Entry.FREE)
 async def get_issuers(context: Context, request: Request) -> SignInIssuers:
-    """Issuers at which users of the web UI can sign in."""
+    """List the issuers that web UI users can sign in with."""
     return SignInIssuers(sorted(_issuers(context)))
 
 
@@ -94,9 +94,9 @@ async def get_issuers(context: Context, request: Request) -> SignInIssuers:
     errors=(400, 403, 404, 415, 422, 503),
 )
 async def begin_sign_in(context: Context, request: Request) -> Response:
-    """Begin to sign in at an issuer: the browser has to go to the address in the response.
+    """Start signing in with an issuer. Redirect the browser to the URL in the response.
 
-    The response sets a cookie for the way back.
+    The response sets a cookie that the callback requires.
     """
     wanted = request.json(SignInAttempt)
     issuer = _find(context, wanted.issuer)
@@ -122,13 +122,13 @@ async def begin_sign_in(context: Context, request: Request) -> Response:
     right=Entry.FREE,
     query=(CODE, STATE, ERROR, ERROR_DESCRIPTION),
     status=303,
-    meaning="The response sets the cookie of the session.",
+    meaning="The response sets the session cookie.",
 )
 async def end_sign_in(context: Context, request: Request) -> Response:
-    """End the sign-in of a browser that comes back from its issuer.
+    """Complete the sign-in when the browser returns from the issuer.
 
-    The response sets the cookie of the session, and sends the browser to the page where it began,
-    or to the one for signing in with the reason of a refusal.
+    The response sets the session cookie and redirects to the original page. If the sign-in was
+    rejected, it redirects to the sign-in page with the reason.
     """
     page, ended = _START, list[tuple[bytes, bytes]]()
     try:
@@ -145,10 +145,10 @@ async def _redeem(context: Context, request: Request, attempt: Attempt) -> Respo
     """Signs the user in with the code that the issuer has sent along."""
     if (refusal := request.get(ERROR)) is not None:
         reason = request.get(ERROR_DESCRIPTION) or refusal
-        raise CredentialsRefused(f"{attempt.issuer} has refused to sign the user in: {reason}")
+        raise CredentialsRefused(f"{attempt.issuer} rejected the sign-in: {reason}")
     code = request.get(CODE)
     if code is None:
-        raise BadRequest("the address has no code of the issuer: sign in again")
+        raise BadRequest("the URL contains no authorization code: sign in again")
     issuer = _find(context, attempt.issuer)
     secret = None
     if issuer.client_secret_file is not None:
@@ -202,7 +202,7 @@ def _read_attempt(context: Context, request: Request) -> Attempt:
     attempt = msgspec.json.decode(content, type=Attempt) if content is not None else None
     if attempt is None or attempt.state != state:
         raise CredentialsRefused(
-            "this browser has begun no such sign-in, or it took too long: sign in again"
+            "this sign-in has expired or was not started in this browser: sign in again"
         )
     return attempt
 
@@ -223,5 +223,5 @@ async def _ask(name: str, asked: Coroutine[Any, Any, T]) -> T:
         async with asyncio.timeout(ISSUER_TIMEOUT_MS / 1000):
             return await asked
     except (OSError, ValueError) as error:
-        reason = str(error) or "it doesn't answer in time"
-        raise IssuerUnavailable(f"issuer {name} can't sign users in now: {reason}") from error
+        reason = str(error) or "it did not respond in time"
+        raise IssuerUnavailable(f"sign-in with issuer {name} is unavailable: {reason}") from error

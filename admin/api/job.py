@@ -56,7 +56,7 @@ FITTING: dict[Verb, tuple[str, ...]] = {
 
 
 class JobFailure(msgspec.Struct, kw_only=True):
-    """A reason why the verb was refused, with one of the invocations."""
+    """A reason why the operation was rejected, with an example invocation."""
 
     reason: str
     count: Count
@@ -66,9 +66,10 @@ class JobFailure(msgspec.Struct, kw_only=True):
 class JobStatus(msgspec.Struct, kw_only=True):
     """A job and its progress.
 
-    `total`: the number of matches when it began, or at least so many with `has_more`. `error`: why
-    it ended early. `failed_ids`: up to 1,000 of the invocations that refused the verb, for another
-    job. `started_by`: the name of a caller. `skipped`: invocations that needed no retry.
+    `total` is the number of matches when the job started, or a lower bound if `has_more` is true.
+    `error` explains why the job ended early. `failed_ids` lists up to 1,000 invocations for which
+    the operation was rejected, for use in another job. `started_by` is the caller's name, and
+    `skipped` counts invocations that needed no retry.
     """
 
     id: str
@@ -146,7 +147,7 @@ class Job:
             self._end("failed")
         except Exception as error:  # bulkhead: one job's bug must not take the node down
             log.error("admin.job.failed", cause=error, id=self.status.id)
-            self.status.error = "internal error: see the log of the node"
+            self.status.error = "internal error: see the node's log"
             self._end("failed")
         if self.status.state == "running":
             self._end("done")
@@ -209,7 +210,9 @@ class JobBoard:
         """
         running = [each for each in self.jobs.values() if each.status.state == "running"]
         if len(running) >= JOBS_RUNNING_MAX:
-            raise TooManyRequests(f"{JOBS_RUNNING_MAX} jobs are running: wait for one, or stop it")
+            raise TooManyRequests(
+                f"{JOBS_RUNNING_MAX} jobs are already running: wait for one to finish, or stop one"
+            )
         ended = [id for id, each in self.jobs.items() if each.status.state != "running"]
         for id in ended[: max(len(self.jobs) + 1 - JOBS_KEPT_MAX, 0)]:
             del self.jobs[id]

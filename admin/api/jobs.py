@@ -63,12 +63,12 @@ class JobSignal(msgspec.Struct):
 
 
 class JobRequest(msgspec.Struct, kw_only=True):
-    """A verb for all invocations that match `filter`, or for those in `ids`.
+    """An operation to apply to all invocations that match `filter` or are listed in `ids`.
 
-    `filter` has the names and values of the query of `GET /perdure/invocations`. `deployment`
-    (`keep`, `latest` or an id) is for resume, retry and restart-as-new. `dry_run`: only a preview.
-    Unless the filter has a `result`, retry selects invocations that failed.
-    `signal` is for the verb of that name, which needs a `filter` and also the right `complete`.
+    `filter` accepts the query parameters of `GET /perdure/invocations`. `deployment` (`keep`,
+    `latest` or an ID) applies to resume, retry and restart-as-new. Set `dry_run` for a preview.
+    Retry selects failed invocations unless the filter includes `result`. `signal` is for the signal
+    verb, which requires a `filter` and the `complete` permission.
     """
 
     verb: Verb
@@ -87,10 +87,10 @@ class ServiceCount(msgspec.Struct):
 
 
 class JobPreview(msgspec.Struct, kw_only=True):
-    """The invocations that a job would change: their number, services, and the newest ones.
+    """The number of invocations that a job would affect, their services, and the newest ones.
 
-    `has_more`: counting ended there. `left_out`: matches by status whose status doesn't fit the
-    verb, among the newest ones.
+    `has_more` is true if the count was capped. `left_out` counts, by status, the newest matches to
+    which the operation doesn't apply.
     """
 
     count: Count
@@ -101,7 +101,7 @@ class JobPreview(msgspec.Struct, kw_only=True):
 
 
 class Jobs(msgspec.Struct):
-    """Jobs that nodes remember, the newest first."""
+    """The jobs that the nodes still retain, newest first."""
 
     jobs: list[JobStatus]
 
@@ -131,13 +131,13 @@ _decode_row = msgspec.json.Decoder(_Row).decode
     is_filtered=True,
     body=JobRequest,
     returns=(
-        Success(200, JobPreview, "With `dry_run`: the invocations that would change."),
+        Success(200, JobPreview, "With `dry_run`, the invocations that would be affected."),
         Success(201, JobStatus),
     ),
     errors=(400, 415, 422, 501),
 )
 async def create_job(context: Context, request: Request) -> Response:
-    """Start a job, or with `dry_run` see what it would change."""
+    """Start a job, or preview its effect with `dry_run`."""
     body = request.json(JobRequest)
     partition = _own_partition(context)
     if partition is None:  # jobs are found by a partition, so its leader runs them
@@ -182,9 +182,9 @@ async def create_job(context: Context, request: Request) -> Response:
 
 @ROUTES.add("GET", _JOBS_AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
 async def list_jobs(context: Context, request: Request) -> Jobs:
-    """Running jobs, and the latest that have ended.
+    """List running and recently finished jobs.
 
-    Callers whose rights are limited to some services see those for one of these, and their own.
+    Callers restricted to certain services see their own jobs and the jobs for those services.
     """
     found = {id: job.status for id, job in context.jobs.jobs.items()}
 
@@ -203,13 +203,13 @@ async def list_jobs(context: Context, request: Request) -> Jobs:
 
 @ROUTES.add("GET", f"{_JOBS_AT}/{{job}}", right=Right.LOOK, is_filtered=True, errors=(404,))
 async def get_job(context: Context, request: Request) -> JobStatus:
-    """A job and its progress."""
+    """Get a job and its progress."""
     return _find(context, request, Right.LOOK).status
 
 
 @ROUTES.add("DELETE", f"{_JOBS_AT}/{{job}}", right=Right.ACT, is_filtered=True, errors=(404,))
 async def stop_job(context: Context, request: Request) -> JobStatus:
-    """Stop a job. What it has changed stays changed."""
+    """Stop a job. Changes that it has already made are not reverted."""
     job = _find(context, request, Right.ACT)
     job.stop()
     return job.status
@@ -226,8 +226,9 @@ def _find(context: Context, request: Request, right: Right) -> Job:
     job = context.jobs.jobs.get(id)
     if job is None or not _is_visible(request.caller, right, job.status):
         raise NotFound(
-            f"there is no job {id}: its node has stopped, or no longer leads the partition in its "
-            "name. Start it again: invocations that it has changed no longer match"
+            f"there is no job {id}: its node has stopped, or no longer leads the job's partition. "
+            "You can start the job again, because invocations that it already changed no longer "
+            "match"
         )
     return job
 
@@ -250,11 +251,11 @@ def _query(context: Context, body: JobRequest) -> dict[str, str] | None:
         raise BadRequest("select invocations by `filter` or by `ids`")
     if (body.verb == "signal") != (body.signal is not None) or (body.signal and body.ids):
         raise BadRequest(
-            "the verb signal needs `signal` and `filter`, and no other verb takes `signal`"
+            "the verb signal requires `signal` and `filter`, and no other verb accepts `signal`"
         )
     known = {parameter.name for parameter in FILTERS}
     if unknown := body.filter.keys() - known:
-        raise BadRequest(f"filter: {min(unknown)!r} is none of {', '.join(sorted(known))}")
+        raise BadRequest(f"filter: {min(unknown)!r} is not one of {', '.join(sorted(known))}")
     wanted = filter_of(_list_request(body.filter), context.clock.now_ms())
     statuses = set(FITTING[body.verb]) & (wanted.statuses or set(STATUSES))
     if body.ids or not statuses:

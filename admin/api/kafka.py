@@ -35,17 +35,25 @@ from perdure.node.sources.settings import (
 log = logger("admin")
 
 _BROKERS = ("bootstrap.servers", "metadata.broker.list")
-FORCE = parameters.flag("force", "Also if there are subscriptions. They wait for a new cluster.")
-WITH_SUBSCRIPTIONS = parameters.flag("include_subscriptions", "Also its subscriptions.")
-SINK = parameters.text("sink", "Only those that call this handler: `service://Service/handler`.")
-SOURCE = parameters.text("source", "Only those of this topic: `kafka://cluster/topic`.")
+FORCE = parameters.flag(
+    "force", "Remove the cluster even if it has subscriptions. They wait until it is added again."
+)
+WITH_SUBSCRIPTIONS = parameters.flag(
+    "include_subscriptions", "Include the cluster's subscriptions."
+)
+SINK = parameters.text(
+    "sink", "Return only subscriptions that call this handler: `service://Service/handler`."
+)
+SOURCE = parameters.text(
+    "source", "Return only subscriptions to this topic: `kafka://cluster/topic`."
+)
 ROUTES = Routes("subscriptions")
 
 
 class NewCluster(msgspec.Struct):
-    """A Kafka cluster. `properties` are those of librdkafka, with `bootstrap.servers` at least.
+    """A Kafka cluster. `properties` are passed to librdkafka, and must include `bootstrap.servers`.
 
-    A secret may be `env:NAME` or `file:/path`, a place on each node.
+    A secret can be `env:NAME` or `file:/path`, which each node resolves locally.
     """
 
     name: str
@@ -53,7 +61,7 @@ class NewCluster(msgspec.Struct):
 
 
 class ClusterProperties(msgspec.Struct):
-    """All properties of a cluster. Those that are missing here are removed."""
+    """All properties of a cluster. Omitted properties are removed."""
 
     properties: dict[str, str]
 
@@ -67,9 +75,9 @@ class KafkaCluster(msgspec.Struct):
 
 
 class NewSubscription(msgspec.Struct):
-    """A topic, and the handler that gets its records.
+    """A topic and the handler that receives its records.
 
-    `options` are properties of librdkafka, and `perdure.pending.max` and `perdure.on.poison`.
+    `options` accepts librdkafka properties, `perdure.pending.max` and `perdure.on.poison`.
     """
 
     source: str
@@ -88,7 +96,7 @@ class KafkaSubscription(msgspec.Struct):
 
 
 class ClusterWithSubscriptions(msgspec.Struct):
-    """A Kafka cluster. `subscriptions` is empty unless it was asked for."""
+    """A Kafka cluster. `subscriptions` is empty unless you requested it."""
 
     name: str
     properties: dict[str, str]
@@ -97,13 +105,13 @@ class ClusterWithSubscriptions(msgspec.Struct):
 
 
 class ClusterList(msgspec.Struct):
-    """The Kafka clusters that subscriptions can name."""
+    """The Kafka clusters that subscriptions can use."""
 
     clusters: list[KafkaCluster]
 
 
 class SubscriptionList(msgspec.Struct):
-    """Subscriptions, sorted by their ids."""
+    """Subscriptions, sorted by ID."""
 
     subscriptions: list[KafkaSubscription]
 
@@ -113,7 +121,7 @@ class SubscriptionList(msgspec.Struct):
 
 @ROUTES.add("GET", "/kafka-clusters", right=Right.LOOK, is_filtered=True)
 async def list_kafka_clusters(context: Context, request: Request) -> ClusterList:
-    """Kafka clusters, with their properties. Callers with a right for some services see none."""
+    """List Kafka clusters. The list is empty for callers restricted to certain services."""
     is_limited = not request.caller.may(Right.LOOK)
     found = sorted(context.rule_store.ruleset.connections.items()) if not is_limited else []
     clusters = [_cluster(address, row) for address, row in found if _is_kafka(address)]
@@ -128,7 +136,7 @@ async def list_kafka_clusters(context: Context, request: Request) -> ClusterList
     errors=(400, 404),
 )
 async def get_kafka_cluster(context: Context, request: Request) -> ClusterWithSubscriptions:
-    """A Kafka cluster, and the subscriptions that use it."""
+    """Get a Kafka cluster and the subscriptions that use it."""
     ruleset, address = context.rule_store.ruleset, _address(request)
     row = edits.find_connection(ruleset, address)
     has_all = request.get(WITH_SUBSCRIPTIONS)
@@ -148,7 +156,7 @@ async def get_kafka_cluster(context: Context, request: Request) -> ClusterWithSu
     errors=(400, 409, 415, 422, 501, 503),
 )
 async def create_kafka_cluster(context: Context, request: Request) -> Response:
-    """Add a Kafka cluster. Nothing is read from it before there is a subscription."""
+    """Add a Kafka cluster. Nothing is consumed until you create a subscription."""
     wanted = request.json(NewCluster)
     check_name(wanted.name)
     _check_properties(wanted.properties)
@@ -169,7 +177,7 @@ async def create_kafka_cluster(context: Context, request: Request) -> Response:
     errors=(400, 404, 415, 422, 503),
 )
 async def update_kafka_cluster(context: Context, request: Request) -> KafkaCluster:
-    """Replace all properties of a Kafka cluster. Its subscriptions connect again."""
+    """Replace all properties of a Kafka cluster. Its subscriptions reconnect."""
     address, properties = _address(request), request.json(ClusterProperties).properties
     _check_properties(properties)
     ruleset = await context.rule_store.change(
@@ -200,7 +208,9 @@ def _check_properties(properties: dict[str, str]) -> None:
     check_options(properties)
     check_properties(properties)
     if not any(properties.get(each) for each in _BROKERS):
-        raise BadRequest("bootstrap.servers is missing: the addresses of some brokers, HOST:PORT")
+        raise BadRequest(
+            "bootstrap.servers is missing: set it to one or more broker addresses (HOST:PORT)"
+        )
 
 
 def _address(request: Request) -> str:
@@ -223,7 +233,7 @@ def _cluster(address: str, row: Connection) -> KafkaCluster:
     "GET", "/subscriptions", right=Right.LOOK, is_filtered=True, query=(SINK, SOURCE), errors=(400,)
 )
 async def list_subscriptions(context: Context, request: Request) -> SubscriptionList:
-    """Subscriptions: topics, and the handlers that get their records."""
+    """List subscriptions with their topics and target handlers."""
     sink, source = request.get(SINK), request.get(SOURCE)
     found = [
         _subscription(id, row)
@@ -237,7 +247,7 @@ async def list_subscriptions(context: Context, request: Request) -> Subscription
 
 @ROUTES.add("GET", "/subscriptions/{subscription}", right=Right.LOOK, errors=(400, 404))
 async def get_subscription(context: Context, request: Request) -> KafkaSubscription:
-    """A subscription, with its options."""
+    """Get a subscription and its options."""
     id = subscription_id(request)
     return _subscription(id, edits.find_subscription(context.rule_store.ruleset, id))
 
@@ -251,7 +261,7 @@ async def get_subscription(context: Context, request: Request) -> KafkaSubscript
     errors=(400, 409, 415, 422, 501, 503),
 )
 async def create_subscription(context: Context, request: Request) -> Response:
-    """Call a handler for each record of a topic."""
+    """Create a subscription that calls a handler for each record in a topic."""
     wanted = request.json(NewSubscription)
     source, sink, options = clean_url(wanted.source), clean_url(wanted.sink), wanted.options or {}
     check_scheme(source)
@@ -266,7 +276,7 @@ async def create_subscription(context: Context, request: Request) -> Response:
     context.gateway.check_version(SOURCES, "subscriptions")
     address, names = edits.address_of(source), dict[str, str]()
     if AUTH in options:
-        raise BadRequest(f"{AUTH}: set it for the cluster")
+        raise BadRequest(f"{AUTH} must be set on the Kafka cluster")
     if _is_kafka(address):
         check_properties(options)
         connection = context.rule_store.ruleset.connections.get(address)
@@ -276,7 +286,7 @@ async def create_subscription(context: Context, request: Request) -> Response:
             "client.id": known.get("client.id", "perdure"),
         }
     elif other := next((name for name in options if not name.startswith(OWN_PREFIX)), None):
-        raise BadRequest(f"{other}: an outbox takes only {PENDING_MAX} and {ON_POISON}")
+        raise BadRequest(f"{other}: an outbox accepts only {PENDING_MAX} and {ON_POISON}")
     row = Subscription(
         source=source,
         sink=sink,
@@ -311,7 +321,7 @@ def subscription_id(request: Request) -> str:
     """Returns the id in the path.
 
     Raises:
-        BadRequest: it is no id of a subscription.
+        BadRequest: it is not a subscription id.
     """
     return check_id(request.parameters["subscription"])
 
@@ -326,8 +336,8 @@ def check_id(id: str) -> str:
         parse_subscription_id(id)
     except IdError as error:
         raise BadRequest(
-            f"{id!r} is no id of a subscription: {error}. Those to streams have names: see "
-            "`perdure streams subscriptions`"
+            f"{id!r} is not a valid subscription ID: {error}. Stream subscriptions are identified "
+            "by name: see `perdure streams subscriptions`"
         ) from error
     return id
 

@@ -51,7 +51,7 @@ from perdure.node.streams.subscription_names import subscription_key
 
 PARTITION = "partition"
 ONE_PARTITION = parameters.number(
-    PARTITION, "Only rows of this partition.", 0, PARTITIONS_MAX - 1, None
+    PARTITION, "Return only rows from this partition.", 0, PARTITIONS_MAX - 1, None
 )
 _INVOCATIONS = ("invocations", "perdure/invocations")
 _OBJECTS = ("perdure/state", "perdure/objects", "perdure/promises")
@@ -140,7 +140,7 @@ def partition_of_request(
     if "job" in parameters:
         found = _JOB.fullmatch(parameters["job"])
         if found is None or int(found[1]) >= count:
-            raise BadRequest(f"{parameters['job']!r} is no id of a job")
+            raise BadRequest(f"{parameters['job']!r} is not a valid job ID")
         return PartitionId(int(found[1]))
     return None
 
@@ -227,13 +227,13 @@ class LeaderForwarder:
         found = await self._members.transport.request(node, request, seconds)
         if _is_unknown_route(found):
             raise NotImplementedHere(
-                f"node {node} leads partition {partition}, and its release doesn't know this "
-                "request: try again when all nodes are upgraded"
+                f"node {node} leads partition {partition}, but its release doesn't support this "
+                "request: retry when all nodes are upgraded"
             )
         if request.caller is not None and not found.is_checked:
             raise NotImplementedHere(
-                f"node {node} leads partition {partition}, and its release doesn't know the rights "
-                "of callers: try again when all nodes are upgraded"
+                f"node {node} leads partition {partition}, but its release doesn't support caller "
+                "permissions: retry when all nodes are upgraded"
             )
         return Response(found.status, list(found.headers), found.body)
 
@@ -293,9 +293,9 @@ class LeaderForwarder:
             response = await self._serve(request)
             if len(response.body) > ADMIN_FORWARD_BYTES_MAX:
                 raise Unprocessable(
-                    f"the response has {len(response.body)} bytes, and nodes forward at most "
-                    f"{ADMIN_FORWARD_BYTES_MAX}: request less (limit=1), or send the request to "
-                    f"node {self._me}, which leads partition {request.partition}"
+                    f"the response is {len(response.body)} bytes, which exceeds the forwarding "
+                    f"limit of {ADMIN_FORWARD_BYTES_MAX}: request less data (limit=1), or send "
+                    f"the request to node {self._me}, which leads partition {request.partition}"
                 )
             return ForwardedResponse(
                 response.status, tuple(response.headers), response.body, is_checked=True

@@ -17,11 +17,12 @@ Limit = Annotated[int, msgspec.Meta(ge=0, le=_COUNT_MAX)]
 
 
 class LimitRule(msgspec.Struct, kw_only=True):
-    """A rule. Without `concurrency`, any number may run; with 0, nothing starts.
+    """A rule. `concurrency` is unlimited by default, and 0 holds all new invocations.
 
-    `rate`: starts per time, such as `300/1m`; `burst` of them may come at once. `queue`: how many
-    may wait; above it, calls get 429. `weight`: turns for one of the branches beside it. `rank`:
-    the order in which calls enter shared pools. `idle`: suspends waiting attempts after this time.
+    `rate` is a rate limit such as `300/1m`, and `burst` is how many invocations can start together.
+    `queue` is the maximum queue length, beyond which calls are rejected with 429. `weight` is the
+    share of capacity relative to sibling pools. `rank` sets the order in which calls enter shared
+    pools. `idle` is the time after which waiting attempts are suspended.
     """
 
     pattern: str
@@ -37,10 +38,10 @@ class LimitRule(msgspec.Struct, kw_only=True):
 
 
 class ListedRule(LimitRule, kw_only=True):
-    """A rule with its version, and the time of its last change.
+    """A rule with its version and modification time.
 
-    `declared_by`: the services whose code declares the rule, unless an operator has set it.
-    `overrides`: the services whose declared rule applies again if this rule is removed.
+    `declared_by` lists the services that declare the rule in code, unless an operator has set it.
+    `overrides` lists the services whose declared rule applies again if this rule is removed.
     """
 
     version: Count
@@ -50,10 +51,11 @@ class ListedRule(LimitRule, kw_only=True):
 
 
 class PoolMember(msgspec.Struct, kw_only=True):
-    """Handlers whose calls count in a shared pool.
+    """Handlers whose calls count towards a shared pool.
 
-    `handlers`: such as `Agent/*`. `pool`: such as `@openai/{header:x-tenant}`. `urgency`: from 0
-    (first) to 7, instead of what callers say.
+    `handlers` is a pattern such as `Agent/*`, and `pool` a template such as
+    `@openai/{header:x-tenant}`. `urgency` is a priority from 0 (highest) to 7 that overrides the
+    caller's.
     """
 
     handlers: str
@@ -129,7 +131,7 @@ def _parse_idle(text: str) -> int:
     try:
         return parse_duration(text)
     except ValueError as error:
-        raise Unprocessable(f"idle {text!r} can't be read: {error}") from error
+        raise Unprocessable(f"idle {text!r} is not valid: {error}") from error
 
 
 def _number(value: Given[int]) -> int | None:

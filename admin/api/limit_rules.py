@@ -30,7 +30,7 @@ ROUTES = Routes("limits")
 
 
 class Limits(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The limits of a rule. Without `concurrency`, any number may run."""
+    """A rule's limits. Without `concurrency`, concurrency is unlimited."""
 
     concurrency: _Concurrency | None = None
 
@@ -48,7 +48,7 @@ class _IfVersion(msgspec.Struct, tag_field="type", tag="matches"):
 
 
 class RuleToPut(msgspec.Struct, kw_only=True):
-    """A rule that replaces the present one of its pattern."""
+    """A rule that replaces any existing rule with the same pattern."""
 
     pattern: str
     limits: Limits = Limits()
@@ -69,7 +69,7 @@ class StoredRule(msgspec.Struct, kw_only=True):
 
 
 class RuleToRemove(msgspec.Struct):
-    """The pattern of a rule, and the version that it must have."""
+    """A rule's pattern and its expected version."""
 
     pattern: str
     expected_version: int | None = None
@@ -81,11 +81,11 @@ class RuleToRemove(msgspec.Struct):
     right=Right.RUN,
     id="put_rules",
     body=list[RuleToPut],
-    meaning="The rules, in the order of the request.",
+    meaning="The rules, in request order.",
     errors=(409, 415, 422, 501, 503),
 )
 async def put_limit_rules(context: Context, request: Request) -> list[StoredRule]:
-    """Create or replace rules, all or none."""
+    """Create or replace several rules atomically."""
     wanted = request.json(list[RuleToPut])
     patterns = [parse_pattern(each.pattern) for each in wanted]
     version = max((version_of_rule(each, Rule()) for each in patterns), default=FLOW_CONTROL)
@@ -112,7 +112,7 @@ async def put_limit_rules(context: Context, request: Request) -> list[StoredRule
     errors=(409, 415, 422, 503),
 )
 async def delete_rules(context: Context, request: Request) -> list[str]:
-    """Remove rules, all or none. Returns the patterns of those that existed."""
+    """Remove several rules atomically, and return the patterns that existed."""
     wanted = [
         (parse_pattern(each.pattern), each.expected_version)
         for each in request.json(list[RuleToRemove])

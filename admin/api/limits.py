@@ -45,19 +45,19 @@ from perdure.node.ruleset.rules import (
 )
 
 _LISTED_AT = "/perdure/limits"
-SCOPE = parameters.text("scope", "Only this scope, or this shared pool.")
-PATTERN = parameters.text("pattern", "The pattern of the rule.")
+SCOPE = parameters.text("scope", "Return only this scope or shared pool.")
+PATTERN = parameters.text("pattern", "The rule's pattern.")
 ROUTES = Routes("limits")
 
 _ROWS_PER_TURN = 1_000
 
 
 class PoolUse(msgspec.Struct, kw_only=True):
-    """A scope, a shared pool, or a key in one: how many invocations run, may run, and wait.
+    """The usage, limit and queue length of a scope, a shared pool or a key within one.
 
-    `rule`: the pattern of the rule that counts for it. `waits_for`: the pool without room for those
-    that wait, which may be this one. `next_at`: when its rate lets the next one start, or with
-    `is_held`, when the hold ends that a step has requested with `RetryLater`.
+    `rule` is the pattern of the applicable rule. `waits_for` is the pool that has no capacity for
+    the queued invocations, which may be this pool. `next_at` is when its rate limit allows the next
+    start or, if `is_held` is true, when a hold requested with `RetryLater` ends.
     """
 
     pool: str
@@ -71,9 +71,9 @@ class PoolUse(msgspec.Struct, kw_only=True):
 
 
 class LimitsInUse(msgspec.Struct, kw_only=True):
-    """Rules, members of shared pools, and the pools in use: first those in which the most wait.
+    """Rules, shared pool members and active pools, longest queue first.
 
-    `missing`: partitions without a leader, whose scopes are left out.
+    `missing` lists partitions that were omitted because they have no leader.
     """
 
     rules: list[ListedRule]
@@ -84,7 +84,7 @@ class LimitsInUse(msgspec.Struct, kw_only=True):
 
 @ROUTES.add("GET", _LISTED_AT, right=Right.LOOK, query=(SCOPE, ONE_PARTITION))
 async def list_limits(context: Context, request: Request) -> LimitsInUse:
-    """Rules for pools, members of shared pools, and what runs and waits."""
+    """List rules, shared pool members, and the running and queued invocations in each pool."""
     scope, ruleset = request.get(SCOPE), context.rule_store.ruleset
     count = context.gateway.partition_count
     home = None if scope is None else [partition_of(key_partition_key(scope), count)]
@@ -106,7 +106,7 @@ async def list_limits(context: Context, request: Request) -> LimitsInUse:
 
 @ROUTES.add("PUT", _LISTED_AT, right=Right.RUN, body=LimitRule, errors=(415, 422, 501, 503))
 async def put_limit(context: Context, request: Request) -> ListedRule:
-    """Create or replace the rule of a pattern. Running invocations continue in any case."""
+    """Create or replace the rule for a pattern. Running invocations are not interrupted."""
     wanted = request.json(LimitRule)
     pattern = parse_pattern(wanted.pattern)
     rule = rule_from(wanted)
@@ -123,11 +123,11 @@ async def put_limit(context: Context, request: Request) -> ListedRule:
     _LISTED_AT,
     right=Right.RUN,
     query=(PATTERN,),
-    meaning="What waited for it starts.",
+    meaning="The rule was removed, and invocations that it held back can start.",
     errors=(404, 409, 422, 503),
 )
 async def remove_limit(context: Context, request: Request) -> None:
-    """Remove the rule of a pattern. A default that code declares applies again."""
+    """Remove the rule for a pattern. Any default declared in code applies again."""
     pattern = parse_pattern(request.get(PATTERN) or "")
     if pattern not in context.rule_store.ruleset.rules:
         raise NotFound(f"there is no rule {pattern!r}")

@@ -17,7 +17,7 @@ from perdure.cluster.protocol.unsafe_close import Examination
 
 
 class Log(msgspec.Struct, kw_only=True):
-    """A partition's log. `ends_at`: the last LSN that this node knows of."""
+    """A partition's log. `ends_at` is the last LSN known to this node."""
 
     partition: Count
     leader: str | None
@@ -68,7 +68,7 @@ class LogDetail(Log, kw_only=True):
 
 
 class Range(msgspec.Struct):
-    """Records from one LSN to another."""
+    """A range of records, by LSN."""
 
     lower_lsn: Count
     upper_lsn: Count
@@ -89,7 +89,7 @@ class SegmentComparison(msgspec.Struct, kw_only=True):
 
 
 class TablesDifference(msgspec.Struct):
-    """The nodes whose tables of the partition count, and those whose tables differ, as of `lsn`."""
+    """The nodes with the authoritative tables and those with diverging tables, as of `lsn`."""
 
     lsn: Count
     right: list[str]
@@ -97,10 +97,10 @@ class TablesDifference(msgspec.Struct):
 
 
 class LogVerification(msgspec.Struct, kw_only=True):
-    """A comparison of a log's replicas, and of the tables made from it, as far as it has come.
+    """The results so far of verifying a log's replicas and the tables built from it.
 
-    `tables_failure`: why the tables could not be compared. `is_passing`: the log only lacks records
-    that all tables have, and the next trim will end that.
+    `tables_failure` explains why the tables could not be compared. `is_passing` is true if the only
+    missing records are already in all tables, so that the next trim will resolve the problem.
     """
 
     partition: Count
@@ -116,7 +116,7 @@ class LogVerification(msgspec.Struct, kw_only=True):
 
 
 class LogSeal(msgspec.Struct, kw_only=True):
-    """The replicas that accept no more records of a segment, and those that didn't respond."""
+    """The replicas that have sealed a segment, and those that didn't respond."""
 
     partition: Count
     segment: Count
@@ -126,7 +126,7 @@ class LogSeal(msgspec.Struct, kw_only=True):
 
 
 class RemainingReplica(msgspec.Struct):
-    """A replica that is left, with its last committed and its last record."""
+    """A surviving replica, with its last committed record and its last record."""
 
     name: str
     committed_lsn: Count
@@ -141,9 +141,9 @@ class RemainingTables(msgspec.Struct):
 
 
 class LogUnsafeClose(msgspec.Struct, kw_only=True):
-    """The rest of an open segment that lost disks, and whether it may be closed with that.
+    """What remains of an open segment after disk loss, and whether it can be closed.
 
-    `refusal`: why it may not be closed. `done`: how it was closed.
+    `refusal` explains why it can't be closed, and `done` describes how it was closed.
     """
 
     partition: Count

@@ -34,21 +34,21 @@ from perdure.node.access.rights import Right
 _SEGMENT_MAX = (1 << 32) - 1
 _NAME_MAX = 100
 SEGMENT = parameters.number("segment", "The open segment.", 0, _SEGMENT_MAX, None)
-BY = parameters.text("by", "Name of the operator, for the record.")
+BY = parameters.text("by", "The operator's name, which is recorded with the change.")
 ROUTES = Routes("logs")
 _CHANGED = (404, 409, 503)
 
 
 @ROUTES.add("GET", "/perdure/logs", right=Right.LOOK, is_filtered=True)
 async def list_logs(context: Context, request: Request) -> Logs:
-    """The logs of all partitions: where they begin and end, and which nodes store them."""
+    """List the logs of all partitions, with their ranges and the nodes that store them."""
     seen = context.cluster.status()
     return Logs([log_json(part, seen) for part in seen.partitions])
 
 
 @ROUTES.add("GET", "/perdure/logs/{partition}", right=Right.LOOK, is_filtered=True, errors=(404,))
 async def get_log(context: Context, request: Request) -> LogDetail:
-    """A partition's log, segment by segment."""
+    """Get a partition's log and its segments."""
     seen = context.cluster.status()
     return log_detail(find_partition(seen, request), seen)
 
@@ -58,11 +58,11 @@ async def get_log(context: Context, request: Request) -> LogDetail:
     "/perdure/logs/{partition}/verify",
     right=Right.RUN,
     status=202,
-    meaning="The comparison is running.",
+    meaning="Verification is in progress.",
     errors=(404, 503),
 )
 async def verify_log(context: Context, request: Request) -> LogVerification:
-    """Start a comparison of the replicas of a log, unless one is running."""
+    """Start verifying a log's replicas, unless a verification is already running."""
     logs, part = await _refreshed(context, request)
     found = logs.verify(part.partition, part.meta)
     return verification_json(found, context.cluster.status())
@@ -72,24 +72,21 @@ async def verify_log(context: Context, request: Request) -> LogVerification:
     "GET", "/perdure/logs/{partition}/verify", right=Right.LOOK, is_filtered=True, errors=(404, 503)
 )
 async def get_log_verification(context: Context, request: Request) -> LogVerification:
-    """The latest comparison by this node, complete or still running."""
+    """Get this node's latest verification, which may still be running."""
     seen = context.cluster.status()
     part = find_partition(seen, request)
     found = _logs(context).verification(part.partition)
     if found is None:
         raise NotFound(
-            f"this node has not compared the replicas of partition {part.partition} since it "
-            f"started: `perdure log verify {part.partition}` does it"
+            f"this node has not verified the replicas of partition {part.partition} since it "
+            f"started: run `perdure log verify {part.partition}`"
         )
     return verification_json(found, seen)
 
 
 @ROUTES.add("PATCH", "/perdure/logs/{partition}/seal", right=Right.RUN, errors=_CHANGED)
 async def seal_log(context: Context, request: Request) -> LogSeal:
-    """Seal the open segment, even if its leader hangs. The next leader opens another one.
-
-    For a leader that hangs.
-    """
+    """Seal the open segment, even if its leader is hung. The next leader opens a new segment."""
     plane_of(context)
     logs, part = await _refreshed(context, request)
     done = await logs.seal(part.partition, part.meta)
@@ -102,17 +99,19 @@ async def seal_log(context: Context, request: Request) -> LogSeal:
     right=Right.RUN,
     returns=(
         Success(200, LogDetail, "The new segment is open."),
-        Success(202, LogDetail, "The request was accepted, and takes longer than ten seconds."),
+        Success(
+            202, LogDetail, "The request was accepted, but is still in progress after ten seconds."
+        ),
     ),
     errors=_CHANGED,
 )
 async def reconfigure_log(context: Context, request: Request) -> Response:
-    """Continue the log in a new segment, on the nodes that suit best now."""
+    """Continue the log in a new segment on the most suitable nodes."""
     plane = plane_of(context)
     _, part = await _refreshed(context, request)
     opened = open_segment(part.meta)
     if part.leader is None or opened is None:
-        raise MembershipRefused(f"partition {part.partition} has no known leader now")
+        raise MembershipRefused(f"partition {part.partition} currently has no known leader")
     plane.hand_over(part.partition, part.leader)
     before = part.meta.epoch
     deadline = context.clock.monotonic() + HAND_OVER_MS / 1000
@@ -126,7 +125,7 @@ async def reconfigure_log(context: Context, request: Request) -> Response:
 
 @ROUTES.add("GET", "/perdure/logs/{partition}/unsafe-close", right=Right.OWN, errors=_CHANGED)
 async def examine_unsafe_close(context: Context, request: Request) -> LogUnsafeClose:
-    """The remains of an open segment that lost disks, and whether they are enough to close it."""
+    """Inspect what remains of an open segment after disk loss, and whether it can be closed."""
     plane = plane_of(context)
     logs, part = await _refreshed(context, request)
     nodes = plane.membership.nodes
@@ -141,19 +140,19 @@ async def examine_unsafe_close(context: Context, request: Request) -> LogUnsafeC
     query=(SEGMENT, BY),
     returns=(
         Success(200, LogUnsafeClose, "The segment is closed, and the next one is open."),
-        Success(202, LogUnsafeClose, "Accepted: the next leader closes the segment."),
+        Success(202, LogUnsafeClose, "Accepted. The next leader will close the segment."),
     ),
     errors=(400, *_CHANGED),
 )
 async def close_log_unsafely(context: Context, request: Request) -> Response:
-    """Close the open segment with what is left of it. Acknowledged records may be lost."""
+    """Close the open segment using its remaining copies. Acknowledged records may be lost."""
     plane = plane_of(context)
     logs, part = await _refreshed(context, request)
     segment = request.get(SEGMENT)
     opened = open_segment(part.meta)
     if segment is None or opened is None or opened.index != segment:
         index = opened.index if opened is not None else "none"
-        raise BadRequest(f"query parameter 'segment': name the open segment, which is {index}")
+        raise BadRequest(f"query parameter 'segment' must be the open segment, which is {index}")
     nodes = plane.membership.nodes
     found = await logs.unsafe_closer.examine(part.partition, part.meta, nodes, _tables(part))
     by = (request.get(BY) or "an operator")[:_NAME_MAX]

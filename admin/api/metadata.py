@@ -17,15 +17,15 @@ from perdure.admin.maintenance.metadata_inspection import MetadataInspector
 from perdure.core.errors import MetadataUnavailable
 from perdure.node.access.rights import Right
 
-PREFIX = parameters.text("prefix", "Only registers whose keys begin with this text.")
+PREFIX = parameters.text("prefix", "Return only registers whose keys start with this prefix.")
 ROUTES = Routes("metadata")
 
 
 @ROUTES.add("GET", "/perdure/metadata", right=Right.LOOK, is_filtered=True, errors=(503,))
 async def get_metadata(context: Context, request: Request) -> Metadata:
-    """The status of the metadata and of each of its members.
+    """Get the status of the metadata store and each of its members.
 
-    The response is 200 also while the metadata can't be read.
+    The response is 200 even if the metadata can't be read.
     """
     found = await _inspector(context).status()
     return metadata_json(found, context.cluster.backend)
@@ -33,21 +33,21 @@ async def get_metadata(context: Context, request: Request) -> Metadata:
 
 @ROUTES.add("GET", "/perdure/metadata/registers", right=Right.OWN, query=(PREFIX,), errors=(503,))
 async def list_registers(context: Context, request: Request) -> Registers:
-    """Registers with their versions and values, by key."""
+    """List registers with their versions and values, sorted by key."""
     found = await _inspector(context).registers(request.get(PREFIX) or "")
     return Registers([register_json(each) for each in found])
 
 
 @ROUTES.add("GET", "/perdure/metadata/registers/{register}", right=Right.OWN, errors=(404, 503))
 async def get_register(context: Context, request: Request) -> Register:
-    """One register. Slashes in its key must be percent-encoded."""
+    """Get a register. Slashes in its key must be percent-encoded."""
     found = await _inspector(context).get(request.parameters["register"])
     return register_json(found)
 
 
 @ROUTES.add("GET", "/perdure/metadata/backup", right=Right.OWN, errors=(503,))
 async def back_up_metadata(context: Context, request: Request) -> MetadataBackup:
-    """A backup of all registers, as of one moment."""
+    """Get a point-in-time backup of all registers."""
     content = await _inspector(context).backup()
     cluster = context.cluster.status().cluster
     return MetadataBackup(cluster.name, cluster.fingerprint, base64.b64encode(content).decode())

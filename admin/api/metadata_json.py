@@ -12,7 +12,7 @@ Backend = Annotated[str, msgspec.Meta(extra_json_schema={"enum": ["local", "memb
 
 
 class Place(msgspec.Struct):
-    """A member of the metadata quorum, or an etcd server. `term`: the newest that it knows."""
+    """A metadata member or an etcd server. `term` is the latest term that it has seen."""
 
     place: str
     state: Literal["leader", "up", "unreachable"]
@@ -21,7 +21,7 @@ class Place(msgspec.Struct):
 
 
 class Metadata(msgspec.Struct, kw_only=True):
-    """The status of the metadata and of its members. `failure`: why it can't be read now."""
+    """The status of the metadata and its members. `failure` explains why it is unreadable."""
 
     backend: Backend
     places: list[Place]
@@ -44,7 +44,7 @@ class Registers(msgspec.Struct):
 
 
 class MetadataBackup(msgspec.Struct):
-    """A copy of all registers as of one moment. `content`: the file, in base64."""
+    """A point-in-time copy of all registers. `content` is the backup file in base64."""
 
     cluster: str
     fingerprint: str
@@ -52,9 +52,9 @@ class MetadataBackup(msgspec.Struct):
 
 
 class Voters(msgspec.Struct, kw_only=True):
-    """The nodes that hold the metadata. `following`: those that are taking it over.
+    """The metadata voters. `following` lists the nodes that the metadata is moving to.
 
-    `is_automatic`: the cluster replaces failed or crowded voters by itself.
+    If `is_automatic` is true, the cluster replaces failed or crowded voters automatically.
     """
 
     quorum: Count

@@ -135,11 +135,11 @@ def parse_place(text: str) -> bytes:
     """Parses a place in hexadecimal form.
 
     Raises:
-        ValueError: the text is no place.
+        ValueError: the text is not a place.
     """
     place = bytes.fromhex(text)
     if len(place) != TIME_AND_ID_BYTES:
-        raise ValueError(f"{text!r} is no place in the list")
+        raise ValueError(f"{text!r} is not a valid position in the list")
     return place
 
 

@@ -17,7 +17,7 @@ ROUTES = Routes("node")
 
 
 class Version(msgspec.Struct, kw_only=True):
-    """Versions of API and server, and the address of the ingress."""
+    """The API and server versions, and the ingress address."""
 
     version: str
     min_admin_api_version: Count
@@ -29,13 +29,13 @@ class Version(msgspec.Struct, kw_only=True):
 
 
 class MetadataHealth(msgspec.Struct):
-    """Ids of the nodes that have a metadata member."""
+    """The IDs of the nodes that run a metadata member."""
 
     members: list[int]
 
 
 class ClusterHealth(msgspec.Struct):
-    """Name of the cluster, and the ids of its metadata members."""
+    """The cluster's name and its metadata member IDs."""
 
     cluster_name: str
     metadata_cluster_health: MetadataHealth
@@ -45,15 +45,15 @@ class ClusterHealth(msgspec.Struct):
     "GET",
     "/health",
     right=Entry.FREE,
-    meaning="The node serves everything.",
+    meaning="The node is healthy.",
     errors=(503,),
 )
 async def get_health(context: Context, request: Request) -> Response:
-    """200 while the node works. 503 while a partition is halted, the disk is full, the node is
-    stopping, or it has no contact with its cluster.
+    """Check the node's health. Returns 503 if a partition is halted, the disk is full, or the node
+    is stopping or has lost contact with its cluster.
 
-    In a cluster, it covers all engine processes of the machine. Liveness probes use the node's own
-    port instead.
+    In a cluster, this covers all engine processes on the machine. For liveness probes, use the
+    node's own port instead.
     """
     check_health(context)
     if unhealthy := context.find_unhealthy_process():
@@ -75,14 +75,15 @@ def check_health(context: Context) -> None:
     if halted := context.gateway.halted():
         names = ", ".join(str(partition) for partition in halted)
         raise PartitionUnavailable(
-            f"halted partitions: {names} of {context.gateway.partition_count}; the others serve. "
-            "Restart the node; if they halt again, keep the data directory and report it"
+            f"halted partitions: {names} of {context.gateway.partition_count}; the others are "
+            "still serving. Restart the node. If they halt again, keep the data directory and "
+            "report a bug"
         )
 
 
 @ROUTES.add("GET", "/version", right=Entry.ANY_CALLER)
 async def get_version(context: Context, request: Request) -> Version:
-    """Versions of API and server, and the address of the ingress.
+    """Get the API and server versions, and the ingress address.
 
     Known clients send this request first.
     """
@@ -99,7 +100,7 @@ async def get_version(context: Context, request: Request) -> Version:
 
 @ROUTES.add("GET", "/cluster-health", right=Entry.ANY_CALLER, errors=(503,), is_deprecated=True)
 async def get_cluster_health(context: Context, request: Request) -> ClusterHealth:
-    """Name of the cluster, and the ids of its metadata members; 503 if they have no quorum."""
+    """Get the cluster's name and its metadata member IDs. Returns 503 if there is no quorum."""
     if context.cluster.control_plane is not None:
         await context.cluster.control_plane.membership.refresh()
     seen = context.cluster.status()

@@ -10,7 +10,7 @@ from perdure.engine.scopes import ScopeError, check_scope
 from perdure.engine.tables.invocations import Flow, Spec, filed_service
 from perdure.engine.tables.keys import object_group
 
-SCOPE = parameters.text("scope", "The scope that the object belongs to, if it was called in one.")
+SCOPE = parameters.text("scope", "The object's scope, if it was called in one.")
 
 
 class ObjectPlace(msgspec.Struct, frozen=True):

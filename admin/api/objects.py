@@ -47,17 +47,21 @@ from perdure.node.access.gate import check_right
 from perdure.node.access.rights import Right
 
 _LISTED_AT = "/perdure/objects/{service}"
-PREFIX = parameters.text("prefix", "Only keys that begin with this text.")
-AFTER = parameters.text("after", "The `next_after` of the page before.")
-LIMIT = parameters.number("limit", "Keys of a page.", 1, OBJECT_PAGE_MAX, OBJECT_PAGE_MAX)
-WITHIN = parameters.text("scope", "Only keys of this scope; without it, keys outside of scopes.")
+PREFIX = parameters.text("prefix", "Return only keys that start with this prefix.")
+AFTER = parameters.text("after", "The `next_after` value from the previous page.")
+LIMIT = parameters.number(
+    "limit", "The maximum number of keys to return.", 1, OBJECT_PAGE_MAX, OBJECT_PAGE_MAX
+)
+WITHIN = parameters.text(
+    "scope", "Return only keys in this scope. By default, only keys without a scope are returned."
+)
 ROUTES = Routes("reading")
 
 
 class ObjectSummary(msgspec.Struct, kw_only=True):
-    """A key with state or with invocations that are kept.
+    """A key that has state or retained invocations.
 
-    `holder`: the invocation that holds the key. `waiting`: how many wait for it.
+    `holder` is the invocation that holds the key's lock, and `waiting` the length of its queue.
     """
 
     key: str
@@ -69,9 +73,10 @@ class ObjectSummary(msgspec.Struct, kw_only=True):
 
 
 class Objects(msgspec.Struct, kw_only=True):
-    """Keys of a service in order. `next_after`: there are more, behind this key.
+    """A page of a service's keys. If `next_after` is set, more keys follow it.
 
-    `missing`: partitions without a leader, whose keys are left out. `scope`: that of the request.
+    `missing` lists partitions that were omitted because they have no leader. `scope` is the
+    requested scope.
     """
 
     objects: list[ObjectSummary]
@@ -90,9 +95,10 @@ class ObjectPromise(msgspec.Struct, kw_only=True):
 
 
 class ObjectDetail(ObjectSummary, kw_only=True):
-    """An object or a workflow's key.
+    """An object or a workflow key.
 
-    `queue`: the first invocations that wait for the key, in order. `invocations`: its newest ones.
+    `queue` lists the first invocations that are waiting for the key, in order. `invocations` lists
+    its most recent invocations.
     """
 
     service: str
@@ -110,9 +116,9 @@ class ObjectDetail(ObjectSummary, kw_only=True):
     errors=(400,),
 )
 async def list_objects(context: Context, request: Request) -> Objects:
-    """A page of a service's keys, in the order of their bytes.
+    """List a service's keys in byte order, one page at a time.
 
-    In a scope, these are keys with state or promises, and those that an invocation holds.
+    Within a scope, this lists keys that have state or promises, or are locked by an invocation.
     """
     service, limit = request.parameters["service"], request.get(LIMIT)
     if not request.caller.may_partly(Right.LOOK, service):
@@ -204,7 +210,7 @@ def _groups(
     "GET", "/perdure/objects/{service}/{key}", right=Right.LOOK, query=(SCOPE,), errors=(400,)
 )
 async def get_object(context: Context, request: Request) -> ObjectDetail:
-    """The lock, queue, newest invocations and promises of an object or a workflow's key."""
+    """Get the lock, queue, recent invocations and promises of an object or workflow key."""
     service, key = request.parameters["service"], request.parameters["key"]
     place = place_of(request)
     store, group = context.gateway.store(place.partition_key), place.group
@@ -249,7 +255,7 @@ async def get_object(context: Context, request: Request) -> ObjectDetail:
     errors=(400, 404),
 )
 async def get_state_value(context: Context, request: Request) -> Response:
-    """The bytes of one value of an object's state."""
+    """Get the raw bytes of one value in an object's state."""
     service, key = request.parameters["service"], request.parameters["key"]
     name, place = request.parameters["name"], place_of(request)
     store = context.gateway.store(place.partition_key)

@@ -67,9 +67,9 @@ ROUTES = Routes("reading")
 
 
 class Overview(Totals, kw_only=True):
-    """Totals of unfinished invocations at a time.
+    """Point-in-time totals of in-flight invocations.
 
-    `missing`: partitions that are not counted, because no leader answers for them.
+    `missing` lists partitions that were not counted because no leader responded.
     """
 
     at: Time
@@ -77,9 +77,9 @@ class Overview(Totals, kw_only=True):
 
 
 class DeploymentUse(DeploymentTotal, kw_only=True):
-    """A deployment with the services whose new calls it gets, and its unfinished invocations.
+    """A deployment's in-flight invocations, and the services whose new calls it receives.
 
-    If its processes connect by themselves, it is a `version` of a `program`.
+    If its workers connect to the server, `program` and `version` identify their code.
     """
 
     latest_of: list[str]
@@ -89,7 +89,7 @@ class DeploymentUse(DeploymentTotal, kw_only=True):
 
 
 class DeploymentUses(msgspec.Struct, kw_only=True):
-    """Use of all deployments at a time. `is_complete`: all unfinished invocations were counted."""
+    """The usage of all deployments. If `is_complete`, all in-flight invocations were counted."""
 
     deployments: list[DeploymentUse]
     at: Time
@@ -106,7 +106,7 @@ class DeploymentUses(msgspec.Struct, kw_only=True):
     returns=Overview,
 )
 async def get_overview(context: Context, request: Request) -> Response:
-    """Totals of unfinished invocations: by status and service, failures in groups, long queues."""
+    """Summarize in-flight invocations: totals by status and service, failures and long queues."""
     partition, viewer = request.get(ONE_PARTITION), limited_viewer(request.caller)
     if partition is not None:
         found = await _count(context, partition, viewer)
@@ -117,9 +117,9 @@ async def get_overview(context: Context, request: Request) -> Response:
 
 @ROUTES.add("GET", DEPLOYMENTS_AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
 async def list_deployment_uses(context: Context, request: Request) -> DeploymentUses:
-    """The unfinished invocations of each deployment, and the services that it is the latest of.
+    """List each deployment's in-flight invocations and the services it is the latest for.
 
-    Of a single partition, all invocations are counted, however many there are.
+    For a single partition, all invocations are counted, with no upper limit.
     """
     partition = request.get(ONE_PARTITION)
     if partition is not None:

@@ -82,7 +82,7 @@ def parse_time(text: str) -> int:
     """Converts an RFC 3339 time to milliseconds since 1970.
 
     Raises:
-        ValueError: the text is no time, or has no offset.
+        ValueError: the text is not a time, or has no offset.
     """
     try:
         found = datetime.fromisoformat(text)

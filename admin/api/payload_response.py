@@ -10,7 +10,9 @@ from perdure.admin.api import parameters
 from perdure.admin.api.requests import Error, Response, json_response
 from perdure.core.errors import BadRequest
 
-RANGE = parameters.text("range", "Only these bytes, like the header `Range`: `bytes=0-65535`.")
+RANGE = parameters.text(
+    "range", "Return only this byte range, in the format of the `Range` header: `bytes=0-65535`."
+)
 
 _RANGE = re.compile(r"\s*bytes\s*=\s*([0-9]{0,18})\s*-\s*([0-9]{0,18})\s*", re.ASCII)
 _UNSAFE = re.compile(r"[^0-9A-Za-z_.-]+", re.ASCII)
@@ -34,7 +36,9 @@ def payload_response(value: bytes, name: str, wanted: str | None) -> Response:
     if not value:  # it has no bytes that a range could name
         return Response(200, headers)
     if start >= end:
-        error = Error(f"range {wanted!r}: the value has {len(value)} bytes", BadRequest.code)
+        error = Error(
+            f"range {wanted!r}: the value is only {len(value)} bytes long", BadRequest.code
+        )
         return json_response(416, error, (b"content-range", f"bytes */{len(value)}".encode()))
     headers.append((b"content-range", f"bytes {start}-{end - 1}/{len(value)}".encode()))
     return Response(206, headers, value[start:end])

@@ -13,14 +13,16 @@ from perdure.node.webhooks.hooks import forward_events
 
 _AT = "/perdure/limits/members"
 _FEATURE = "shared pools"
-HANDLERS = parameters.text("handlers", "The handlers, as they were joined: such as `Agent/*`.")
-POOL = parameters.text("pool", "The shared pool: such as `@openai`.")
+HANDLERS = parameters.text(
+    "handlers", "The handler pattern that was added to the pool, such as `Agent/*`."
+)
+POOL = parameters.text("pool", "The shared pool, such as `@openai`.")
 ROUTES = Routes("limits")
 
 
 @ROUTES.add("PUT", _AT, right=Right.RUN, body=PoolMember, errors=(409, 415, 422, 501, 503))
 async def join_pool(context: Context, request: Request) -> PoolMember:
-    """Make handlers members of a shared pool. Their calls count in it from now on."""
+    """Add handlers to a shared pool. New calls to them count towards its limits."""
     wanted = member_from(request.json(PoolMember))
     context.gateway.check_version(SHARED_POOLS, _FEATURE)
     now_ms = context.clock.now_ms()
@@ -37,6 +39,6 @@ async def join_pool(context: Context, request: Request) -> PoolMember:
 
 @ROUTES.add("DELETE", _AT, right=Right.RUN, query=(HANDLERS, POOL), errors=(404, 503))
 async def leave_pool(context: Context, request: Request) -> None:
-    """Take handlers out of a shared pool. Calls that wait in it stay until their turn."""
+    """Remove handlers from a shared pool. Calls that are already queued stay in its queue."""
     handlers, pool = request.get(HANDLERS) or "", request.get(POOL) or ""
     await context.rule_store.change(lambda ruleset: remove_membership(ruleset, handlers, pool))

@@ -21,16 +21,19 @@ from perdure.node.access.rights import Right
 from perdure.node.registry.memberships import is_shared_name
 
 _AT = "/perdure/limits/places"
-POOL = parameters.text("pool", "The shared pool that it waits for: such as `@openai/acme`.")
-INVOCATION = parameters.text("invocation", "The invocation's id.")
+POOL = parameters.text(
+    "pool", "The shared pool that the invocation is waiting for, such as `@openai/acme`."
+)
+INVOCATION = parameters.text("invocation", "The invocation ID.")
 ROUTES = Routes("limits")
 
 
 class PoolPlace(msgspec.Struct, kw_only=True):
-    """The place of an invocation in its queue, from 1, and the queue's length.
+    """An invocation's position in its queue, starting at 1, and the length of the queue.
 
-    `pool`: the outermost one without room, with its rule, the invocations that run in it, and its
-    limit. `next_at`: when its rate lets the next one start, or with `is_held`, when its hold ends.
+    `pool` is the outermost pool that has no capacity, and is returned with its rule, usage and
+    limit. `next_at` is when its rate limit allows the next start or, if `is_held` is true, when its
+    hold ends.
     """
 
     place: Count
@@ -51,19 +54,22 @@ class PoolPlace(msgspec.Struct, kw_only=True):
     errors=(400, 404, 422, 503),
 )
 async def get_place(context: Context, request: Request) -> PoolPlace:
-    """The place of a waiting invocation in the queue of a shared pool."""
+    """Get an invocation's position in a shared pool's queue."""
     pool, named = request.get(POOL) or "", request.get(INVOCATION)
     if not named:
-        raise BadRequest("invocation is missing: the id of one that waits, beside its pool")
+        raise BadRequest(
+            "invocation is missing: specify both a pool and the ID of an invocation that is "
+            "waiting for it"
+        )
     id = parse_invocation(named)
     if not is_shared_name(pool.partition("/")[0]):
-        raise Unprocessable(f"pool: {pool!r} is no shared pool, such as @openai/acme")
+        raise Unprocessable(f"pool: {pool!r} is not a shared pool, such as @openai/acme")
     home = partition_of(home_key(pool), context.gateway.partition_count)
     if request.get(ONE_PARTITION) is None and not context.forwarder.is_local(home):
         return await ask_for_place(context, id, pool)
     wait = shared_pool_wait(store_of(context, home), id, pool, context.clock.now_ms())
     if wait is None:
-        raise NotFound(f"{format_invocation_id(id)} doesn't wait for {pool}")
+        raise NotFound(f"{format_invocation_id(id)} is not waiting for {pool}")
     return _place_in(wait)
 
 

@@ -17,7 +17,7 @@ log = logger("admin")
 _PROMISE_AT = "/perdure/promises/{service}/{key}/{name}"
 _REJECTED = 500
 ROUTES = Routes("invocations")
-_MEANING = "Handlers that wait for it continue."
+_MEANING = "Handlers that are waiting for the promise will resume."
 _ERRORS = (400, 404, 409, 503)
 
 
@@ -31,7 +31,7 @@ _ERRORS = (400, 404, 409, 503)
     errors=_ERRORS,
 )
 async def resolve_promise(context: Context, request: Request) -> Response:
-    """Resolve a pending promise. The body is the value as its handlers read it, such as JSON."""
+    """Resolve a pending promise. The body is the serialized value, usually JSON."""
     return await _complete(context, request, Value(request.body))
 
 
@@ -45,7 +45,7 @@ async def resolve_promise(context: Context, request: Request) -> Response:
     errors=_ERRORS,
 )
 async def reject_promise(context: Context, request: Request) -> Response:
-    """Reject a pending promise. The body is the message of the failure."""
+    """Reject a pending promise. The body is the failure message."""
     message = request.body.decode(errors="replace") or "rejected by an operator"
     return await _complete(context, request, Failure(_REJECTED, message))
 
@@ -54,13 +54,13 @@ async def _complete(context: Context, request: Request, result: Result) -> Respo
     service, key = request.parameters["service"], request.parameters["key"]
     name, place = request.parameters["name"], place_of(request)
     if context.gateway.store(place.partition_key).apply_version < OPERATORS_COMPLETE_PROMISES:
-        raise Conflict("some nodes have an older release: try again when all are upgraded")
+        raise Conflict("some nodes are running an older release: retry when all are upgraded")
     command = CompletePromise(place.filed_as, key, name, result)
     match await context.propose(command, place.partition_key):
         case OperatorResult.DONE:
             log.info("admin.promise.completed", service=service, key=key, name=name)
             return empty_response(200)
         case OperatorResult.COMPLETED:
-            raise Conflict(f"promise {name!r} of {service}/{key} has a result already")
+            raise Conflict(f"promise {name!r} of {service}/{key} is already completed")
         case _:
-            raise NotFound(f"no handler of {service}/{key} waits for a promise {name!r}")
+            raise NotFound(f"no handler of {service}/{key} is waiting for a promise {name!r}")

@@ -19,14 +19,14 @@ ROUTES = Routes("reading")
 
 
 class Statement(msgspec.Struct):
-    """A SQL statement that only reads. `with_columns`: return the names of all columns, too."""
+    """A read-only SQL statement. Set `with_columns` to also return the column names."""
 
     query: str
     with_columns: bool = False
 
 
 class Rows(msgspec.Struct):
-    """The rows that a statement returns, without fields for NULL."""
+    """The rows returned by a statement. NULL fields are omitted."""
 
     rows: list[Json]
     columns: Given[list[str]] = UNSET
@@ -42,10 +42,10 @@ class Rows(msgspec.Struct):
     errors=(400, 415, 422, 429, 500, 501, 503),
 )
 async def query(context: Context, request: Request) -> Response:
-    """Run a SQL statement; rows as JSON, or else as an Arrow stream.
+    """Run a SQL query, and return the rows as JSON or as an Arrow stream.
 
-    Without the right `read`, columns with payloads are NULL. A caller whose
-    rights are limited to some services sees only the rows of these.
+    Without the `read` permission, payload columns are NULL. Callers restricted to certain services
+    see only the rows for those services.
     """
     statement = request.json(Statement)
     result_format = ResultFormat.ARROW

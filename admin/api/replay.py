@@ -29,16 +29,16 @@ ROUTES = Routes("reading")
     returns=(
         Success(
             200,
-            meaning="Frames of the service protocol.",
+            meaning="Service protocol frames.",
             media_type=_MEDIA_TYPE.format(PROTOCOL_VERSION_MAX),
         ),
     ),
     errors=(400, 404, 409, 422, 503),
 )
 async def get_replay(context: Context, request: Request) -> Response:
-    """The journal of an invocation as its service gets it; the media type has the protocol version.
+    """Get an invocation's journal for replay. The media type contains the protocol version.
 
-    These are the frames of the service protocol, from StartMessage to the last entry.
+    The body consists of service protocol frames, from StartMessage to the last entry.
     """
     target = parse_invocation(request.parameters["id"])
     store = context.gateway.store(partition_key_of(target))

@@ -65,7 +65,7 @@ def check_fields(route: Route[Any], body: bytes) -> list[str]:
             warnings.append(f"the read-only field `{each.name}` is ignored")
         elif is_strict and not each.place:
             raise Unprocessable(
-                f"the body has the unknown field `{each.name}`. Known are "
+                f"the body contains the unknown field `{each.name}`. Valid fields are "
                 f"{', '.join(sorted(each.known))}"
             )
         elif each.value != b"null":  # some clients send this for a field that isn't set
@@ -100,8 +100,8 @@ def _check_safeguards(route: Route[Any], name: str, is_false: bool, known: tuple
         elif any(each.name == meant for each in route.query):
             advice = f"did you mean the query parameter `{meant}`?"
         else:
-            advice = "this request has no dry run"
-        raise Unprocessable(f"`{name}` is unknown here, so nothing was changed: {advice}")
+            advice = "this request doesn't support a dry run"
+        raise Unprocessable(f"`{name}` is not recognized here, so nothing was changed: {advice}")
 
 
 def _find_unread(value: Raw, shape: Type | None, place: str) -> Iterator[_Unread]:

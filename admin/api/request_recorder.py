@@ -1,6 +1,6 @@
 """Records requests of the admin API in the audit log.
 
-The node that a client asks records a request, also if another node handles it.
+The node that a client asks records a request, even if another node handles it.
 """
 
 from collections.abc import Awaitable, Callable

@@ -119,7 +119,7 @@ def _show(value: Shown | Claims) -> str:
 
 
 def _without_credentials(value: Shown) -> str:
-    """Returns a URL without user, password and query, also if it lacks the scheme."""
+    """Returns a URL without user, password and query, even if it lacks the scheme."""
     url = re.split(r"[?#]", str(value), maxsplit=1)[0]
     scheme, separator, rest = url.rpartition("://")
     host, slash, path = rest.partition("/")

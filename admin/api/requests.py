@@ -86,7 +86,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         try:
             return msgspec.json.decode(self.body.removeprefix(BOM_UTF8), type=shape)
         except msgspec.ValidationError as error:
-            raise Unprocessable(f"the body doesn't fit: {error}") from error
+            raise Unprocessable(f"invalid request body: {error}") from error
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise BadRequest(f"the body is not valid JSON: {error}") from error
 
@@ -120,7 +120,7 @@ def parse_invocation(text: str) -> InvocationId:
     """Parses an invocation id of a path or body.
 
     Raises:
-        BadRequest: the text is no invocation id.
+        BadRequest: the text is not an invocation id.
     """
     try:
         return parse_invocation_id(text)
@@ -132,7 +132,7 @@ def check_deployment_id(text: str) -> str:
     """Returns a deployment id of a path or query.
 
     Raises:
-        BadRequest: the text is no deployment id.
+        BadRequest: the text is not a deployment id.
     """
     try:
         parse_deployment_id(text)

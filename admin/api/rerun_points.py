@@ -26,7 +26,7 @@ def find_step(journal: Sequence[Entry], wanted: str) -> int:
     if not found:
         known = [*dict.fromkeys(each[0] for each in names if each and each[0])]
         shown = ", ".join(known[:_NAMES_SHOWN_MAX]) or "none"
-        raise BadRequest(f"the journal has no step or call named {name!r}. It has: {shown}")
+        raise BadRequest(f"the journal has no step or call named {name!r}. It contains: {shown}")
     if occurrence == "last" or (not occurrence and len(found) == 1):
         return found[-1]
     if occurrence in map(str, range(1, len(found) + 1)):
@@ -59,8 +59,8 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
         undone = next((at for at in commands[first:number] if _names_of(journal[at])), None)
         if undone is not None and number < compensation:
             raise Unprocessable(
-                f"a saga has undone the steps before this one, so their results are no longer "
-                f"valid: rerun from {_select(journal, undone)!r}, where the saga begins"
+                "a saga has compensated the steps before this one, so their results are no longer "
+                f"valid: rerun from {_select(journal, undone)!r}, where the saga starts"
             )
     return commands[number]
 

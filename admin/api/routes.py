@@ -150,7 +150,7 @@ class Router(Generic[E_co]):
             raise BadRequest(f"admin API v1 is not served: use v{VERSION_MIN} to v{VERSION_MAX}")
         wanted = "GET" if method == "HEAD" else method
         found = self._find(segments)
-        # A fixed name is no value of a parameter: `/deployments/bulk-delete` is no deployment.
+        # A fixed name is never a parameter: `/deployments/bulk-delete` is not a deployment.
         fewest = min((len(parameters) for _, parameters in found), default=0)
         allowed: set[str] = set()
         for route, parameters in found:
@@ -168,7 +168,7 @@ class Router(Generic[E_co]):
         if "GET" in allowed:
             allowed.add("HEAD")
         methods = ", ".join(sorted(allowed))
-        raise MethodNotAllowed(f"{path} takes {methods}, not {method}", methods)
+        raise MethodNotAllowed(f"{path} supports {methods}, not {method}", methods)
 
     def _find(self, segments: list[str]) -> list[tuple[Route[E_co], dict[str, str]]]:
         """Returns the routes of a path, of any method, with the path's parameters."""
@@ -203,7 +203,7 @@ def _parse_query(query: str) -> dict[str, str]:
     try:
         pairs = parse_qsl(query, keep_blank_values=True, errors="strict", max_num_fields=100)
     except ValueError as error:
-        raise BadRequest(f"the query string can't be read: {error}") from error
+        raise BadRequest(f"the query string is not valid: {error}") from error
     found: dict[str, str] = {}
     for name, value in pairs:
         if name == "label" and name in found:  # ignoring one would widen the selection

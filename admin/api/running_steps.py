@@ -9,7 +9,7 @@ from perdure.proto.step_reports import NO_STEPS, StepReport, decode_report
 
 
 class StepWorker(msgspec.Struct, kw_only=True):
-    """The worker that is running a step. `is_responsive`: it is connected and answers pings."""
+    """The worker that is running a step. `is_responsive` is true if it answers pings."""
 
     id: str
     machine: Given[str] = UNSET
@@ -20,9 +20,10 @@ class StepWorker(msgspec.Struct, kw_only=True):
 class RunningStep(msgspec.Struct, kw_only=True):
     """The oldest step that an invocation is running.
 
-    `started_at` is by the worker's clock. `is_stopping`: a cancelled step of the invocation has yet
-    to end. `worker` is absent if the step runs in the server's own process. `is_waiting_for_slot`:
-    its function hasn't started, because the worker is at a concurrency limit.
+    `started_at` uses the worker's clock. `is_stopping` is true while a cancelled step of the
+    invocation is still running. `worker` is absent if the step runs in the server's own process.
+    `is_waiting_for_slot` is true if the step hasn't started because the worker is at a concurrency
+    limit.
     """
 
     name: str

@@ -21,7 +21,7 @@ from perdure.node.schedules.fields import ScheduleFields, fields_of
 
 
 class Run(msgspec.Struct, kw_only=True):
-    """A run of a schedule. `reason`: why it was skipped, or couldn't start."""
+    """A run of a schedule. `reason` explains why it was skipped or couldn't start."""
 
     planned_at: Time
     status: RunStatusName
@@ -33,9 +33,9 @@ class Run(msgspec.Struct, kw_only=True):
 
 
 class ScheduleSummary(msgspec.Struct, kw_only=True):
-    """A schedule and its progress. It is done if no time is left.
+    """A schedule and its progress. A schedule is done when it has no upcoming runs.
 
-    `plan`: when it runs, in short. `runs`: the latest ones, newest first.
+    `plan` summarizes its timing, and `runs` lists its recent runs, newest first.
     """
 
     name: str
@@ -52,9 +52,10 @@ class ScheduleSummary(msgspec.Struct, kw_only=True):
 
 
 class ScheduleDetail(ScheduleSummary, kw_only=True):
-    """A schedule with all its fields. The input is left out for callers without the right `read`.
+    """A schedule with all its fields.
 
-    `failures`: runs that have failed in a row.
+    The input is omitted for callers without the `read` permission. `failures` counts consecutive
+    failed runs.
     """
 
     definition: ScheduleFields

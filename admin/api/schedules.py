@@ -71,20 +71,26 @@ log = logger("admin")
 _AT = "/perdure/schedules"
 _PAGE_MAX = 200
 _NEXT_SHOWN = 5
-PREFIX = parameters.text("prefix", "Only names that begin with this text.")
-AFTER = parameters.text("after", "The `next_after` of the page before.")
-LIMIT = parameters.number("limit", "Schedules of a page.", 1, _PAGE_MAX, 100)
-RUNS = parameters.number("runs", "Latest runs of each schedule.", 0, SCHEDULE_RUNS_KEPT, 1)
-COUNT = parameters.number("count", "How many times.", 1, SCHEDULE_PREVIEW_MAX, 10)
-DRY_RUN = parameters.flag("dry_run", "Only check, and say what would change.")
+PREFIX = parameters.text("prefix", "Return only names that start with this prefix.")
+AFTER = parameters.text("after", "The `next_after` value from the previous page.")
+LIMIT = parameters.number("limit", "The maximum number of schedules to return.", 1, _PAGE_MAX, 100)
+RUNS = parameters.number(
+    "runs", "The number of recent runs to return for each schedule.", 0, SCHEDULE_RUNS_KEPT, 1
+)
+COUNT = parameters.number(
+    "count", "The number of run times to return.", 1, SCHEDULE_PREVIEW_MAX, 10
+)
+DRY_RUN = parameters.flag(
+    "dry_run", "Validate the request and report what would change, without applying it."
+)
 ROUTES = Routes("schedules")
 _VERB_ERRORS = (400, 404, 415, 422, 501, 503)
 
 
 class Schedules(msgspec.Struct, kw_only=True):
-    """Schedules by name. `next_after`: there are more, behind this name.
+    """A page of schedules, sorted by name. If `next_after` is set, more follow it.
 
-    `missing`: partitions without a leader, whose schedules are left out.
+    `missing` lists partitions that were omitted because they have no leader.
     """
 
     schedules: list[ScheduleSummary]
@@ -93,7 +99,7 @@ class Schedules(msgspec.Struct, kw_only=True):
 
 
 class ScheduleChange(msgspec.Struct, kw_only=True):
-    """The change that a request has made, and the next times of the schedule."""
+    """The change that was made, and the schedule's upcoming run times."""
 
     name: str
     change: Literal["created", "changed", "unchanged"]
@@ -101,19 +107,19 @@ class ScheduleChange(msgspec.Struct, kw_only=True):
 
 
 class NextTimes(msgspec.Struct):
-    """The next planned times, without jitter."""
+    """The upcoming run times, without jitter."""
 
     next: list[Time]
 
 
 class TriggerRequest(msgspec.Struct):
-    """`overlap`: holds for this run instead of the schedule's own."""
+    """A manual run. `overlap` overrides the schedule's overlap policy for this run."""
 
     overlap: OverlapName | None = None
 
 
 class BackfillRequest(msgspec.Struct, rename={"start": "from"}):
-    """Planned times `from` … `to`. They run one after the other, or with `allow` all at once."""
+    """The time range to backfill. Runs are sequential, or concurrent with `allow`."""
 
     start: str
     to: str
@@ -121,7 +127,7 @@ class BackfillRequest(msgspec.Struct, rename={"start": "from"}):
 
 
 class Runs(msgspec.Struct):
-    """Runs that were asked for."""
+    """The requested runs."""
 
     runs: list[Run]
 
@@ -138,7 +144,7 @@ class Runs(msgspec.Struct):
     errors=(400,),
 )
 async def list_schedules(context: Context, request: Request) -> Schedules:
-    """A page of schedules, by name."""
+    """List schedules by name, one page at a time."""
     limit, parts = request.get(LIMIT), await ask_leaders(context, request, _AT)
     remote = [part["schedules"] for part in parts.documents.values()]
     found: list[dict[str, Any] | ScheduleSummary] = [row for part in remote for row in part]
@@ -185,7 +191,7 @@ def _read(context: Context, partition: int, request: Request) -> Iterator[Schedu
     errors=(400, 404),
 )
 async def get_schedule(context: Context, request: Request) -> ScheduleDetail:
-    """A schedule, its next time and its latest runs."""
+    """Get a schedule with its next run time and recent runs."""
     name, row = _find(context, request, Right.LOOK)
     store = context.gateway.store(key_partition_key(name))
     has_input = _may(request, Right.READ, row.definition)
@@ -201,7 +207,7 @@ async def get_schedule(context: Context, request: Request) -> ScheduleDetail:
     errors=(400, 404),
 )
 async def get_next_times(context: Context, request: Request) -> NextTimes:
-    """The next planned times of a schedule."""
+    """List a schedule's upcoming run times."""
     _, row = _find(context, request, Right.LOOK)
     now_ms = context.clock.now_ms()
     return NextTimes(_next(row.definition.times, now_ms, request.get(COUNT)))
@@ -217,7 +223,7 @@ async def get_next_times(context: Context, request: Request) -> NextTimes:
     errors=(400, 415, 422),
 )
 async def preview_schedule(context: Context, request: Request) -> NextTimes:
-    """Check the fields of a schedule, and return its next times. Nothing is stored."""
+    """Validate a schedule and return its upcoming run times, without storing it."""
     definition = read_definition(request.json(ScheduleFields))
     now_ms = context.clock.now_ms()
     return NextTimes(_next(definition.times, now_ms, request.get(COUNT)))
@@ -240,7 +246,7 @@ def _next(times: Times, now_ms: int, count: int) -> list[Time]:
     errors=(400, 404, 409, 415, 422, 501, 503),
 )
 async def put_schedule(context: Context, request: Request) -> ScheduleChange:
-    """Create a schedule, or replace its definition. Its runs, and a pause, stay as they are."""
+    """Create or replace a schedule. Its runs and paused status are preserved."""
     name = check_name(request.parameters["schedule"])
     definition = read_definition(request.json(ScheduleFields))
     _check_callable(context, request, definition)
@@ -294,7 +300,7 @@ async def pause_schedule(context: Context, request: Request) -> None:
     errors=_VERB_ERRORS,
 )
 async def resume_schedule(context: Context, request: Request) -> None:
-    """Resume a paused schedule. It doesn't make up for the times of the pause."""
+    """Resume a paused schedule. Runs missed while it was paused are not backfilled."""
     await _set_pause(context, request, is_paused=False)
 
 
@@ -315,7 +321,7 @@ async def _set_pause(context: Context, request: Request, *, is_paused: bool) -> 
     errors=_VERB_ERRORS,
 )
 async def trigger_schedule(context: Context, request: Request) -> Runs:
-    """Run a schedule now, whatever its plan is."""
+    """Run a schedule immediately, regardless of its timing."""
     name, row = _find(context, request, Right.ACT)
     _check(request, Right.CALL, row.definition)
     wanted = request.json(TriggerRequest) if request.body else TriggerRequest()
@@ -336,7 +342,7 @@ async def trigger_schedule(context: Context, request: Request) -> Runs:
     errors=_VERB_ERRORS,
 )
 async def backfill_schedule(context: Context, request: Request) -> Runs:
-    """Run the planned times of the past that have not run. At most 1,000 in a request."""
+    """Backfill past runs that didn't take place, up to 1,000 per request."""
     name, row = _find(context, request, Right.ACT)
     _check(request, Right.CALL, row.definition)
     wanted, times = request.json(BackfillRequest), row.definition.times
@@ -350,8 +356,8 @@ async def backfill_schedule(context: Context, request: Request) -> Runs:
             found = timetable.after(found)
             if len(planned) > SCHEDULE_BACKFILL_MAX:
                 raise BadRequest(
-                    f"{name} has more than {SCHEDULE_BACKFILL_MAX} planned times from "
-                    f"{wanted.start} to {wanted.to}: ask for a shorter time"
+                    f"{name} has more than {SCHEDULE_BACKFILL_MAX} scheduled times from "
+                    f"{wanted.start} to {wanted.to}: request a shorter range"
                 )
     except ValueError as error:
         raise BadRequest(str(error)) from error

@@ -23,7 +23,7 @@ from perdure.node.registry.model import Deployment, Registry
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import StreamFailure
 
-DEPLOYMENT = parameters.text("deployment", "Id of a deployment. By default, the latest one.")
+DEPLOYMENT = parameters.text("deployment", "A deployment ID. Defaults to the latest deployment.")
 _JSON, _BYTES = b"application/json", b"application/octet-stream"
 ROUTES = Routes("services")
 

@@ -23,12 +23,15 @@ from perdure.node.registry.model import Deployment, Registry, Service
 
 log = logger("admin")
 
-DEPLOYMENT = parameters.text("deployment", "The deployment that gets new calls.")
+DEPLOYMENT = parameters.text("deployment", "The deployment that will receive new calls.")
 ROUTES = Routes("services")
 
 
 class ServiceSettings(msgspec.Struct):
-    """Settings to change; the others stay. Durations like `1h 30m` or `PT90M`."""
+    """The settings to update. Write durations as `1h 30m` or `PT90M`.
+
+    Omitted settings are unchanged.
+    """
 
     public: bool | None = None
     idempotency_retention: str | None = None
@@ -40,7 +43,7 @@ class ServiceSettings(msgspec.Struct):
 
 @ROUTES.add("GET", "/services", right=Right.LOOK, is_filtered=True)
 async def list_services(context: Context, request: Request) -> Services:
-    """The latest revision of every service, by name."""
+    """List the latest revision of every service, sorted by name."""
     registry = context.registry.registry
     found = [
         _latest(context, registry, name)
@@ -52,7 +55,7 @@ async def list_services(context: Context, request: Request) -> Services:
 
 @ROUTES.add("GET", "/services/{service}", right=Right.LOOK, errors=(404,))
 async def get_service(context: Context, request: Request) -> deployment_json.Service:
-    """The latest revision of one service."""
+    """Get the latest revision of a service."""
     name = request.parameters["service"]
     return _latest(context, context.registry.registry, name)
 
@@ -65,7 +68,7 @@ async def get_service(context: Context, request: Request) -> deployment_json.Ser
     errors=(400, 404, 409, 415, 422),
 )
 async def update_service(context: Context, request: Request) -> deployment_json.Service:
-    """Change settings of a service, until it is registered again. Null doesn't change a setting."""
+    """Update a service's settings until it is registered again. Null values are ignored."""
     name = request.parameters["service"]
     patch = _settings(request.json(ServiceSettings))
     if patch == SettingsPatch():
@@ -85,13 +88,13 @@ async def update_service(context: Context, request: Request) -> deployment_json.
     errors=(400, 404, 409),
 )
 async def set_latest(context: Context, request: Request) -> deployment_json.Service:
-    """Let another deployment serve new calls of a service, such as the one before a bad change.
+    """Route new calls to a different deployment, for example to roll back a bad release.
 
-    Invocations that have begun stay where they are.
+    Invocations that have already started stay on their deployment.
     """
     name, deployment_id = request.parameters["service"], request.get(DEPLOYMENT)
     if deployment_id is None:
-        raise BadRequest("query parameter 'deployment': name the deployment")
+        raise BadRequest("query parameter 'deployment' is required")
     check_deployment_id(deployment_id)
     changed = await context.registry.change(
         lambda registry: make_latest(registry, name, deployment_id)
@@ -102,14 +105,14 @@ async def set_latest(context: Context, request: Request) -> deployment_json.Serv
 
 @ROUTES.add("GET", "/services/{service}/openapi", right=Right.LOOK, returns=Document, errors=(404,))
 async def get_service_openapi(context: Context, request: Request) -> Response:
-    """An OpenAPI document of the service's handlers, as the ingress serves them."""
+    """Get an OpenAPI document for calling the service's handlers through the ingress."""
     service, _ = _find(context.registry.registry, request.parameters["service"])
     return json_response(200, service_document(service, context.ingress_url))
 
 
 @ROUTES.add("GET", "/services/{service}/handlers", right=Right.LOOK, errors=(404,))
 async def list_handlers(context: Context, request: Request) -> Handlers:
-    """The handlers of a service's latest revision."""
+    """List the handlers of a service's latest revision."""
     service, deployment = _find(context.registry.registry, request.parameters["service"])
     handlers = [handler_json(each, service, deployment) for each in service.handlers.values()]
     return Handlers(handlers)
@@ -117,7 +120,7 @@ async def list_handlers(context: Context, request: Request) -> Handlers:
 
 @ROUTES.add("GET", "/services/{service}/handlers/{handler}", right=Right.LOOK, errors=(404,))
 async def get_handler(context: Context, request: Request) -> Handler:
-    """One handler of a service."""
+    """Get one of a service's handlers."""
     name = request.parameters["handler"]
     service, deployment = _find(context.registry.registry, request.parameters["service"])
     handler = service.handlers.get(name)

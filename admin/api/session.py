@@ -38,25 +38,26 @@ ROUTES = Routes("node")
 
 
 class OutwardLink(msgspec.Struct):
-    """A link to another tool. Words in braces stand for values of the page that shows it."""
+    """A link to an external tool. Placeholders in braces are filled in by the current page."""
 
     name: str
     url: str
 
 
 class Features(msgspec.Struct):
-    """Optional parts that are installed."""
+    """The optional features that are installed."""
 
     sql: bool
 
 
 class Session(msgspec.Struct, kw_only=True):
-    """The node, the rights of the user, and settings of the web UI.
+    """The node, the user's permissions and the web UI settings.
 
-    `rights`: what the user may change, and whether payloads are shown. `user`: the name of the
-    caller. `has_cookie`: the user has signed in with a browser. `is_closed`: the admin port asks
-    for an API key. `is_local`: it listens on localhost only. `node_time`: the node's clock, which
-    times in responses follow. `problem`: the worst one that keeps the cluster from working.
+    `rights` describes what the user can change and whether payloads are visible. `user` is the
+    caller's name, and `has_cookie` is true after a browser sign-in. `is_closed` is true if the
+    admin port requires an API key, and `is_local` if it listens only on localhost. `node_time` is
+    the node's clock, on which all times in responses are based. `problem` is the most severe
+    problem that prevents the cluster from working.
     """
 
     version: str
@@ -83,7 +84,7 @@ class Session(msgspec.Struct, kw_only=True):
 
 @ROUTES.add("GET", _AT, right=Entry.ANY_CALLER)
 async def get_session(context: Context, request: Request) -> Session:
-    """The node, the rights of the user, and settings of the web UI."""
+    """Get the node's details, the user's permissions and the web UI settings."""
     config, ui = context.config, context.config.ui
     is_read_only, caller = ui.mode is not UiMode.FULL, request.caller
     rights = [shown for shown, right in _NEEDED.items() if right in caller.rights]
@@ -122,7 +123,7 @@ def _critical_problem(context: Context) -> Problem | None:
 
 
 class SignIn(msgspec.Struct):
-    """The API key with which a browser signs in."""
+    """The API key to sign in with."""
 
     key: str
 
@@ -133,13 +134,13 @@ class SignIn(msgspec.Struct):
     right=Entry.FREE,
     body=SignIn,
     status=204,
-    meaning="The response sets the cookie.",
+    meaning="The response sets the session cookie.",
     errors=(400, 403, 415, 422, 503),
 )
 async def sign_in(context: Context, request: Request) -> Response:
-    """Sign in with an API key: the response sets a cookie that stands for it.
+    """Sign in with an API key. The response sets a session cookie.
 
-    The cookie is valid for 12 hours at most, and ends with its key.
+    The cookie expires after at most 12 hours, or when the key expires or is revoked.
     """
     is_https = is_secure(request)
     key = request.json(SignIn).key.strip()
@@ -173,10 +174,10 @@ def note_refusal(context: Context, request: Request, error: PerdureError) -> Non
     _AT,
     right=Entry.FREE,
     status=204,
-    meaning="The response removes the cookie.",
+    meaning="The response clears the session cookie.",
 )
 async def sign_out(context: Context, request: Request) -> Response:
-    """Remove the cookie of a browser that has signed in."""
+    """Sign out by clearing the browser's session cookie."""
     names = {context.doors.store.sessions.cookie: "", **_own_cookies(context, request)}
     return Response(
         204, [cookie_header(name, "", is_secure=each) for name in names for each in (True, False)]
@@ -214,7 +215,7 @@ def is_secure(request: Request) -> bool:
     host = urlsplit(f"//{fields.get(b'host', b'').decode('latin-1')}").hostname or ""
     if not Address(host, 0).is_loopback and not host.endswith(".localhost"):
         raise CrossSiteRequest(
-            "a browser can sign in over HTTPS, or on the machine of the node: use https://, or a "
+            "browser sign-in requires HTTPS, except on the node's own machine: use https://, or a "
             "tunnel such as `ssh -L 9070:localhost:9070 HOST`"
         )
     return False

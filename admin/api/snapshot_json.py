@@ -17,7 +17,7 @@ class PartitionSnapshot(msgspec.Struct):
 
 
 class SnapshotSet(msgspec.Struct):
-    """Snapshots of all partitions, of one moment."""
+    """A consistent set of snapshots, one for each partition."""
 
     name: str
     created_at: Time
@@ -28,11 +28,11 @@ class SnapshotSet(msgspec.Struct):
 
 
 class Snapshots(msgspec.Struct, kw_only=True):
-    """The destination of snapshots, the sets that can be restored, and the last failure.
+    """The snapshot destination, the restorable snapshot sets and the last failure.
 
-    `is_sound`: whether the object store passed its test; null until then. `fault`: why no
-    snapshots are taken now, or why the log is not trimmed after them. `writable_nodes`: the nodes
-    that are not in read-only mode.
+    `is_sound` reports whether the object store passed its self-test, and is null until the test has
+    run. `fault` explains why snapshots are not being taken, or why the log is not being trimmed.
+    `writable_nodes` lists the nodes that are not in read-only mode.
     """
 
     destination: str | None

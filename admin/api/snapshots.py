@@ -18,7 +18,7 @@ ROUTES = Routes("node")
 
 @ROUTES.add("GET", "/perdure/snapshots", right=Right.LOOK, is_filtered=True)
 async def get_snapshots(context: Context, request: Request) -> Snapshots:
-    """The destination of snapshots, the sets that can be restored, and the last failure."""
+    """Get the snapshot destination, the restorable snapshot sets and the last failure."""
     scheduler = context.snapshotter
     if scheduler is None:
         return Snapshots(destination=None, sets=[])
@@ -48,13 +48,13 @@ def _writable_nodes(context: Context) -> list[str]:
     "/perdure/snapshots",
     right=Right.RUN,
     returns=(
-        Success(200, SnapshotSet, "The set."),
-        Success(202, Taking, "The snapshots are not complete yet, and continue."),
+        Success(200, SnapshotSet, "The new snapshot set."),
+        Success(202, Taking, "The snapshots are still in progress."),
     ),
     errors=(409, 500, 503),
 )
 async def create_snapshots(context: Context, request: Request) -> Response:
-    """Take a set of snapshots of all partitions now."""
+    """Take a snapshot of all partitions now."""
     if context.snapshotter is None:
         raise SnapshotsUnavailable(NO_DESTINATION)
     taking = asyncio.ensure_future(context.snapshotter.create())

@@ -24,18 +24,18 @@ ROUTES = Routes("subscriptions")
 
 
 class WaitingPart(msgspec.Struct):
-    """A part of a source that isn't read now, and why."""
+    """A source partition that isn't being read, and why."""
 
     part: str
     waits_for: str
 
 
 class SourceProgress(msgspec.Struct, kw_only=True):
-    """A subscription, with the sums of its parts.
+    """A subscription, with totals over its source partitions.
 
-    - `records`: became invocations. `lag`: were not read yet. `parked`: can't be invocations.
-    - `problem`: why nothing is read at all. `waiting`: up to 20 parts that aren't read now.
-    - `parked_part`: one that has parked records.
+    `records` counts the delivered records, `lag` the unread records, and `parked` the records that
+    can't be turned into invocations. `problem` explains why nothing is being read. `waiting` lists
+    up to 20 blocked partitions, and `parked_part` is a partition that has parked records.
     """
 
     id: str
@@ -61,7 +61,7 @@ class SourceProgress(msgspec.Struct, kw_only=True):
 
 
 class Sources(msgspec.Struct, kw_only=True):
-    """All subscriptions to other systems. `missing`: partitions without a leader."""
+    """All Kafka and outbox subscriptions. `missing` lists partitions without a leader."""
 
     subscriptions: list[SourceProgress]
     missing: list[Count]
@@ -71,7 +71,7 @@ class Sources(msgspec.Struct, kw_only=True):
     "GET", _AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,), id="list_event_sources"
 )
 async def list_sources(context: Context, request: Request) -> Sources:
-    """Subscriptions to other systems, and how far each of them is."""
+    """List Kafka and outbox subscriptions with their progress and lag."""
     found = {
         id: SourceProgress(
             id=id,

@@ -30,7 +30,7 @@ ROUTES = Routes("services")
 
 
 class StateValue(msgspec.Struct, kw_only=True):
-    """A value of an object's state: as text, or else in base64. Large ones are left out."""
+    """A state value, as text if possible and otherwise in base64. Large values are omitted."""
 
     name: str
     size: Count
@@ -39,7 +39,7 @@ class StateValue(msgspec.Struct, kw_only=True):
 
 
 class State(msgspec.Struct, kw_only=True):
-    """All state of an object, and its version. `is_partial`: some values were left out."""
+    """An object's state and its version. `is_partial` is true if values were omitted."""
 
     service: str
     key: str
@@ -49,7 +49,10 @@ class State(msgspec.Struct, kw_only=True):
 
 
 class StateEdit(msgspec.Struct):
-    """The whole new state: values as octets or as text. `version`: replace only that version."""
+    """The complete new state, with values as octets or text.
+
+    If `version` is set, the state is replaced only if it still has that version.
+    """
 
     object_key: str
     new_state: dict[str, list[_Octet] | str]
@@ -64,14 +67,14 @@ class StateEdit(msgspec.Struct):
     is_filtered=True,
     body=StateEdit,
     status=202,
-    meaning="Accepted. It has no effect if the state has another version by then.",
+    meaning="Accepted. The edit has no effect if the state's version changes before it is applied.",
     errors=(400, 404, 415, 422, 503),
 )
 async def edit_state(context: Context, request: Request) -> None:
-    """Replace all state of an object, after its running exclusive calls.
+    """Replace an object's entire state, once its running exclusive calls have finished.
 
-    The response comes when the edit is in the log. Whether `version` still holds is decided when
-    it is applied.
+    The response is sent when the edit has been written to the log. `version` is checked later, when
+    the edit is applied.
     """
     name = request.parameters["service"]
     body = request.json(StateEdit)
@@ -81,10 +84,10 @@ async def edit_state(context: Context, request: Request) -> None:
     if service is None and body.new_state:
         raise ServiceNotFound(f"there is no service {name!r}")
     if service is not None and not service.type.is_keyed:
-        raise BadRequest(f"{name!r} is a plain service: it has no state")
+        raise BadRequest(f"{name!r} is a plain service, so it has no state")
     # Earlier releases stored state under such keys, and it can still be cleared.
     if body.new_state and (problem := find_long_key(body.object_key, None)):
-        raise BadRequest(f"no call can have this key: {problem}")
+        raise BadRequest(f"invalid key: {problem}")
     flow = None
     if body.scope is not None:
         try:
@@ -112,9 +115,9 @@ async def edit_state(context: Context, request: Request) -> None:
     group="reading",
 )
 async def get_state(context: Context, request: Request) -> State:
-    """All state of an object at one moment, with its version for a later edit.
+    """Get an object's entire state, with a version that you can pass to a later edit.
 
-    An object that was never used has an empty state, like one whose service is gone.
+    The state is empty if the object has never been used or its service has been removed.
     """
     service, key = request.parameters["service"], request.parameters["key"]
     place = place_of(request)

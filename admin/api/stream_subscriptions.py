@@ -60,9 +60,11 @@ _AT = "/perdure/stream-subscriptions"
 _PAGE_MAX = 1_000
 _STREAMS_SHOWN = 100
 _ERRORS: dict[int, type[PerdureError]] = {404: NotFound, 409: Conflict, 429: TooManyRequests}
-STARTS_WITH = parameters.text("prefix", "Only names that begin with this text.")
-AFTER = parameters.text("after", "The `next_after` of the page before.")
-LIMIT = parameters.number("limit", "Subscriptions of a page.", 1, _PAGE_MAX, 100)
+STARTS_WITH = parameters.text("prefix", "Return only names that start with this prefix.")
+AFTER = parameters.text("after", "The `next_after` value from the previous page.")
+LIMIT = parameters.number(
+    "limit", "The maximum number of subscriptions to return.", 1, _PAGE_MAX, 100
+)
 
 Status = Literal["idle", "waiting", "working", "unclaimed", "failing"]
 ROUTES = Routes("streams")
@@ -70,16 +72,17 @@ _ONE = f"{_AT}/{{subscription}}"
 
 
 class StreamSubscription(msgspec.Struct, kw_only=True):
-    """A subscription to streams.
+    """A stream subscription.
 
-    - `name`: `chat/archive` sees the streams below `chat/`. `pattern` and `wake_stream` are whole
-      names, with `chat/`.
-    - `status`: `idle` (its worker has read everything), `waiting` (the worker is called next),
-      `working` (it has the lease), `unclaimed` (no worker has claimed the lease), `failing` (the
-      worker can't be called).
-    - `problem`: the last error. `advice`: what to do.
-    - `behind_count`: streams that have grown, and that the worker has not read to the end.
-      `behind_since`: since when there are such streams, and it has not confirmed anything.
+    A subscription with the `name` `chat/archive` covers the streams under `chat/`. `pattern` and
+    `wake_stream` are full names, including `chat/`.
+
+    `status` is `idle` (the consumer has read everything), `waiting` (it is about to be called),
+    `working` (it holds the lease), `unclaimed` (no consumer has claimed the lease) or `failing`
+    (the consumer can't be called). `problem` is the last error, and `advice` suggests a remedy.
+
+    `behind_count` is the number of streams with unread data. `behind_since` is the time since which
+    there has been unread data without an acknowledgement.
     """
 
     name: str
@@ -101,10 +104,10 @@ S = TypeVar("S", bound=StreamSubscription)
 
 
 class FollowedStream(msgspec.Struct, kw_only=True):
-    """A stream of a subscription, and up to where its worker has confirmed it.
+    """One of a subscription's streams, and the position that its consumer has acknowledged.
 
-    `lag`: messages after that, or bytes if the type isn't JSON. It is left out while the partition
-    of the stream has no leader.
+    `lag` counts the messages after that position, or the bytes if the stream isn't JSON. It is
+    omitted while the stream's partition has no leader.
     """
 
     name: str
@@ -113,9 +116,10 @@ class FollowedStream(msgspec.Struct, kw_only=True):
 
 
 class StreamSubscriptionDetail(StreamSubscription, kw_only=True):
-    """A subscription with up to 100 of its streams: first those that wait for the worker.
+    """A subscription with up to 100 of its streams, starting with those that have unread data.
 
-    `wake_count`: how often a worker was called. `worker`: the name of the one that has the lease.
+    `wake_count` is the number of times a consumer has been called. `worker` is the name of the
+    consumer that holds the lease.
     """
 
     lease_ttl_ms: Count
@@ -127,9 +131,9 @@ class StreamSubscriptionDetail(StreamSubscription, kw_only=True):
 
 
 class StreamSubscriptions(msgspec.Struct, kw_only=True):
-    """Subscriptions to streams. `next_after`: there are more, behind this name.
+    """A page of stream subscriptions. If `next_after` is set, more follow it.
 
-    `missing`: partitions without a leader, whose subscriptions are left out.
+    `missing` lists partitions that were omitted because they have no leader.
     """
 
     subscriptions: list[StreamSubscription]
@@ -149,7 +153,7 @@ class _Found(NamedTuple):
 
 @ROUTES.add("GET", _AT, right=Right.LOOK, query=(STARTS_WITH, AFTER, LIMIT, ONE_PARTITION))
 async def list_stream_subscriptions(context: Context, request: Request) -> StreamSubscriptions:
-    """A page of subscriptions to streams, in the order of their URLs."""
+    """List stream subscriptions in URL order, one page at a time."""
     limit, parts = request.get(LIMIT), await ask_leaders(context, request, _AT)
     remote = [
         [
@@ -211,7 +215,7 @@ def _group(name: str) -> bytes:
 
 @ROUTES.add("GET", _ONE, right=Right.LOOK, errors=(404,))
 async def get_stream_subscription(context: Context, request: Request) -> StreamSubscriptionDetail:
-    """A subscription to streams, and how far its worker has read them."""
+    """Get a stream subscription and its consumer's progress."""
     return await _detail(context, request)
 
 
@@ -225,7 +229,7 @@ def _find(context: Context, name: str) -> SubscriptionState:
     entries = state_entries(store, _group(name))
     state = SubscriptionState.read({each.key.decode(): each.value for each in entries})
     if state is None:
-        raise NotFound(f"there is no subscription {name!r} to streams")
+        raise NotFound(f"there is no stream subscription {name!r}")
     return state
 
 
@@ -243,7 +247,7 @@ async def _detail(context: Context, request: Request) -> StreamSubscriptionDetai
             return shown
         acked = parse_offset(link.acked_offset) or START
         end = answer.at.position if answer.is_done else 0
-        # A stream that was made anew may be shorter than what was read of the former one.
+        # A stream that was recreated may be shorter than what was read of the old one.
         shown.lag = end - acked.position if end >= acked.position else end
         return shown
 
@@ -293,17 +297,17 @@ def _status(found: Subscription, now_ms: int) -> Status:
 
 def _advice(name: str, found: Subscription, status: Status) -> str:
     if status == "failing":
-        command = f"`perdure streams subscriptions retry {name}` calls it at once"
+        command = f"to retry now, run `perdure streams subscriptions retry {name}`"
         next_call = f" at {format_time(found.retry_at_ms)}" if found.retry_at_ms else ""
-        return f"Repair the worker. It is called again{next_call}; {command}."
+        return f"Fix the consumer. The call will be retried{next_call}; {command}."
     if status == "unclaimed":
         wake_stream = found.spec.root + found.spec.wake_stream
-        return f"Start a worker that reads {wake_stream} and claims the lease."
+        return f"Start a consumer that reads {wake_stream} and claims the lease."
     if found.problem:
         lease_s = found.spec.lease_ttl_ms / 1000
         return (
-            'See the worker\'s log. It has to answer `{"done": true}`, or confirm what it has '
-            f"read, within {lease_s:g} seconds."
+            'Check the consumer\'s log. It must respond with `{"done": true}`, or acknowledge '
+            f"what it has read, within {lease_s:g} seconds."
         )
     return ""
 
@@ -322,19 +326,23 @@ def _time(at_ms: int) -> Given[Time]:
     body=SubscriptionBody,
     returns=(
         Success(201, StreamSubscriptionDetail),
-        Success(200, StreamSubscriptionDetail, "It exists already, with the same properties."),
+        Success(
+            200,
+            StreamSubscriptionDetail,
+            "The subscription already exists with the same properties.",
+        ),
     ),
     errors=(400, 409, 415, 422, 429, 501, 503),
 )
 async def put_stream_subscription(context: Context, request: Request) -> Response:
-    """Call a worker when streams grow. What they have already calls no worker.
+    """Call a consumer when data is appended to streams. Existing data doesn't trigger a call.
 
-    The body is that of the Durable Streams protocol.
+    The body follows the Durable Streams protocol.
     """
     name, wanted = request.parameters["subscription"], request.json(SubscriptionBody)
     if "__ds" in name.split("/") or name.strip("/") != name or "//" in name or "\0" in name:
         raise BadRequest(f"{name!r}: expected a name such as archive, or chat/archive")
-    context.gateway.check_version(STREAM_SUBSCRIPTIONS, "subscriptions to streams")
+    context.gateway.check_version(STREAM_SUBSCRIPTIONS, "stream subscriptions")
     service, key = context.streams.subscriptions, subscription_key(name)
 
     def find_problem(url: str) -> str | None:
@@ -360,13 +368,13 @@ async def put_stream_subscription(context: Context, request: Request) -> Respons
 
 @ROUTES.add("POST", f"{_ONE}/retry", right=Right.RUN, errors=(404, 409, 503))
 async def retry_stream_subscription(context: Context, request: Request) -> None:
-    """Call the worker now, instead of after the pause that follows a failure."""
+    """Call the consumer immediately, instead of waiting for the retry delay."""
     await _change(context, request, "retry", Retry())
 
 
 @ROUTES.add("DELETE", _ONE, right=Right.RUN, errors=(404, 503))
 async def delete_stream_subscription(context: Context, request: Request) -> None:
-    """Remove a subscription, and how far its worker has read. The streams stay."""
+    """Remove a subscription and its read positions. The streams are not deleted."""
     await _change(context, request, "remove", None)
 
 

@@ -22,19 +22,22 @@ from perdure.node.streams.stream_access import StreamAccess
 
 _SANDBOX = (b"content-security-policy", b"sandbox; default-src 'none'")
 
-PREFIX = parameters.text("prefix", "Only streams whose names begin with this.")
-AFTER = parameters.text("after", "Continue after this name: `next` of the previous page.")
-LIMIT = parameters.number("limit", "Maximum number of streams.", 1, 1000, 100)
-OFFSET = parameters.text("offset", "Where to begin: `stream-next-offset` of the last response.")
+PREFIX = parameters.text("prefix", "Return only streams whose names start with this prefix.")
+AFTER = parameters.text("after", "The `next` value from the previous page.")
+LIMIT = parameters.number("limit", "The maximum number of streams to return.", 1, 1000, 100)
+OFFSET = parameters.text(
+    "offset", "The offset to start from: the `stream-next-offset` of the previous response."
+)
 REWIND = parameters.flag(
-    "rewind", "If text that was read is taken back, say how much still stands, and go on."
+    "rewind",
+    "If content that was already read is retracted, report how much remains valid and continue.",
 )
 ROUTES = Routes("streams")
 _GONE = (404, 410)
 
 
 class StreamItem(msgspec.Struct, kw_only=True):
-    """A stream. `length` counts messages if the type is JSON, else bytes."""
+    """A stream. `length` counts messages for JSON streams, and bytes otherwise."""
 
     name: str
     content_type: str
@@ -48,7 +51,7 @@ class StreamItem(msgspec.Struct, kw_only=True):
 
 
 class StreamList(msgspec.Struct, kw_only=True):
-    """Streams in the order of their names. `next`: continue after this name."""
+    """A page of streams, sorted by name. If `next` is set, more streams follow it."""
 
     streams: list[StreamItem]
     next: str | None = None
@@ -56,7 +59,7 @@ class StreamList(msgspec.Struct, kw_only=True):
 
 @ROUTES.add("GET", "/perdure/streams", right=Right.LOOK, query=(PREFIX, AFTER, LIMIT))
 async def list_streams(context: Context, request: Request) -> StreamList:
-    """Streams that belong to no invocation."""
+    """List streams that don't belong to an invocation."""
     limit = request.get(LIMIT)
     prefix, after = request.get(PREFIX) or "", request.get(AFTER) or ""
     found = await context.streams.access.list(prefix, after, limit)
@@ -66,7 +69,7 @@ async def list_streams(context: Context, request: Request) -> StreamList:
 
 @ROUTES.add("GET", "/perdure/invocations/{id}/streams", right=Right.LOOK)
 async def list_invocation_streams(context: Context, request: Request) -> StreamList:
-    """The streams that an invocation has published."""
+    """List the streams that an invocation has published."""
     found = await context.streams.access.list(
         request.parameters["id"], "", limits.STREAMS_PER_INVOCATION_MAX
     )
@@ -78,11 +81,11 @@ async def list_invocation_streams(context: Context, request: Request) -> StreamL
     "/perdure/streams/{name}/text",
     right=Right.READ,
     query=(OFFSET,),
-    meaning="The content, of the stream's own type.",
+    meaning="The content, with the stream's content type.",
     errors=_GONE,
 )
 async def read_stream(context: Context, request: Request) -> Response:
-    """The content of a stream, up to 1 MiB at once."""
+    """Read a stream, up to 1 MiB per request."""
     offset = request.get(OFFSET)
     at = parse_offset(offset) if offset is not None else START
     answer = await context.streams.access.request(
@@ -101,15 +104,15 @@ async def read_stream(context: Context, request: Request) -> Response:
     query=(OFFSET, REWIND),
     returns=(
         Success(200, meaning="A stream of events (`text/event-stream`)."),
-        Success(204, meaning="The stream has ended, and the client has all of it."),
+        Success(204, meaning="The stream is closed, and the client has read all of it."),
     ),
     errors=_GONE,
 )
 async def follow_stream(context: Context, request: Request) -> Response:
-    """The content of a stream as server-sent events, while it is written.
+    """Follow a stream as server-sent events.
 
-    Events are `data`, `control` (offset and end) and `rewind`. A browser's `EventSource` continues
-    by itself.
+    The events are `data`, `control` (offset and end) and `rewind`. A browser's `EventSource`
+    reconnects automatically.
     """
     wanted = parse_read(request.target, [*request.headers, (b"accept", b"text/event-stream")])
     access, name = context.streams.access, request.parameters["name"]
@@ -149,7 +152,7 @@ async def _events(
     "DELETE", "/perdure/streams/{name}", right=Right.EDIT, returns=(Success(204),), errors=_GONE
 )
 async def delete_stream(context: Context, request: Request) -> Response:
-    """Delete a stream. Its forks keep what they have inherited."""
+    """Delete a stream. Its forks retain the data that they inherited."""
     answer = await context.streams.access.request(Delete(request.parameters["name"]))
     found = stream_responses.deleted(answer)
     return Response(found.status, found.headers, found.body)

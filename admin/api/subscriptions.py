@@ -42,17 +42,17 @@ log = logger("admin")
 _AT = "/perdure/subscriptions/{subscription}"
 _SCAN_COUNT = 1_000
 _TEXT_SHOWN = 1_000
-AFTER = parameters.number("after", "The last number of the page before.", 0, 1 << 60, 0)
+AFTER = parameters.number("after", "The last record number from the previous page.", 0, 1 << 60, 0)
 ROUTES = Routes("subscriptions")
 _PARKED = f"{_AT}/parts/{{part}}/parked"
 
 
 class PartOfSource(msgspec.Struct, kw_only=True):
-    """A part of a source, such as a partition of a topic.
+    """A source partition, such as a partition of a Kafka topic.
 
-    - `position`: the next record. For Kafka, the id of the topic and an offset.
-    - `records`: became invocations. `lag`: were not read yet. `parked`: can't be invocations.
-    - `waits_for`: why it isn't read now.
+    `position` identifies the next record; for Kafka, it is the topic ID and an offset. `records`
+    counts the delivered records, `lag` the unread records, and `parked` the records that can't be
+    turned into invocations. `waits_for` explains why the partition isn't being read.
     """
 
     part: str
@@ -65,10 +65,10 @@ class PartOfSource(msgspec.Struct, kw_only=True):
 
 
 class SubscriptionDetail(msgspec.Struct, kw_only=True):
-    """A subscription and its parts.
+    """A subscription and its source partitions.
 
-    `problem`: why nothing is read at all. `missing`: partitions without a leader, whose parts are
-    left out.
+    `problem` explains why nothing is being read. `missing` lists perdure partitions that were
+    omitted because they have no leader.
     """
 
     id: str
@@ -83,13 +83,13 @@ class SubscriptionDetail(msgspec.Struct, kw_only=True):
 
 
 class SeekRequest(msgspec.Struct):
-    """`to`: `beginning`, `end`, or a time such as `2026-01-31T12:00:00Z`."""
+    """The position to seek `to`: `beginning`, `end` or a time such as `2026-01-31T12:00:00Z`."""
 
     to: str
 
 
 class Parked(msgspec.Struct, kw_only=True):
-    """A record that can't be an invocation. `value` is missing if it is too large to be stored."""
+    """A record that can't be turned into an invocation. `value` is omitted if it is too large."""
 
     number: Count
     id: str
@@ -100,13 +100,13 @@ class Parked(msgspec.Struct, kw_only=True):
 
 
 class ParkedPage(msgspec.Struct):
-    """Parked records of a part, oldest first."""
+    """The parked records of a source partition, oldest first."""
 
     records: list[Parked]
 
 
 class ReleaseRequest(msgspec.Struct):
-    """The numbers of parked records. Without them, the oldest ones."""
+    """The numbers of the parked records. Defaults to the oldest records."""
 
     numbers: list[int] | None = None
 
@@ -119,7 +119,7 @@ class Refused(msgspec.Struct):
 
 
 class Released(msgspec.Struct):
-    """Number of released records, and those that stay parked."""
+    """The number of released records, and the records that remain parked."""
 
     count: Count
     refused: list[Refused]
@@ -130,7 +130,7 @@ class Released(msgspec.Struct):
 
 @ROUTES.add("GET", _AT, right=Right.LOOK, query=(ONE_PARTITION,), errors=(400, 404))
 async def describe_subscription(context: Context, request: Request) -> SubscriptionDetail:
-    """A subscription, and how far each part of its source was read."""
+    """Get a subscription and its progress in each partition of its source."""
     id = subscription_id(request)
     row = edits.find_subscription(context.rule_store.ruleset, id)
     found = await ask_leaders(context, request, f"/perdure/subscriptions/{id}")
@@ -193,7 +193,7 @@ def part_json(
 
 @ROUTES.add("GET", _PARKED, right=Right.READ, query=(AFTER,), errors=(400, 404))
 async def list_parked(context: Context, request: Request) -> ParkedPage:
-    """Records of a part that can't be invocations, and why."""
+    """List a source partition's parked records and why they couldn't be delivered."""
     key = _find(context, request)[2]
     store = context.gateway.store(_partition_key(request))
     after = request.get(AFTER) + 1
@@ -235,7 +235,7 @@ def _text(content: bytes | None) -> str | None:
 
 @ROUTES.add("POST", f"{_AT}/pause", right=Right.RUN, status=200, errors=(400, 404, 503))
 async def pause_subscription(context: Context, request: Request) -> None:
-    """Stop reading. Invocations that have started continue."""
+    """Pause a subscription. Invocations that have started continue."""
     id = subscription_id(request)
     await context.rule_store.change(lambda ruleset: edits.pause_subscription(ruleset, id))
     _log_change(id, "paused")
@@ -243,7 +243,7 @@ async def pause_subscription(context: Context, request: Request) -> None:
 
 @ROUTES.add("POST", f"{_AT}/resume", right=Right.RUN, status=200, errors=(400, 404, 503))
 async def resume_subscription(context: Context, request: Request) -> None:
-    """Read on, also where reading has stopped by itself."""
+    """Resume a subscription, even if it stopped automatically."""
     id = subscription_id(request)
     await context.rule_store.change(lambda ruleset: edits.resume_subscription(ruleset, id))
     _log_change(id, "resumed")
@@ -258,10 +258,10 @@ async def resume_subscription(context: Context, request: Request) -> None:
     errors=(400, 404, 415, 422, 503),
 )
 async def seek_subscription(context: Context, request: Request) -> None:
-    """Continue elsewhere. Records that are read once more call their handler once more."""
+    """Move a subscription's position. Records that are read again call the handler again."""
     id, wanted = subscription_id(request), request.json(SeekRequest).to.strip()
     if edits.find_subscription(context.rule_store.ruleset, id).source.startswith(f"{POSTGRES}://"):
-        raise BadRequest("an outbox has no positions: write its rows once more instead")
+        raise BadRequest("an outbox doesn't support seeking: insert its rows again instead")
     to = wanted.lower()
     if to not in (BEGINNING, END):
         try:
@@ -280,7 +280,7 @@ async def seek_subscription(context: Context, request: Request) -> None:
     errors=(400, 404, 415, 422, 503),
 )
 async def retry_parked(context: Context, request: Request) -> Released:
-    """Call the handler for parked records, if that is possible now. At most 100 in a request."""
+    """Retry delivery of parked records, up to 100 per request."""
     id, subscription, key = _find(context, request)
     part, refused = request.parameters["part"], list[Refused]()
     service, handler = split_sink(subscription.sink)
@@ -292,7 +292,7 @@ async def retry_parked(context: Context, request: Request) -> Released:
     for number, record in _chosen(context, request, key):
         try:
             if record.is_cut:
-                raise ValueError("it was too large to be stored: seek to read it once more")
+                raise ValueError("the record was too large to store: seek to read it again")
             records.append((number, calls.make(callee, unpark(record), None)))
         except ValueError as error:
             refused.append(Refused(number, str(error)))
@@ -307,7 +307,7 @@ async def retry_parked(context: Context, request: Request) -> Released:
     errors=(400, 404, 415, 422, 503),
 )
 async def drop_parked(context: Context, request: Request) -> Released:
-    """Delete parked records. At most 100 in a request."""
+    """Delete parked records, up to 100 per request."""
     key = _find(context, request)[2]
     chosen = _chosen(context, request, key)
     return await _release(context, request, [(number, None) for number, _ in chosen], [])
@@ -351,7 +351,7 @@ def _find(context: Context, request: Request) -> tuple[str, Subscription, bytes]
     subscription = edits.find_subscription(context.rule_store.ruleset, id)
     key = part_key(id, part)
     if context.gateway.store(_partition_key(request)).sources.get(key) is None:
-        raise NotFound(f"nothing was read from part {part!r} of {subscription.source}")
+        raise NotFound(f"nothing has been read from part {part!r} of {subscription.source}")
     return id, subscription, key
 
 

@@ -23,7 +23,7 @@ class Token(msgspec.Struct):
 
 
 class RuleFit(msgspec.Struct, kw_only=True):
-    """A rule, and whether it fits. `missed`: the claims that differ from `when`."""
+    """A rule and whether it matches. `missed` lists the claims that differ from `when`."""
 
     when: dict[str, Any]
     fits: bool
@@ -32,10 +32,10 @@ class RuleFit(msgspec.Struct, kw_only=True):
 
 
 class TokenExplanation(msgspec.Struct, kw_only=True):
-    """A token, and how the node treats it.
+    """How the node evaluates a token.
 
-    `issuer`: the name of its issuer here. `problem`: why the node refuses the token. `claims` are
-    those of the token, also if it is refused. `rules`: those of the issuer.
+    `issuer` is the configured name of its issuer, and `rules` lists that issuer's rules. `problem`
+    explains why the token is rejected. `claims` is returned even for a rejected token.
     """
 
     issuer: str | None
@@ -48,11 +48,11 @@ class TokenExplanation(msgspec.Struct, kw_only=True):
     "POST", "/perdure/access/explain", right=Right.OWN, body=Token, errors=(400, 401, 409, 415, 422)
 )
 async def explain_token(context: Context, request: Request) -> TokenExplanation:
-    """Say which rules fit a token, and why the others don't."""
+    """Show which rules match a token, and why the others don't."""
     issuers = context.doors.issuers
     if issuers is None:
         raise Conflict(
-            "no issuer is trusted, so no tokens are accepted: `perdure auth trust` adds one"
+            "no issuer is trusted, so no tokens are accepted: add one with `perdure auth trust`"
         )
     token = request.json(Token).token.strip().removeprefix("Bearer ").strip()
     await issuers.wait_for_key(token)

@@ -26,7 +26,7 @@ _MESSAGE_CHARACTERS = 300
 
 
 class StatusTotal(msgspec.Struct, kw_only=True):
-    """Number of invocations with a status. `is_more`: counting ended there."""
+    """The number of invocations with a status. `is_more` is true if the count was capped."""
 
     status: PublicStatus
     count: Count = 0
@@ -36,14 +36,14 @@ class StatusTotal(msgspec.Struct, kw_only=True):
 
 
 class ServiceTotal(msgspec.Struct, kw_only=True):
-    """Unfinished invocations of a service, by status."""
+    """A service's in-flight invocations, by status."""
 
     service: str
     counts: dict[PublicStatus, Count]
 
 
 class DeploymentTotal(msgspec.Struct, kw_only=True):
-    """Unfinished invocations that need a deployment, or last ran there; some are failing."""
+    """In-flight invocations that need a deployment or last ran on it, and how many are failing."""
 
     id: str
     unfinished: Count = 0
@@ -53,10 +53,10 @@ class DeploymentTotal(msgspec.Struct, kw_only=True):
 
 
 class FailureGroup(msgspec.Struct, kw_only=True):
-    """Invocations that fail alike, at one step and with one message, numbers and ids aside.
+    """Invocations that fail at the same step with the same message, ignoring numbers and IDs.
 
-    `paused` of them are paused. `example`: the id of one, and `text`: its message. The filter
-    `error` of lists takes `message`, in which `#` stands for numbers and ids.
+    `paused` counts the paused ones. `example` is the ID of one invocation, and `text` its message.
+    `message` has `#` in place of numbers and IDs, and can be passed to the `error` filter.
     """
 
     service: str
@@ -74,9 +74,9 @@ class FailureGroup(msgspec.Struct, kw_only=True):
 
 
 class KeyQueue(msgspec.Struct, kw_only=True):
-    """A key for which invocations wait, and the invocation that holds it.
+    """A key with queued invocations, and the invocation that holds its lock.
 
-    `held_by`: the target of the holder, and `why`: the reason for its state in a few words.
+    `held_by` is the holder's target, and `why` briefly explains its status.
     """
 
     service: str
@@ -89,7 +89,7 @@ class KeyQueue(msgspec.Struct, kw_only=True):
 
 
 class Deadlock(msgspec.Struct, kw_only=True):
-    """Objects that wait for each other, and one of the invocations that hold their keys."""
+    """Deadlocked objects, and one of the invocations that hold their locks."""
 
     objects: list[str]
     example: str
@@ -97,10 +97,10 @@ class Deadlock(msgspec.Struct, kw_only=True):
 
 
 class Totals(msgspec.Struct, kw_only=True):
-    """Totals of unfinished invocations.
+    """Totals of in-flight invocations.
 
-    All but `statuses` follow from the newest `looked_at` invocations. `is_complete`: there are no
-    others. `processes`: those with handlers that have connected by themselves.
+    Everything except `statuses` is based on the newest `looked_at` invocations, and `is_complete`
+    is true if there are no others. `processes` refers to the connected workers.
     """
 
     statuses: list[StatusTotal]

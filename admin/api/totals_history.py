@@ -16,7 +16,7 @@ _HOUR_MS = FINE_MS * FINE_COUNT
 
 
 class InFlightPoint(msgspec.Struct, kw_only=True):
-    """Invocations in flight by status at the beginning of a minute, without statuses of none."""
+    """In-flight invocations by status at the start of a minute. Zero counts are omitted."""
 
     at: Time
     counts: dict[PublicStatus, Count]

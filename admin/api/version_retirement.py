@@ -60,5 +60,7 @@ async def _read(context: Context, partition: int) -> set[str]:
         part = await context.forwarder.get_part(partition, DEPLOYMENTS_AT, {})
         uses = msgspec.convert(part, DeploymentUses)
         if not uses.is_complete:
-            raise PartitionUnavailable(f"the leader of partition {partition} has an older release")
+            raise PartitionUnavailable(
+                f"the leader of partition {partition} is running an older release"
+            )
     return {each.id for each in uses.deployments}

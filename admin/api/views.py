@@ -19,13 +19,13 @@ ROUTES = Routes("views")
 
 
 class ViewContent(msgspec.Struct):
-    """The content of a view, as the page wrote it: a query string, or a statement in SQL."""
+    """A view's content as saved by the web UI: a query string or a SQL statement."""
 
     content: Annotated[str, msgspec.Meta(max_length=SHARED_VIEW_CHARACTERS_MAX)]
 
 
 class View(msgspec.Struct, kw_only=True):
-    """A shared view: its name, its content, and when that was written."""
+    """A shared view, with its name, content and modification time."""
 
     name: str
     content: str
@@ -33,14 +33,14 @@ class View(msgspec.Struct, kw_only=True):
 
 
 class Views(msgspec.Struct):
-    """All shared views in the order of their names."""
+    """All shared views, sorted by name."""
 
     views: list[View]
 
 
 @ROUTES.add("GET", "/perdure/views", right=Right.LOOK, errors=(503,))
 async def list_views(context: Context, request: Request) -> Views:
-    """All shared views in the order of their names."""
+    """List shared views, sorted by name."""
     _, views = await _read(context.metadata)
     return Views([views[name] for name in sorted(views)])
 
@@ -49,10 +49,10 @@ async def list_views(context: Context, request: Request) -> Views:
     "PUT", "/perdure/views/{view}", right=Right.ACT, body=ViewContent, errors=(409, 415, 422, 503)
 )
 async def put_view(context: Context, request: Request) -> View:
-    """Write a shared view: a new one, or in place of the one with this name."""
+    """Create or replace a shared view."""
     name, body = request.parameters["view"], request.json(ViewContent)
     if len(name) > _NAME_CHARACTERS_MAX:
-        raise Unprocessable(f"the name of a view has at most {_NAME_CHARACTERS_MAX} characters")
+        raise Unprocessable(f"the name of a view is limited to {_NAME_CHARACTERS_MAX} characters")
     changed_at = format_time(context.clock.now_ms())
     view = View(name=name, content=body.content, changed_at=changed_at)
     await _change(context, name, view)
@@ -64,11 +64,11 @@ async def put_view(context: Context, request: Request) -> View:
     "/perdure/views/{view}",
     right=Right.ACT,
     status=200,
-    meaning="The view is deleted.",
+    meaning="The view was deleted.",
     errors=(404, 409, 503),
 )
 async def delete_view(context: Context, request: Request) -> None:
-    """Delete a shared view, for all users."""
+    """Delete a shared view for all users."""
     await _change(context, request.parameters["view"], None)
 
 
@@ -87,7 +87,9 @@ async def _change(context: Context, name: str, view: View | None) -> None:
         elif views.pop(name, None) is None and not attempt:  # later, it may be our own change
             raise NotFound(f"there is no view {name!r}")
         if len(views) > SHARED_VIEWS_MAX:
-            raise Unprocessable(f"there are {SHARED_VIEWS_MAX} shared views: delete one first")
+            raise Unprocessable(
+                f"the limit of {SHARED_VIEWS_MAX} shared views has been reached: delete one first"
+            )
         outcome = await store.cas(_REGISTER, version, msgspec.json.encode(views))
         if isinstance(outcome, Versioned):
             return

@@ -37,7 +37,7 @@ ROUTES = Routes("metadata")
     "GET", "/perdure/metadata/voters", right=Right.LOOK, is_filtered=True, errors=(409, 503)
 )
 async def get_voters(context: Context, request: Request) -> Voters:
-    """The nodes that hold the metadata, and those to which it is moving."""
+    """List the metadata voters, and the nodes that the metadata is moving to."""
     store = plane_of(context).membership.store
     found = await read_quorum_register(store)
     return _voters(context, found, is_auto=await is_automatic(store, found))
@@ -49,8 +49,8 @@ async def get_voters(context: Context, request: Request) -> Voters:
     right=Right.OWN,
     query=(NAMES, AUTO),
     returns=(
-        Success(200, Voters, "These nodes hold the metadata."),
-        Success(202, Voters, "The move has begun, and takes longer."),
+        Success(200, Voters, "These nodes are now the metadata voters."),
+        Success(202, Voters, "The move has started and is still in progress."),
     ),
     errors=(400, 404, 409, 503),
 )
@@ -64,9 +64,11 @@ async def set_voters(context: Context, request: Request) -> Response:
     seen, is_auto = context.cluster.status(), request.get(AUTO)
     chosen = [find_node(seen, name) for name in names]
     if not chosen and not is_auto:
-        raise BadRequest("name the nodes: ?names=NODE,NODE,NODE")
+        raise BadRequest("specify the nodes with ?names=NODE,NODE,NODE")
     if not _voting(context):
-        raise MembershipRefused("no node votes: the metadata is kept in an etcd")
+        raise MembershipRefused(
+            "this cluster has no voters, because its metadata is stored in etcd"
+        )
     known = await read_quorum_register(store)
     if not chosen:
         await set_policy(store, VoterPolicy(is_automatic=True))
@@ -100,13 +102,13 @@ def _plan(context: Context, chosen: list[NodeStatus]) -> Quorum:
     for node in chosen:
         if node.state is not NodeState.ALIVE:
             raise MembershipRefused(
-                f"node {node.value.name!r} is {node.state.value}: only running nodes can "
-                "take the metadata over"
+                f"node {node.value.name!r} is {node.state.value}: only running nodes can become "
+                "metadata voters"
             )
         if NodeRole.METADATA not in node.value.roles:
             raise MembershipRefused(
-                f"node {node.value.name!r} can't hold metadata: only the first engine process of "
-                "a machine can"
+                f"node {node.value.name!r} can't be a metadata voter: only the first engine "
+                "process on a machine can"
             )
     nodes = {node.node: node.value for node in chosen}
     return plan_quorum(nodes, nodes, context.cluster.status().cluster.fingerprint, context.entropy)

@@ -82,9 +82,9 @@ def describe_circle(links: Sequence[Link]) -> str:
     """Returns what is wrong with invocations that wait for each other, and what helps."""
     objects = objects_of(links) or sorted({_name(link) for link in links})
     if len(objects) == 1:
-        return f"{objects[0]} waits for itself: cancel one of its calls"
+        return f"{objects[0]} is waiting for itself: cancel one of its calls"
     names = f"{', '.join(objects[:-1])} and {objects[-1]}"
-    return f"{names} wait for each other: cancel one of the calls"
+    return f"{names} are waiting for each other: cancel one of the calls"
 
 
 def describe(chain: Chain) -> str:
@@ -159,10 +159,10 @@ def _lead(link: Link, awaited: Link) -> str:
     """Returns the beginning of a sentence about an invocation that waits for the next one."""
     reason = link.reason
     if isinstance(reason, Reason) and reason.code == "call":
-        return f"waits for {_name(awaited)}"
+        return f"waiting for {_name(awaited)}"
     if isinstance(reason, Reason) and reason.code == "key_held" and reason.waits_for:
-        place = f", place {reason.place}" if reason.place and reason.place > 1 else ""
-        return f"waits for key {reason.waits_for[0].name!r}{place}, held by {_name(awaited)}"
+        place = f", position {reason.place}" if reason.place and reason.place > 1 else ""
+        return f"waiting for key {reason.waits_for[0].name!r}{place}, held by {_name(awaited)}"
     return f"{_text(link)}; {_name(awaited)}"
 
 

@@ -38,8 +38,8 @@ _ENCODE = msgspec.json.Encoder().encode
 
 TOPICS = parameters.text(
     "topics",
-    "What to watch, with commas: `overview`, `cluster`, `registry`, `invocation:ID`, "
-    "`service:NAME`, `job:ID`.",
+    "The topics to watch, separated by commas: `overview`, `cluster`, `registry`, "
+    "`invocation:ID`, `service:NAME`, `job:ID`.",
 )
 ROUTES = Routes("reading")
 
@@ -54,16 +54,18 @@ ROUTES = Routes("reading")
     errors=(400, 429),
 )
 async def watch(context: Context, request: Request) -> Response:
-    """A stream of events, each with a topic that has changed: `{"topic": "service", "name": …}`.
+    """Stream an event whenever a topic changes: `{"topic": "service", "name": …}`.
 
-    `{"topic": "reset"}`: anything may have changed. What other nodes lead may change without an
-    event.
+    `{"topic": "reset"}` means that anything may have changed. Changes in partitions led by other
+    nodes may not produce an event.
     """
     topics = [_parse_topic(text) for text in (request.get(TOPICS) or "").split(",") if text]
     if not 0 < len(topics) <= _TOPICS_MAX:
-        raise BadRequest(f"query parameter 'topics': name 1 to {_TOPICS_MAX} topics")
+        raise BadRequest(f"query parameter 'topics': specify 1 to {_TOPICS_MAX} topics")
     if len(context.activity.hints) >= WATCH_STREAMS_MAX:
-        raise TooManyRequests(f"{WATCH_STREAMS_MAX} pages are watching: read at intervals instead")
+        raise TooManyRequests(
+            f"the limit of {WATCH_STREAMS_MAX} watch streams has been reached: poll instead"
+        )
     topics = await _visible(context, request.caller, topics)
     return Response(200, list(_HEADERS), b": watching\n\n", events(context.activity.hints, topics))
 
@@ -135,7 +137,7 @@ def _parse_topic(text: str) -> Topic:
     kind, _, name = text.strip().partition(":")
     if kind not in (_NAMED if name else _ALONE):
         raise BadRequest(
-            f"query parameter 'topics': {text!r} is none of {', '.join(_ALONE)}, "
+            f"query parameter 'topics': {text!r} is not one of {', '.join(_ALONE)}, "
             f"{', '.join(f'{kind}:NAME' for kind in _NAMED)}"
         )
     return Topic(kind, name)

@@ -24,7 +24,7 @@ ROUTES = Routes("hooks")
 
 
 class WebhookSummary(WebhookSettings, frozen=True, kw_only=True):
-    """A webhook. `url` is where its sender posts to."""
+    """A webhook. `url` is the address that its sender posts to."""
 
     name: str
     url: str
@@ -39,14 +39,14 @@ class WebhookList(msgspec.Struct):
 
 @ROUTES.add("GET", _AT, right=Right.LOOK)
 async def list_webhooks(context: Context, request: Request) -> WebhookList:
-    """All webhooks, and what they call."""
+    """List webhooks and their target handlers."""
     found = sorted(context.rule_store.ruleset.webhooks.items())
     return WebhookList([_summary(context, *each) for each in found])
 
 
 @ROUTES.add("GET", f"{_AT}/{{name}}", right=Right.LOOK, errors=(404,))
 async def get_webhook(context: Context, request: Request) -> WebhookSummary:
-    """A webhook, with the URL for its sender."""
+    """Get a webhook, including the URL to give to its sender."""
     name = request.parameters["name"]
     webhook = find_entry(context.rule_store.ruleset.webhooks, name, _WHAT)
     return _summary(context, name, webhook)
@@ -87,7 +87,7 @@ async def put_webhook(context: Context, request: Request) -> WebhookSummary:
 
 @ROUTES.add("DELETE", f"{_AT}/{{name}}", right=Right.RUN, errors=(404, 503))
 async def delete_webhook(context: Context, request: Request) -> None:
-    """Remove a webhook. Its sender gets 404 from now on."""
+    """Remove a webhook. Further requests to it return 404."""
     name = request.parameters["name"]
     await context.rule_store.change(
         lambda ruleset: replace(ruleset, webhooks=without_entry(ruleset.webhooks, name, _WHAT))

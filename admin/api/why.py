@@ -90,12 +90,12 @@ _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
 
 
 class Reason(msgspec.Struct, kw_only=True):
-    """The reason for an invocation's state. Times in texts are RFC 3339.
+    """The reason for an invocation's status. Times within the texts use RFC 3339.
 
-    `short`: a few words for a list. `next_at`: when something happens by itself. `waits_for`: what
-    has to end before, up to 16 of `waits_for_count`. `place`: in the queue of its key, from 1.
-    `rule`: the pattern of the rule that limits it. `deadlock`: the objects that wait for each
-    other, this one among them.
+    `short` is a brief version for lists. `next_at` is when something will next happen
+    automatically. `waits_for` lists up to 16 of the `waits_for_count` things that must finish
+    first. `place` is the position in the key's queue, starting at 1. `rule` is the pattern of the
+    limiting rule, and `deadlock` lists the deadlocked objects, including this one.
     """
 
     code: ReasonCode
@@ -154,7 +154,7 @@ def reason_of(facts: Facts) -> Reason:
             since = format_time(row.spec.created_at_ms)
             text = f"starts at {at}"
             if row.spec.unique:
-                text += ", or once the previous run with its unique key has ended"
+                text += ", or once the previous run with its unique key has finished"
             return Reason(code="later", short=text, sentence=text, since=since, next_at=at)
         case Inboxed() as row:
             wait = facts.pool_wait
@@ -207,16 +207,18 @@ def _key_held(row: Inboxed, queue: Queue | None) -> Reason:
     key = row.spec.target.key or ""
     since = format_time(row.inboxed_at_ms)
     if queue is None:
-        text = f"waits for its turn at key {key!r}"
-        return Reason(code="key_held", short="next in turn", sentence=text, since=since)
+        text = f"waiting for its turn at key {key!r}"
+        return Reason(code="key_held", short="next in line", sentence=text, since=since)
     holder = format_invocation_id(queue.holder)
     held_since = format_time(queue.held_since_ms)
     others = "1 other" if queue.place == 1 else f"{queue.place} others"
     return Reason(
         code="key_held",
         short=f"behind {others}",
-        sentence=f"waits for key {key!r}, which {holder} has held since {held_since}; "
-        f"place {queue.place} of {queue.length}",
+        sentence=(
+            f"waiting for key {key!r}, which {holder} has held since {held_since}; position "
+            f"{queue.place} of {queue.length}"
+        ),
         since=since,
         waits_for=[Awaited(kind="key", name=key, invocation=holder)],
         waits_for_count=1,
@@ -230,19 +232,23 @@ def _limited(wait: PoolWait, changed_at_ms: int) -> Reason:
     allowed = f"rule {wait.pattern} allows {wait.limit}" if wait.pattern else "it is next"
     if wait.is_held:
         short = f"hold on {wait.pool}"
-        text = f"waits for {wait.pool}, which a step has held back with RetryLater until {at}"
+        text = f"waiting for {wait.pool}, which a step has held back with RetryLater until {at}"
     elif at:
-        short = f"rate of {wait.pool}"
-        text = f"waits for the rate of {wait.pool}, which lets the next one start at {at}"
+        short = f"rate limit of {wait.pool}"
+        text = f"waiting for the rate limit of {wait.pool}, which allows the next start at {at}"
         text += f": rule {wait.pattern}" if wait.pattern else ""
     elif wait.place:
-        running = "1 invocation runs" if wait.usage == 1 else f"{wait.usage} invocations run"
+        running = (
+            "1 invocation is running"
+            if wait.usage == 1
+            else (f"{wait.usage} invocations are running")
+        )
         short = f"limit of {wait.limit} in {wait.pool}"
-        text = f"waits for room in {wait.pool}, where {running}: {allowed}"
+        text = f"waiting for a slot in {wait.pool}, where {running}: {allowed}"
     else:  # another node has the pool
-        short, text = f"limit of {wait.pool}", f"waits for room in {wait.pool}: {allowed}"
+        short, text = f"limit of {wait.pool}", f"waiting for a slot in {wait.pool}: {allowed}"
     if wait.place:
-        text += f"; place {wait.place} of {wait.length} in its queue"
+        text += f"; position {wait.place} of {wait.length} in its queue"
     return Reason(
         code="limited",
         short=short,
@@ -267,14 +273,14 @@ def _queued(row: Queued, facts: Facts) -> Reason:
         return Reason(
             code="failing",
             short=_clip(message, _SHORT_CHARACTERS),
-            sentence=f"the last attempt failed: {_clip(message)}; the next one may start at {at}",
+            sentence=f"the last attempt failed: {_clip(message)}; it can be retried at {at}",
             since=format_time(event.appended_at_ms if event is not None else since_ms),
             next_at=at,
         )
     if facts.pool_wait is not None and facts.pool_wait.pool:
         return _limited(facts.pool_wait, since_ms)
-    text = "continues as soon as it has its turn"
-    return Reason(code="limited", short="next in turn", sentence=text, since=format_time(since_ms))
+    text = "ready to resume, and waiting for its turn"
+    return Reason(code="limited", short="next in line", sentence=text, since=format_time(since_ms))
 
 
 def _invoked(row: Invoked, facts: Facts) -> Reason:
@@ -287,7 +293,7 @@ def _invoked(row: Invoked, facts: Facts) -> Reason:
         if facts.lacks_handler and (session is None or session.lacks_process):
             return _handler_missing(row.spec.target.handler_name(), since)
         if facts.is_read_only:
-            text = "waits until the node is restarted without `read-only`"
+            text = "waiting until the node is restarted without `read-only`"
             return Reason(code="node_busy", short="node is read-only", sentence=text, since=since)
         if session is None and facts.lacks_worker:
             return _no_worker(since)
@@ -295,7 +301,7 @@ def _invoked(row: Invoked, facts: Facts) -> Reason:
             return _without_process(session, since)
         if session is not None and session.is_held_back:
             return _held_back(session, since)
-        text = "waits for a free slot: the node runs as many invocations as it may"
+        text = "waiting for a free slot: the node is at its concurrency limit"
         return Reason(code="node_busy", short="node is busy", sentence=text, since=since)
     if facts.waiting.awaited and facts.waiting.awaited[0].kind != "step":
         return waits(facts.waiting, format_time(max(changed_at_ms, session.last_start_at_ms)))
@@ -311,7 +317,7 @@ def _held_back(session: SessionStatistics, since: str) -> Reason:
         text = "waiting for a step that is being stopped: it belongs to an earlier call of this key"
         return Reason(code="step_stopping", short="a step is stopping", sentence=text, since=since)
     if session.is_suspect:
-        text = "waiting for its turn: workers died while running it, and suspects run in isolation"
+        text = "waiting to run in isolation, because workers died while running it"
         return Reason(
             code="crash_suspect", short="suspected of a crash", sentence=text, since=since
         )
@@ -328,7 +334,7 @@ def _held_back(session: SessionStatistics, since: str) -> Reason:
     if session.lacks_worker_slot:
         text = "waiting for a free slot: all workers of its service are at their concurrency limit"
         return Reason(code="service_busy", short="waiting for a slot", sentence=text, since=since)
-    text = "waits to start: its service is busy with other attempts"
+    text = "waiting to start: its service is busy with other attempts"
     return Reason(code="service_busy", short="service is busy", sentence=text, since=since)
 
 
@@ -380,9 +386,8 @@ def _without_process(session: SessionStatistics, since: str) -> Reason:
         message = _one_line(failure.message)
         return Reason(
             code="code_changed",
-            short=_clip(f"code has changed: {message}", _SHORT_CHARACTERS),
-            sentence="waits for a version of its program that does what the journal has recorded: "
-            f"{_clip(message)}",
+            short=_clip(f"journal mismatch: {message}", _SHORT_CHARACTERS),
+            sentence=f"waiting for code that is compatible with its journal: {_clip(message)}",
             since=since,
         )
     return _no_worker(since)
@@ -400,8 +405,8 @@ def _handler_missing(handler: str, since: str) -> Reason:
 
 
 def _no_worker(since: str) -> Reason:
-    text = "waits for a process of its program: none is connected"
-    return Reason(code="no_process", short="no process is connected", sentence=text, since=since)
+    text = "waiting for a worker: none is connected for its program"
+    return Reason(code="no_process", short="no worker is connected", sentence=text, since=since)
 
 
 def _working(session: SessionStatistics, changed_at_ms: int, facts: Facts) -> Reason:
@@ -415,7 +420,7 @@ def _working(session: SessionStatistics, changed_at_ms: int, facts: Facts) -> Re
     since = format_time(active_at_ms)
     return Reason(
         code="silent",
-        short="nothing recorded for long",
+        short="no recent progress",
         sentence=f"{attempt}; nothing has been recorded since {since}",
         since=since,
     )
@@ -429,17 +434,21 @@ def _failing(session: SessionStatistics, changed_at_ms: int) -> Reason:
     if failure.error_code == JournalMismatch.code:
         return Reason(
             code="code_changed",
-            short=_clip(f"code has changed: {message}", _SHORT_CHARACTERS),
-            sentence="the code no longer does what the journal has recorded: "
-            f"{_clip(message)}; the next attempt starts at {at}",
+            short=_clip(f"journal mismatch: {message}", _SHORT_CHARACTERS),
+            sentence=(
+                f"the code is incompatible with the journal: {_clip(message)}; the next attempt "
+                f"starts at {at}"
+            ),
             since=since,
             next_at=at,
         )
     return Reason(
         code="failing",
         short=_clip(f"attempt {session.attempts}: {message}", _SHORT_CHARACTERS),
-        sentence=f"attempt {session.attempts} failed{_where(failure)}: {_clip(message)}; the next "
-        f"one starts at {at}",
+        sentence=(
+            f"attempt {session.attempts} failed{_where(failure)}: {_clip(message)}; the next "
+            f"attempt starts at {at}"
+        ),
         since=since,
         next_at=at,
     )
@@ -449,7 +458,7 @@ def _paused(row: Paused, facts: Facts) -> Reason:
     since = format_time(row.progress.modified_at_ms)
     event = facts.last_event
     if event is None or event.kind != EventKind.PAUSED or event.failure is None:
-        text = "paused by an operator, until it is resumed"
+        text = "paused by an operator until it is resumed"
         return Reason(code="by_operator", short="by an operator", sentence=text, since=since)
     message = _one_line(event.failure.message)
     return Reason(
@@ -489,7 +498,7 @@ def waits(waiting: Waiting, since: Time) -> Reason:
     awaited = waiting.awaited
     if not awaited:
         count = f"{waiting.count} earlier steps" if waiting.count > 1 else "an earlier step"
-        text = f"waits for {count}"
+        text = f"waiting for {count}"
         return Reason(
             code="several", short=text, sentence=text, since=since, waits_for_count=waiting.count
         )
@@ -513,8 +522,8 @@ def waits(waiting: Waiting, since: Time) -> Reason:
     times = [each.until for each in awaited if each.until is not UNSET]
     return Reason(
         code="several",
-        short=f"waits for {which} {waiting.count}",
-        sentence=f"waits for {which} {waiting.count}: {named}{more}",
+        short=f"waiting for {which} {waiting.count}",
+        sentence=f"waiting for {which} {waiting.count}: {named}{more}",
         since=since,
         next_at=min(times) if times else UNSET,
         waits_for=list(awaited),
@@ -528,17 +537,17 @@ def _alone(awaited: Awaited) -> tuple[str, str]:
     name = _name(awaited)
     match awaited.kind:
         case "timer":
-            return f"sleeps until {awaited.until}", f"sleeps until {awaited.until}"
+            return f"sleeping until {awaited.until}", f"sleeping until {awaited.until}"
         case "call":
-            return f"waits for {_callee(awaited)}", f"waits for {name}"
+            return f"waiting for {_callee(awaited)}", f"waiting for {name}"
         case "awakeable":
-            return "waits for an awakeable", f"waits for {name}, which has not been resolved"
+            return "waiting for an awakeable", f"waiting for {name}, which has not been resolved"
         case "promise":
-            return f"waits for {name}", f"waits for {name}, which has not been resolved"
+            return f"waiting for {name}", f"waiting for {name}, which has not been resolved"
         case "signal":
-            return f"waits for {name}", f"waits for {name}, which has not been sent"
+            return f"waiting for {name}", f"waiting for {name}, which has not been sent"
         case _:
-            return f"waits for {name}", f"waits for {name}"
+            return f"waiting for {name}", f"waiting for {name}"
 
 
 def _name(awaited: Awaited) -> str:

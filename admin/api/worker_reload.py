@@ -17,17 +17,19 @@ from perdure.web.upgrade import UNIX, send_alone
 _PATH = "/perdure/workers/reload"
 TIMEOUT = parameters.number(
     "timeout",
-    "Seconds that the new workers may take to get ready.",
+    "How many seconds to wait for the new workers to become ready.",
     1,
     HANDLER_READY_MS_MAX // 1000,
     HANDLER_READY_MS // 1000,
 )
-ALONE = parameters.flag("alone", "With several engine processes: only the one that is asked.")
+ALONE = parameters.flag(
+    "alone", "With several engine processes, reload only the one that receives this request."
+)
 ROUTES = Routes("deployments")
 
 
 class ReloadedWorkers(msgspec.Struct):
-    """Process ids of the new workers, and of the old ones, which exit after their last step."""
+    """Process IDs of the new workers, and of the old ones, which exit after their last step."""
 
     started: list[Count]
     draining: list[Count]

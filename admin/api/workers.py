@@ -34,7 +34,7 @@ class OldestStep(msgspec.Struct, kw_only=True):
 
 
 class ServiceLimit(msgspec.Struct, kw_only=True):
-    """A service with a concurrency limit of its own, and its running steps on one worker."""
+    """A service with its own concurrency limit, and its running steps on one worker."""
 
     name: str
     running_steps: Count
@@ -42,13 +42,13 @@ class ServiceLimit(msgspec.Struct, kw_only=True):
 
 
 class ListedWorker(msgspec.Struct, kw_only=True):
-    """A worker. `is_responsive`: it has answered this request within two seconds.
+    """A worker. `is_responsive` is true if it answered this request within two seconds.
 
-    The step counts are missing if it hasn't, or if it runs release 0.5.0. `concurrency` is missing
-    if only its threads are limited. `oldest_step` and `services` need the right to see all
-    services. `last_ping_at`: when it last answered a status request, which a node sends every five
-    seconds. `is_in_server`: the handlers run in the server's own process, as under `perdure dev`.
-    `zone` defaults to the zone of the node that the worker connected to.
+    The step counts are omitted if it didn't, or if it runs release 0.5.0. `concurrency` is omitted
+    if only its threads are limited. `oldest_step` and `services` require permission to see all
+    services. `last_ping_at` is when it last answered a status request, which a node sends every
+    five seconds. `is_in_server` is true if the handlers run in the server's own process, as with
+    `perdure dev`. `zone` defaults to the zone of the node that the worker connected to.
     """
 
     id: str
@@ -78,7 +78,7 @@ class WorkerList(msgspec.Struct):
 
 @ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
 async def list_workers(context: Context, request: Request) -> WorkerList:
-    """The connected workers, with the steps that they are running."""
+    """List connected workers and the steps that they are running."""
     viewer, deployments = limited_viewer(request.caller), context.registry.registry.deployments
     frozen = {each.id for each in context.unresponsive_processes()}
     asked = [

@@ -15,7 +15,7 @@ from perdure.cluster.protocol.voter_placement import can_vote
 from perdure.core.errors import BadRequest, MembershipRefused, MetadataUnavailable
 from perdure.node.access.rights import Right
 
-ZONE = parameters.text("zone", "The zone that is left.")
+ZONE = parameters.text("zone", "The surviving zone.")
 ROUTES = Routes("cluster")
 _AT = "/perdure/cluster/zone-quorum"
 _VOTERS = 3
@@ -29,7 +29,7 @@ class ZoneQuorumChanged(msgspec.Struct):
 
 
 class ZoneContinued(msgspec.Struct):
-    """The zone that is left, the nodes that were removed, and the copies of a new record."""
+    """The surviving zone, the removed nodes, and the number of copies of each new record."""
 
     zone: str
     removed: list[str]
@@ -38,7 +38,7 @@ class ZoneContinued(msgspec.Struct):
 
 @ROUTES.add("PATCH", f"{_AT}/enable", right=Right.RUN, errors=(409, 503))
 async def enable_zone_quorum(context: Context, request: Request) -> ZoneQuorumChanged:
-    """Commit records only when they are in two zones, even if one node can then stop writes."""
+    """Require two zones for each commit, even if losing one node could then stop writes."""
     plane = plane_of(context)
     await plane.membership.refresh()
     changed = await plane.membership.edit_cluster(
@@ -49,7 +49,7 @@ async def enable_zone_quorum(context: Context, request: Request) -> ZoneQuorumCh
 
 @ROUTES.add("PATCH", f"{_AT}/disable", right=Right.OWN, errors=(409, 503))
 async def disable_zone_quorum(context: Context, request: Request) -> ZoneQuorumChanged:
-    """Allow commits within one zone. The loss of a zone may then lose acknowledged records."""
+    """Allow commits within one zone. Losing a zone may then lose acknowledged records."""
     return _changed(context, await plane_of(context).membership.edit_cluster(zone_quorum.disable))
 
 
@@ -65,14 +65,14 @@ async def continue_in_zone(context: Context, request: Request) -> ZoneContinued:
     plane, zone = plane_of(context), request.get(ZONE)
     membership = plane.membership
     if not zone:
-        raise BadRequest("name the zone that is left: ?zone=ZONE")
+        raise BadRequest("specify the surviving zone with ?zone=ZONE")
     try:
         await membership.refresh()
     except MetadataUnavailable as failure:
         raise MetadataUnavailable(
-            "the metadata is unavailable. If its majority was lost, stop the nodes of zone "
-            f"{zone!r} and run `perdure cluster continue-in-zone {zone} --offline` on one that "
-            "holds metadata"
+            "the metadata is unavailable. If its quorum was lost, stop the nodes in zone "
+            f"{zone!r} and run `perdure cluster continue-in-zone {zone} --offline` on a metadata "
+            "voter"
         ) from failure
     assert membership.cluster is not None
     plan = zone_quorum.continue_in_zone(membership.cluster, membership.nodes, zone)
@@ -101,7 +101,7 @@ async def _move_metadata(context: Context) -> None:
         if node.state is NodeState.ALIVE and can_vote(node.value)
     ]
     if not running:
-        raise MembershipRefused("no running node can hold the metadata: undrain one first")
+        raise MembershipRefused("no running node can be a metadata voter: undrain one first")
     by_host = list({node.value.host_name: node for node in reversed(running)}.values())[::-1]
     if not await move_voters(context, by_host[: _VOTERS if len(by_host) >= _VOTERS else 1]):
         raise MetadataUnavailable("the metadata is still moving to this zone: repeat the command")

@@ -385,7 +385,7 @@ def _single_node_partition(
         replicas=(replica,),
         committed_lsn=own.leader.log.committed_lsn - 1,
         state=ReplicaState.LEADER if leads else ReplicaState.BROKEN,
-        broken_because="it halted on an internal error: see the log of this node"
+        broken_because="it halted on an internal error: see this node's log"
         if own.processor.is_halted
         else None,
     )

@@ -10,13 +10,13 @@ from perdure.core.errors import IdentityConflict, IncompatibleNode, NotAuthentic
 from perdure.core.limits import CERTIFICATE_EXPIRY_DAYS
 
 _DAY_MS = 86_400_000
-_RENEW = "renew it: nodes read changed files without a restart"
+_RENEW = "renew it: nodes reload changed files without a restart"
 # By error code. Other refusals end by themselves.
 _REFUSED_ADVICE = {
-    WrongCluster.code: "the process there has the settings or the data directory of another "
+    WrongCluster.code: "that process uses the settings or data directory of another "
     "cluster: correct them, or stop it",
-    NotAuthenticated.code: "all nodes need the same cluster.secret-file, and certificates of one "
-    "authority: compare the files, then restart the node that differs",
+    NotAuthenticated.code: "all nodes need the same cluster.secret-file, and certificates from "
+    "the same authority: compare the files, then restart the node that differs",
     IdentityConflict.code: "a data directory was copied, and two processes use it: stop the copy",
     IncompatibleNode.code: "upgrade the node with the older release",
 }
@@ -42,9 +42,9 @@ def certificate_problems(status: ClusterStatus) -> Iterator[Problem]:
     for fault in status.findings.certificate_faults:
         yield Problem(
             Severity.CRITICAL,
-            f"{name} can't use the new files of {fault.setting}, and continues with the previous "
+            f"{name} can't use the new files for {fault.setting}, and is still using the previous "
             f"certificate: {fault.reason}",
-            "correct the files: nodes read changed files without a restart",
+            "fix the files: nodes reload changed files without a restart",
         )
     for expiry in status.findings.certificates:
         if expiry.left_ms < CERTIFICATE_EXPIRY_DAYS * _DAY_MS:
@@ -54,11 +54,11 @@ def certificate_problems(status: ClusterStatus) -> Iterator[Problem]:
 def certificate_advice(reason: str, peer: str) -> str | None:
     """Returns the next step after a failed TLS handshake with ``peer``, if the reason shows it."""
     if "alert certificate expired" in reason.lower().replace("_", " "):  # the peer says so
-        return "renew this node's certificate: nodes read changed files without a restart"
+        return "renew this node's certificate: nodes reload changed files without a restart"
     if "certificate has expired" in reason:
         return (
-            f"renew the certificate of {peer}, or that of the authority: nodes read changed "
-            "files without a restart"
+            f"renew the certificate of {peer}, or the CA certificate: nodes reload changed files "
+            "without a restart"
         )
     if "certificate is not yet valid" in reason:
         return f"compare the clocks of this machine and of {peer}"
@@ -69,7 +69,7 @@ def _of_expiry(name: str, expiry: CertificateExpiry) -> Problem:
     date = f"{datetime.fromtimestamp(expiry.expires_at_ms / 1000, UTC):%Y-%m-%d %H:%M} UTC"
     file = f"{expiry.setting} {expiry.path} of {name}"
     if expiry.left_ms <= 0:
-        what = f"{file} has expired on {date}: no new connection with it is accepted"
+        what = f"{file} expired on {date}: new connections that use it are rejected"
         return Problem(Severity.CRITICAL, what, _RENEW)
     days = expiry.left_ms // _DAY_MS
     return Problem(Severity.WARNING, f"{file} expires in {days} days, on {date}", _RENEW)

@@ -79,9 +79,9 @@ def handler_problems(found: HandlerFindings, name: str) -> Iterator[Problem]:
     if absent:
         yield Problem(
             Severity.WARNING,
-            f"no process of {list_names(absent)} is connected to {name}: calls wait",
-            "start the program, or see in its log why it can't start or connect. If it is gone for "
-            "good, remove it with `perdure deployments remove`",
+            f"no worker for {list_names(absent)} is connected to {name}: calls are waiting",
+            "start the program, or check its log to see why it can't start or connect. If you no "
+            "longer need it, remove it with `perdure deployments remove`",
         )
     for host, example, count in map(msgspec.structs.astuple, found.missing_hosts):
         waiting = "1 sticky invocation is" if count == 1 else f"{count} sticky invocations are"
@@ -92,13 +92,17 @@ def handler_problems(found: HandlerFindings, name: str) -> Iterator[Problem]:
             f"move --from {shlex.quote(host)}",
         )
     for misfit in found.misfits:
-        waits = "1 invocation waits" if misfit.count == 1 else f"{misfit.count} invocations wait"
+        waits = (
+            "1 invocation is waiting"
+            if misfit.count == 1
+            else (f"{misfit.count} invocations are waiting")
+        )
         yield Problem(
             Severity.WARNING,
-            f"{waits} for code that fits, for example {misfit.example} of {misfit.handler}: "
+            f"{waits} for compatible code, for example {misfit.example} of {misfit.handler}: "
             f"{misfit.message}",
-            "deploy a version that does what the journal has recorded, such as the one before: see "
-            "`perdure check`. Or cancel or kill the invocation",
+            "deploy a version that is compatible with the journal, such as the previous one (see "
+            "`perdure check`), or cancel or kill the invocation",
         )
 
 

@@ -8,16 +8,16 @@ from perdure.admin.maintenance.problem_types import Problem, Severity, list_name
 from perdure.engine.apply_version import VERSIONS
 
 FEATURES = {
-    2: ("signals that come before the start", "comparison of tables"),
+    2: ("signals sent before an invocation starts", "table verification"),
     3: ("scopes and limits", "schedules", "streams", "hooks and webhooks"),
-    4: ("shared pools, rates and urgency", "gathered calls", "subscriptions"),
-    5: ("handlers that connect",),
+    4: ("shared pools, rate limits and priorities", "debouncing and batching", "subscriptions"),
+    5: ("workers that connect to the server",),
     6: (
         "stored owners and progress of long steps",
         "sticky handlers",
         "labels and deadlines",
         "unique keys",
-        "holds of pools",
+        "pool holds",
         "erasure",
         "incremental snapshots",
         "reruns",
@@ -54,10 +54,10 @@ def held_back_problems(
         if starting.issuperset(each.nodes):
             continue
         release = VERSIONS[each.version]
-        features = FEATURES.get(each.version) or (f"what is new in release {release}",)
+        features = FEATURES.get(each.version) or (f"the new features of release {release}",)
         yield Problem(
             Severity.NOTE,
             f"{list_names(features)} can't be used until all nodes run release {release} or later. "
             f"Not upgraded yet: {list_names(each.nodes)}",
-            f"upgrade {list_names(each.nodes)}; a node that is down has to start once",
+            f"upgrade {list_names(each.nodes)}; a node that is down must be started at least once",
         )

@@ -112,7 +112,7 @@ class MetadataInspector:
         """
         found = await self._store.get(key)
         if found is None:
-            raise NotFound(f"there is no register {key!r}: `perdure metadata list` shows them all")
+            raise NotFound(f"there is no register {key!r}: see `perdure metadata list`")
         return _register(key, found)
 
     async def backup(self) -> bytes:

@@ -227,41 +227,41 @@ PARTS = {
     "read-only": Part(
         _read_only,
         "{} is in read-only mode",
-        "when you have inspected the data or taken the final snapshot, restart the node without "
-        "the setting `read-only`",
+        "once you have inspected the data or taken the final snapshot, restart the node without "
+        "the `read-only` setting",
     ),
     "sources": Part(
         _sources,
         "{} can't be read",
-        "reading goes on by itself when the cause is gone. `perdure subscriptions describe ID` "
-        "shows how far it is",
+        "reading resumes automatically once the cause is fixed. `perdure subscriptions describe "
+        "ID` shows the progress",
     ),
     "parked": Part(
         _parked,
-        "records of {} can't be invocations, and wait for you",
-        "`perdure subscriptions parked ID` shows why, and has --retry and --drop",
+        "records of {} can't be turned into invocations and have been parked",
+        "run `perdure subscriptions parked ID` to see why, then use --retry or --drop",
     ),
     "hooks": Part(
         _hooks,
-        "the hook {} doesn't reach its receiver",
-        "correct the receiver, or the hook: deliveries are repeated. See `perdure hooks describe "
-        "NAME`",
+        "the hook {} can't reach its receiver",
+        "fix the receiver or the hook; deliveries are retried automatically. See `perdure hooks "
+        "describe NAME`",
     ),
     "webhooks": Part(
         _webhooks,
-        "the webhook {} has refused the last request",
-        "compare the settings with those of the sender, then have it send the event again: "
-        "`perdure webhooks describe NAME`. This is shown until one is accepted, at most for a day",
+        "the webhook {} rejected its last request",
+        "compare its settings (`perdure webhooks describe NAME`) with the sender's, then resend "
+        "the event. This clears when a request is accepted, or after a day",
     ),
     "schedules": Part(
         _schedules,
-        "the schedule {} doesn't work",
-        "`perdure schedules describe NAME` shows its runs, and why they failed",
+        "the schedule {} is failing",
+        "`perdure schedules describe NAME` shows its runs and why they failed",
     ),
     "stream workers": Part(
         _stream_workers,
-        "the worker of the stream subscription {} can't be called",
-        "correct the worker. It is called again by itself, or at once with `perdure streams "
+        "the consumer of the stream subscription {} can't be called",
+        "fix the consumer. Calls are retried automatically; to retry now, run `perdure streams "
         "subscriptions retry NAME`",
     ),
     "workers": Part(
@@ -291,8 +291,8 @@ PARTS = {
     "long journals": Part(
         _long_journals,
         "an invocation of {} has a very long journal",
-        "every attempt replays the whole journal. Instead of looping forever, let the handler call "
-        "continue_as_new(). Split a large batch into several invocations",
+        "every attempt replays the whole journal. Call continue_as_new() in the handler instead "
+        "of looping forever, or split a large batch into several invocations",
     ),
     "slow queues": Part(
         _slow_queues,
@@ -303,30 +303,30 @@ PARTS = {
     ),
     "issuers": Part(
         _issuers,
-        "the keys of the issuer {} can't be fetched, so its users may not get in",
-        "check the issuer, and `perdure auth status`",
+        "the keys of the issuer {} can't be fetched, so its users may be unable to authenticate",
+        "check the issuer, and see `perdure auth status`",
     ),
     "access file": Part(
         _access_file,
         "the access file {} can't be used",
-        "correct the file: it is read again within ten seconds",
+        "fix the file: it is reloaded within ten seconds",
     ),
     "traces": Part(
         _traces,
-        "no traces reach {}",
-        "start the collector, or correct tracing-endpoint. Spans of this time are lost",
+        "traces can't be exported to {}",
+        "start the collector, or correct tracing-endpoint. Spans are dropped in the meantime",
     ),
     "compaction": Part(
         _compaction,
         "partition {} can't be compacted",
-        "purge completed invocations, free some space, or check the disk. The node retries by "
-        "itself; see `perdure disk status`",
+        "purge completed invocations, free some space, or check the disk. The node retries "
+        "automatically; see `perdure disk status`",
     ),
     "scrubs": Part(
         _scrubs,
         "erased data is still in {}",
         "check the free space, the snapshots and worker.durability-mode, and that all nodes are "
-        "up. The node retries by itself; see `perdure erase --status`",
+        "up. The node retries automatically; see `perdure erase --status`",
     ),
     "audit head": Part(
         _audit_head,
@@ -336,7 +336,7 @@ PARTS = {
     ),
     "audit log": Part(
         _audit_log,
-        "the audit log in {} can't be written, so the admin API refuses all changes",
-        "free some space, or check the folder and the disk. This is tested again within a minute",
+        "the audit log in {} can't be written, so the admin API rejects all changes",
+        "free some space, or check the directory and the disk. The node retries within a minute",
     ),
 }

@@ -16,9 +16,9 @@ from perdure.core.limits import CHAIN_SEGMENTS_WARNING, REPLICA_LAG_RECORDS_MAX,
 from perdure.node.config.durations import format_duration
 
 _WAITS = {
-    "seal_quorum": "too few replicas answer to find the end of its log",
+    "seal_quorum": "too few replicas are responding to find the end of its log",
     "repair_copies": "too few nodes are up to store copies of its last records",
-    "repair_source": "only they may have some of its last records",
+    "repair_source": "they may have the only copies of some of its last records",
 }
 
 
@@ -28,11 +28,14 @@ def partition_problems(status: ClusterStatus) -> Iterator[Problem]:
     if leaderless:
         yield Problem(
             Severity.CRITICAL,
-            f"no leader is known for {list_partitions(leaderless)}: calls wait or are rejected",
+            f"no leader is known for {list_partitions(leaderless)}: calls are delayed or rejected",
             "restart the node"
             if status.is_single_node
-            else "a failover takes seconds. If this stays, start the nodes that are down, and see "
-            "the status at other nodes: the next leader reports what it waits for",
+            else (
+                "a failover takes a few seconds. If this persists, start the nodes that are down "
+                "and check the status on other nodes: the next leader reports what it is waiting "
+                "for"
+            ),
         )
     for part in status.partitions:
         if part.waiting is not None:
@@ -43,10 +46,12 @@ def partition_problems(status: ClusterStatus) -> Iterator[Problem]:
             yield Problem(
                 Severity.CRITICAL,
                 f"partition {part.partition} is broken on {name}: {reason}",
-                "wipe the data directory of this node, and start it again: it copies its tables "
-                "from the others"
+                (
+                    "wipe this node's data directory and start it again: it will copy its "
+                    "tables from the other nodes"
+                )
                 if is_forsaken
-                else "keep a copy of the data directory, and report this; then restart the node",
+                else "keep a copy of the data directory and report a bug, then restart the node",
             )
         if part.tables is not None and part.tables.wrong:
             yield _of_tables(status, part.partition, part.tables)
@@ -61,8 +66,8 @@ def _of_tables(status: ClusterStatus, partition: int, found: TablesComparison) -
         Severity.WARNING,
         f"partition {partition}: the tables of {wrong} differ from those of {right}, as of record "
         f"{found.lsn}",
-        "wait until they are replaced by a copy, and report it with the logs of the nodes: a disk "
-        "or memory is damaged, or perdure has a bug",
+        "wait until they are replaced by a copy, and report this with the nodes' logs: either a "
+        "disk or memory is faulty, or perdure has a bug",
     )
 
 
@@ -85,20 +90,22 @@ def _of_waiting(status: ClusterStatus, partition: int, waiting: Wait) -> Problem
     )
     if awaited and (cut_off_domain(status) or last_zone(status)):
         advice = (
-            "see the advice about the unreachable nodes. Nothing acknowledged is lost meanwhile"
+            "see the advice about the unreachable nodes. No acknowledged data is lost in the "
+            "meantime"
         )
     elif awaited:
         advice = (
-            f"start {list_names(awaited)} with the old disks; some of them may be enough, and "
-            "nothing acknowledged is lost meanwhile. If a disk is lost for good, stop its node, "
-            f"then run: {'; '.join(f'perdure nodes mark-lost {name}' for name in awaited)}"
+            f"start {list_names(awaited)} with the original disks; some of them may be enough, "
+            "and no acknowledged data is lost in the meantime. If a disk is permanently lost, "
+            "stop its node, then run: "
+            f"{'; '.join(f'perdure nodes mark-lost {name}' for name in awaited)}"
         )
     elif waiting.reason == "repair_copies":
-        advice = "wait a moment: the log continues with the copies that are left"
+        advice = "wait a moment: the log will continue with the remaining copies"
     else:
         advice = (
-            "all these disks are lost for good. To continue without the records that only they "
-            f"had: perdure log unsafe-close {partition}"
+            "all these disks are permanently lost. To continue without the records that were "
+            f"stored only there, run: perdure log unsafe-close {partition}"
         )
     return Problem(Severity.CRITICAL, what, advice)
 
@@ -111,8 +118,8 @@ def _of_unsafe(part: PartitionStatus) -> Iterator[Problem]:
         yield Problem(
             Severity.WARNING,
             f"partition {part.partition}: log segment {allowed.segment} will be closed unsafely, "
-            f"as {allowed.by} has allowed",
-            "wait for the next leader, which closes it; if this takes long, start more nodes",
+            f"as authorized by {allowed.by}",
+            "wait for the next leader to close it; if this takes too long, start more nodes",
         )
     for done in part.meta.unsafe:
         if part.meta.chain and done.segment >= part.meta.chain[0].index:
@@ -131,16 +138,16 @@ def _of_copies(status: ClusterStatus) -> Iterator[Problem]:
         yield Problem(
             Severity.WARNING,
             f"{list_partitions(long)}: the log has {CHAIN_SEGMENTS_WARNING} segments or more",
-            "the log isn't trimmed, or the leader changes too often: check for replicas that are "
-            "down or behind, check the snapshots, and see perdure_cluster_partition_epoch",
+            "the log isn't being trimmed, or the leader changes too often: check for replicas "
+            "that are down or behind, check the snapshots, and see perdure_cluster_partition_epoch",
         )
     short = [part.partition for part in status.partitions if _is_under_replicated(status, part)]
     if short:
         yield Problem(
             Severity.WARNING,
             f"{list_partitions(short)}: some log records have fewer copies than configured",
-            "keep all nodes up until the next trim has removed these records. With snapshots this "
-            "is worker.trim-delay after the next ones",
+            "keep all nodes up until the next trim has removed these records. With snapshots "
+            "enabled, that happens worker.trim-delay after the next snapshot",
         )
     narrow: dict[int, list[int]] = {}
     for part in status.partitions:
@@ -149,8 +156,8 @@ def _of_copies(status: ClusterStatus) -> Iterator[Problem]:
     for copies, partitions in narrow.items():
         yield Problem(
             Severity.WARNING,
-            f"{list_partitions(partitions)}: new records go to {copies} nodes "
-            "only: if one of them fails, nothing can be written",
+            f"{list_partitions(partitions)}: new records are stored on only {copies} nodes: if "
+            "one of them fails, writes will stop",
             "wait until the log uses more nodes before you stop or replace a node. A node that is "
             f"down is replaced after {format_duration(REPLICA_REPAIR_MS)}",
         )
@@ -160,8 +167,10 @@ def _of_copies(status: ClusterStatus) -> Iterator[Problem]:
         yield Problem(
             Severity.WARNING,
             f"{list_partitions(few)}: fewer than {wanted} nodes have usable tables",
-            "wait while tables are copied. A node that has been dead for "
-            f"{format_duration(REPLICA_REPAIR_MS)} is replaced by another one"
+            (
+                "wait for the tables to be copied. A node that has been dead for "
+                f"{format_duration(REPLICA_REPAIR_MS)} is replaced automatically"
+            )
             if can_replace_tables(status)
             else regain_nodes(status),
         )
@@ -174,7 +183,7 @@ def _of_copies(status: ClusterStatus) -> Iterator[Problem]:
                     Severity.WARNING,
                     f"{status.name_of(replica.node)} is {replica.lag_records} records behind in "
                     f"partition {part.partition}",
-                    "wait; if the number grows, the node or its disk is too slow",
+                    "wait for it to catch up; if the lag grows, the node or its disk is too slow",
                 )
 
 

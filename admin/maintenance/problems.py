@@ -75,21 +75,21 @@ def _of_this_node(status: ClusterStatus) -> Iterator[Problem]:
     if status.is_isolated:
         yield Problem(
             Severity.CRITICAL,
-            f"{name}, which reports this, is cut off: it can't reach the other nodes, or they "
+            f"{name}, which reports this, is isolated: it can't reach the other nodes, or they "
             "can't reach it",
-            "start the nodes that are down; if they run, check the network between them",
+            "start the nodes that are down; if they are running, check the network between them",
         )
     if status.clocks_apart_ms:
         yield Problem(
             Severity.CRITICAL,
-            f"the clocks of the nodes differ by {_seconds(status.clocks_apart_ms)}, and no "
-            "majority of them agrees: delays and retention may end too early or too late",
+            f"the nodes' clocks differ by {_seconds(status.clocks_apart_ms)}, and no majority "
+            "agrees: delays and retention periods may end too early or too late",
             _CLOCK_ADVICE,
         )
     if status.conflicts:
         yield Problem(
             Severity.CRITICAL,
-            f"a second process runs as {name} with the same generation",
+            f"a second process is running as {name} with the same generation",
             "a data directory was copied: stop the copy, and start it with its own name and an "
             "empty data directory",
         )
@@ -99,7 +99,7 @@ def _of_this_node(status: ClusterStatus) -> Iterator[Problem]:
             Severity.CRITICAL,
             f"{name} has rejected records from a second writer of a log segment, "
             f"{status.pin_conflicts} times",
-            "this is a bug, because the metadata gave one segment to two nodes: keep all data "
+            "this is a bug, because the metadata assigned one segment to two nodes: keep all data "
             "directories, and report it",
         )
 
@@ -110,33 +110,35 @@ def _of_access(status: ClusterStatus, name: str) -> Iterator[Problem]:
         yield Problem(
             Severity.WARNING,
             f"the API key {key} expires in {left_ms // _DAY_MS} days",
-            f"replace it with `perdure auth roll {key}`, and give the new one to its callers",
+            f"rotate it with `perdure auth roll {key}`, and give the new key to its clients",
         )
     for address, times in status.findings.refused.items():
         yield Problem(
             Severity.NOTE,
-            f"{address} has sent {times} requests with wrong credentials to {name}",
-            "if it is one of your clients, give it a new API key; `perdure auth status` shows more",
+            f"{address} has sent {times} requests with invalid credentials to {name}",
+            "if it is one of your clients, give it a new API key; see `perdure auth status` for "
+            "details",
         )
     if names := status.findings.recorded_credentials:
         yield Problem(
             Severity.NOTE,
-            f"{name} has recorded headers of calls that may have credentials: {list_names(names)}",
-            "if no handler needs them, name them in ingress.headers-not-recorded",
+            f"{name} has recorded request headers that may contain credentials: "
+            f"{list_names(names)}",
+            "if no handler needs them, add them to ingress.headers-not-recorded",
         )
     if others := _with_other_access_files(status, name):
         yield Problem(
             Severity.WARNING,
-            f"the access file of {name} differs from that of {list_names(others)}: the rights of a "
-            "caller depend on the node that it reaches",
-            "copy the file of auth.access-file to all nodes. They read it again within ten seconds",
+            f"the access file of {name} differs from the one on {list_names(others)}: a caller's "
+            "permissions depend on which node it reaches",
+            "copy the auth.access-file to all nodes. They reload it within ten seconds",
         )
     for port in status.findings.exposed_ports:
         yield Problem(
             Severity.NOTE,
-            f"the {port} port of {name} serves other machines without an API key",
-            f"see `perdure auth status`, then close it with `perdure auth close {port}`. If it is "
-            f'meant to be open, set {port}.access = "open"',
+            f"the {port} port of {name} accepts remote requests without an API key",
+            "see `perdure auth status`, then require authentication with `perdure auth close "
+            f'{port}`. If the port is meant to be open, set {port}.access = "open"',
         )
 
 
@@ -160,40 +162,41 @@ def _of_quorums(status: ClusterStatus) -> Iterator[Problem]:
     if voters and reached < needed:
         yield Problem(
             Severity.CRITICAL,
-            f"{reached} of {len(voters)} nodes that hold the metadata are up, and {needed} are "
-            "needed: existing leaders keep working, but failover is not possible",
+            f"{reached} of {len(voters)} metadata voters are up, but {needed} are needed: "
+            "existing leaders keep working, but failover is not possible",
             _regain_metadata(status),
         )
     elif len(voters) > 1 and reached == needed:
         yield Problem(
             Severity.WARNING,
-            f"{reached} of {len(voters)} nodes that hold the metadata are up: if one more fails, "
-            "failover is not possible",
-            "let three nodes hold the metadata instead of two"
+            f"{reached} of {len(voters)} metadata voters are up: if one more fails, failover is "
+            "not possible",
+            "use three metadata voters instead of two"
             if not down
-            else f"let other nodes hold it: {_move_metadata(status)}"
+            else f"move the metadata to other nodes: {_move_metadata(status)}"
             if any(node.value.is_disk_lost for node in down)
             else f"start {list_names(node.value.name for node in down)}",
         )
     elif len(voters) == 1 and len(_fit_to_vote(status)) >= _VOTERS_MIN:
         yield Problem(
             Severity.WARNING,
-            f"only {voters[0].value.name} holds the metadata: without it failover is not possible",
-            f"let other nodes hold it too: {_move_metadata(status, _VOTERS_MIN)}",
+            f"{voters[0].value.name} is the only metadata voter: without it, failover is not "
+            "possible",
+            f"add more voters: {_move_metadata(status, _VOTERS_MIN)}",
         )
     storing = [node for node in status.nodes if node.value.may_store and status.is_up(node)]
     copies = status.cluster.replication
     if len(storing) < copies:
         yield Problem(
             Severity.CRITICAL,
-            f"nodes that can store log records: {len(storing)}, but each record is stored on "
-            f"{copies}: no log segment can be opened, so failover is not possible",
+            f"too few nodes can store log records ({len(storing)}, but each record needs "
+            f"{copies}): no log segment can be opened, so failover is not possible",
             regain_nodes(status),
         )
     elif len(storing) == copies and copies > 1:
         yield Problem(
             Severity.WARNING,
-            f"nodes that can store log records: {len(storing)}, and each record needs all of them: "
+            f"only {len(storing)} nodes can store log records, and each record needs all of them: "
             "if one more fails, failover is not possible",
             regain_nodes(status),
         )
@@ -239,8 +242,8 @@ def _of_metadata(status: ClusterStatus) -> Iterator[Problem]:
     elif alarm is not None:
         yield Problem(
             Severity.CRITICAL,
-            f"etcd accepts no changes of the metadata (alarm {alarm}): existing leaders keep "
-            "working, but failover is not possible",
+            f"etcd is rejecting metadata changes (alarm {alarm}): existing leaders keep working, "
+            "but failover is not possible",
             "compact and defragment etcd's database, then run `etcdctl alarm disarm`"
             if alarm == "NOSPACE"
             else "see etcd's log and `etcdctl alarm list`",
@@ -250,10 +253,11 @@ def _of_metadata(status: ClusterStatus) -> Iterator[Problem]:
             if member.failure is not None:
                 yield Problem(
                     Severity.WARNING,
-                    f"{member.name}, one of {len(metadata.members)} metadata members, doesn't "
-                    f"answer: {member.failure}",
-                    "start it; if its disk is lost, let other nodes hold the metadata: perdure "
-                    "cluster voters. Without a majority of the members failover is not possible",
+                    f"{member.name}, one of {len(metadata.members)} metadata members, is not "
+                    f"responding: {member.failure}",
+                    "start it; if its disk is lost, move the metadata to other nodes with "
+                    "`perdure cluster voters`. Without a majority of the members, failover is not "
+                    "possible",
                 )
 
 
@@ -263,8 +267,8 @@ def _of_snapshots(status: ClusterStatus) -> Iterator[Problem]:
         yield Problem(
             Severity.WARNING,
             f"{name} has a problem with snapshots: {status.findings.snapshot_failure}",
-            "check the destination with `perdure doctor`. The node retries by itself; until it "
-            "succeeds, the logs are not trimmed and grow",
+            "check the destination with `perdure doctor`. The node retries automatically; until "
+            "it succeeds, the logs are not trimmed and keep growing",
         )
 
 
@@ -282,14 +286,14 @@ def _of_comparisons(status: ClusterStatus) -> Iterator[Problem]:
         if found.count("missing"):
             yield Problem(
                 Severity.CRITICAL,
-                f"{log} lacks {found.count('missing')} records on all replicas that answered",
-                f"start all nodes, then compare again: {verify}",
+                f"{log} is missing {found.count('missing')} records on all replicas that responded",
+                f"start all nodes, then verify again: {verify}",
             )
         elif found.count("under_replicated"):
             yield Problem(
                 Severity.WARNING,
                 f"{log} has {found.count('under_replicated')} records on too few replicas",
-                "keep all nodes up until the next trim has removed these records, then compare "
+                "keep all nodes up until the next trim has removed these records, then verify "
                 f"again: {verify}",
             )
 
@@ -333,21 +337,22 @@ def _of_node(status: ClusterStatus, node: NodeStatus) -> Iterator[Problem]:
         yield Problem(
             Severity.WARNING,
             f"{name} is {node.state.value.replace('_', ' ')}",
-            "it has just started, was paused, or was cut off: check again in a few seconds",
+            "it has just started, or was briefly frozen or disconnected: check again in a few "
+            "seconds",
         )
     if node.is_disk_unfit:
         yield Problem(
             Severity.WARNING if len(status.nodes) > 1 else Severity.CRITICAL,
-            f"the disk of {name} is full or doesn't respond",
-            "purge completed invocations, free some space, or check the disk: the node continues "
-            "by itself. `perdure disk status` shows what uses the space",
+            f"the disk of {name} is full or not responding",
+            "purge completed invocations, free some space, or check the disk: the node resumes "
+            "automatically. `perdure disk status` shows what is using the space",
         )
     if node.is_clock_wrong and node.clock_error_ms is not None:
         side = "ahead of" if node.clock_error_ms > 0 else "behind"
         yield Problem(
             Severity.WARNING,
-            f"the clock of {name} is {_seconds(abs(node.clock_error_ms))} {side} those of "
-            "the other nodes: it leads only partitions that no other node can lead",
+            f"the clock of {name} is {_seconds(abs(node.clock_error_ms))} {side} the other nodes: "
+            "it leads only partitions that no other node can lead",
             _CLOCK_ADVICE,
         )
     if node.loop_lag_ms > _SLOW_LOOP_MS:
@@ -361,7 +366,7 @@ def _of_node(status: ClusterStatus, node: NodeStatus) -> Iterator[Problem]:
         yield Problem(
             Severity.NOTE,
             f"{name} doesn't store log records yet",
-            "wait a moment; if this stays, see its log, and restart it",
+            "wait a moment; if this persists, check its log and restart it",
         )
 
 
@@ -370,7 +375,7 @@ def _of_dead(status: ClusterStatus, node: NodeStatus) -> Problem:
     if value.worker is WorkerState.DISABLED and not removal_blockers(status, node):
         what = f"{name} is drained and stopped"
         return Problem(Severity.NOTE, what, f"remove it: perdure nodes remove {name}")
-    what = f"{name} is dead: no node has had contact with it for seconds"
+    what = f"{name} is dead: no node has heard from it for several seconds"
     if value.is_disk_lost and value.worker is not WorkerState.ACTIVE:
         what = f"{name} is dead, its disk was marked as lost, and it is being drained"
         advice = (
@@ -384,7 +389,9 @@ def _of_dead(status: ClusterStatus, node: NodeStatus) -> Problem:
             f"and remove it: perdure nodes drain {name}"
         )
     else:
-        advice = f"start it again; if its disk is lost for good: perdure nodes mark-lost {name}"
+        advice = (
+            f"start it again; if its disk is permanently lost, run: perdure nodes mark-lost {name}"
+        )
     return Problem(Severity.WARNING, what, advice)
 
 
@@ -397,8 +404,8 @@ def _move_metadata_first(status: ClusterStatus, node: NodeStatus) -> str:
         return ""
     voters = _voters(status)
     if sum(map(status.is_up, voters)) <= len(voters) // 2:
-        return f"{_regain_metadata(status)}; then let other nodes hold the metadata; then "
-    return f"let other nodes hold the metadata: {_move_metadata(status)}; then "
+        return f"{_regain_metadata(status)}; then move the metadata to other nodes; then "
+    return f"move the metadata to other nodes: {_move_metadata(status)}; then "
 
 
 def _of_states(status: ClusterStatus, node: NodeStatus) -> Iterator[Problem]:
@@ -428,9 +435,9 @@ def _of_states(status: ClusterStatus, node: NodeStatus) -> Iterator[Problem]:
     elif value.metadata is MemberState.VOTER:
         yield Problem(
             Severity.NOTE,
-            f"{name} is being drained, and holds metadata",
-            f"let other nodes hold the metadata: {_move_metadata(status)}. Everything else moves "
-            f"by itself. To cancel: perdure nodes undrain {name}",
+            f"{name} is being drained, but is still a metadata voter",
+            f"move the metadata to other nodes: {_move_metadata(status)}. Everything else moves "
+            f"automatically. To cancel: perdure nodes undrain {name}",
         )
     else:
         yield Problem(

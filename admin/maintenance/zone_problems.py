@@ -29,7 +29,7 @@ _IMPACTS = {
     Impact.RECORDS_LOST: "could lose acknowledged records of {}",
     Impact.TABLES_LOST: "would lose the only tables of {}",
     Impact.PARTITIONS_STOP: "would stop {}",
-    Impact.METADATA_STOPS: "would leave the metadata without a majority, which prevents failover",
+    Impact.METADATA_STOPS: "would lose the metadata quorum, which prevents failover",
 }
 # The reason and the next step, for each state in which several zones don't use the zone quorum.
 _WITHOUT_ZONE_QUORUM = {
@@ -40,12 +40,13 @@ _WITHOUT_ZONE_QUORUM = {
     ),
     ZoneQuorumState.AWAITS_NODES: (
         "too few nodes are up",
-        f"start the nodes that are down, and it turns on by itself. To turn it on now: {_ENABLE}",
+        "start the nodes that are down, and it turns on automatically. To turn it on now: "
+        f"{_ENABLE}",
     ),
     ZoneQuorumState.AWAITS_OPT_IN: (
         "the loss of a single node or host would then stop writes",
-        "add a third zone, or a second machine to each zone, and it turns on by itself. To accept "
-        f"that risk and turn it on now: {_ENABLE}",
+        "add a third zone, or a second machine to each zone, and it turns on automatically. To "
+        f"accept the risk and turn it on now: {_ENABLE}",
     ),
 }
 
@@ -62,7 +63,7 @@ def outage_problems(status: ClusterStatus) -> Iterator[Problem]:
         )
         advice = "start its nodes, or check the network to it"
         if left is not None and domain.level == "zone":
-            what += ". Writes wait, because each record must be stored in both zones"
+            what += ". Writes are blocked, because each record must be stored in both zones"
             yield Problem(Severity.CRITICAL, what, f"{advice}. {_continue_in(left)}")
         elif left is None or domain.nodes <= left.nodes:
             if domain.level == "host":
@@ -106,7 +107,7 @@ def zone_problems(status: ClusterStatus) -> Iterator[Problem]:
             f"the cluster has only two zones: losing {_either(unavoidable)} would stop it until an "
             "operator steps in, but no acknowledged data would be lost",
             "add nodes in a third zone. Otherwise, be ready to run `perdure cluster "
-            "continue-in-zone ZONE` in the zone that is left",
+            "continue-in-zone ZONE` in the surviving zone",
         )
     if up != everyone and cut_off_domain(status) is None:
         exposed = [d for d, risks in by_design.items() if not risks and risks_of(status, d, up)]
@@ -154,22 +155,22 @@ def _of_zone_quorum(status: ClusterStatus, risks: dict[Domain, Risks]) -> Iterat
         (zone,) = left
         yield Problem(
             Severity.CRITICAL,
-            f"only zone {zone} has usable disks. Writes wait, because each record must be stored "
-            "in two zones",
+            f"only zone {zone} has usable disks. Writes are blocked, because each record must be "
+            "stored in two zones",
             f"add nodes in another zone, or run: perdure cluster continue-in-zone {zone}",
         )
     elif _lacks_second_zone(status):
         yield Problem(
             Severity.CRITICAL,
-            "fewer than two zones have a running node that stores the log. Writes wait, because "
-            "each record must be stored in two zones",
+            "fewer than two zones have a running node that stores the log. Writes are blocked, "
+            "because each record must be stored in two zones",
             regain_nodes(status),
         )
     elif not zones and status.cluster.continued_in:
         yield Problem(
             Severity.WARNING,
-            f"the cluster continues in zone {status.cluster.continued_in} alone: losing that zone "
-            "would lose all data",
+            f"the cluster is running in zone {status.cluster.continued_in} alone: losing that "
+            "zone would lose all data",
             "add nodes with empty data directories in another zone",
         )
     if not zones or status.zone_quorum not in _WITHOUT_ZONE_QUORUM:
@@ -214,14 +215,14 @@ def _of_leader_zones(status: ClusterStatus) -> Iterator[Problem]:
         yield Problem(
             Severity.WARNING,
             f"the nodes disagree on cluster.leader-zones: '{', '.join(wanted)}' is in effect, but "
-            f"is not the setting of {list_names(differing)}",
+            f"a different value is set on {list_names(differing)}",
             "set the same list on all nodes, and restart the ones that change one at a time",
         )
     known = sorted({value.zone for value in nodes if value.zone})
     if unknown := [zone for zone in wanted if zone not in known]:
         yield Problem(
             Severity.WARNING,
-            f"cluster.leader-zones names zones without nodes, which are skipped: "
+            "cluster.leader-zones lists zones without nodes, which are skipped: "
             f"{list_names(unknown)}. The nodes' zones are: {list_names(known) or 'none'}",
             "correct cluster.leader-zones or cluster.zone, or add nodes in these zones",
         )

@@ -23,7 +23,7 @@ _TAKING_OVER = (ReplicaState.CLAIMING, ReplicaState.RECOVERING, ReplicaState.CAN
 PROBLEMS = Metric(
     "perdure_cluster_problems",
     Kind.GAUGE,
-    "Problems that `perdure cluster status` lists, by severity. Alert on `critical`.",
+    "Problems reported by `perdure cluster status`, by severity. Alert on `critical`.",
     ("severity",),
 )
 DOMAIN_DOWN = Metric(
@@ -43,33 +43,33 @@ DOMAIN_RISK = Metric(
 REPLICA_LAG = Metric(
     "perdure_cluster_replica_lag_records",
     Kind.GAUGE,
-    "Records that the leader has applied and the replica has not. Reported by the leader.",
+    "Records that the leader has applied but the replica has not. Reported by the leader.",
     ("partition", "node"),
 )
 DROPPED = Metric(
     "perdure_fabric_dropped_total",
     Kind.COUNTER,
-    "One-way messages between nodes that had no effect: without a session to the other node "
-    "(`no_session`), still queued when it ended (`session_ended`), or not handled by this node "
-    "(`not_handled`).",
+    "One-way messages between nodes that were dropped: there was no session to the other node "
+    "(`no_session`), the session ended while they were queued (`session_ended`), or this node "
+    "didn't handle them (`not_handled`).",
     ("reason",),
 )
 
 CLUSTER: tuple[Row[ClusterStatistics], ...] = (
     gauge(
         "perdure_cluster_is_controller",
-        "1 on the node that assigns leaders and replicas.",
+        "1 if this node is the controller, which assigns leaders and replicas.",
         lambda c: c.status.controller == c.status.seen_by,
     ),
     gauge(
         "perdure_cluster_is_isolated",
-        "1 while this node can't reach the others, or they can't reach it. It then resigns as "
-        "leader of its partitions.",
+        "1 while this node can't reach the other nodes, or they can't reach it. An isolated node "
+        "steps down as leader of its partitions.",
         lambda c: c.status.is_isolated,
     ),
     counter(
         "perdure_cluster_identity_conflicts_total",
-        "Signs of a second process with this node's identity. Must be 0.",
+        "Times that a second process with this node's identity was detected. Must be 0.",
         lambda c: c.status.conflicts,
     ),
     counter(
@@ -80,18 +80,18 @@ CLUSTER: tuple[Row[ClusterStatistics], ...] = (
     ),
     counter(
         "perdure_cluster_claims_lost_total",
-        "Takeovers in which another node was faster than this one.",
+        "Leadership claims that this node lost to another node.",
         lambda c: c.status.claims_lost,
     ),
     gauge(
         "perdure_cluster_loop_lag_seconds",
-        "Latest measured delay of this node's event loop.",
+        "Most recently measured event loop lag on this node.",
         lambda c: c.status.own.loop_lag_ms / 1000 if c.status.own else 0,
     ),
     gauge(
         "perdure_cluster_clock_error_seconds",
-        "How far this node's clock is ahead of the other nodes' clocks; negative if it is behind. "
-        "Beyond 10 seconds other nodes lead its partitions.",
+        "How far this node's clock is ahead of the other nodes' clocks (negative if behind). "
+        "Beyond 10 seconds, other nodes take over its partitions.",
         lambda c: (c.status.own.clock_error_ms or 0) / 1000 if c.status.own else 0,
     ),
     gauge(
@@ -101,7 +101,7 @@ CLUSTER: tuple[Row[ClusterStatistics], ...] = (
     ),
     gauge(
         "perdure_cluster_partitions_taken_over",
-        "Partitions that this node is taking over. Should last only seconds.",
+        "Partitions that this node is taking over. A takeover should last only seconds.",
         lambda c: sum(part.state in _TAKING_OVER for part in c.status.partitions),
     ),
     gauge(
@@ -111,43 +111,43 @@ CLUSTER: tuple[Row[ClusterStatistics], ...] = (
     ),
     gauge(
         "perdure_cluster_tables_differing",
-        "Replicas whose tables differ from those of the partition's other replicas. Must be 0.",
+        "Replicas whose tables differ from the partition's other replicas. Must be 0.",
         lambda c: sum(len(part.tables.wrong) for part in c.status.partitions if part.tables),
     ),
     counter(
         "perdure_cluster_tables_replaced_total",
-        "Partitions whose tables on this node differed from those of other nodes, and were copied "
-        "from there. Must be 0.",
+        "Partitions whose tables on this node diverged and were replaced with a copy from another "
+        "node. Must be 0.",
         lambda c: c.status.tables_replaced,
     ),
     gauge(
         "perdure_fabric_members",
-        "Other nodes of the cluster.",
+        "Number of other nodes in the cluster.",
         lambda c: c.transport.members,
     ),
     gauge(
         "perdure_fabric_sessions",
-        "Nodes that this one is connected to. Should equal `perdure_fabric_members`.",
+        "Nodes that this node is connected to. Should equal `perdure_fabric_members`.",
         lambda c: c.transport.sessions_out,
     ),
     gauge(
         "perdure_fabric_sessions_in",
-        "Connections from other nodes to this one.",
+        "Incoming connections from other nodes.",
         lambda c: c.transport.sessions_in,
     ),
     gauge(
         "perdure_fabric_streams",
-        "Streams between nodes, for followers and copies of tables.",
+        "Streams between nodes, used for followers and table transfers.",
         lambda c: c.transport.streams,
     ),
     gauge(
         "perdure_fabric_asks_waiting",
-        "Requests to other nodes that wait for a response.",
+        "Requests to other nodes that are awaiting a response.",
         lambda c: c.transport.requests_waiting,
     ),
     gauge(
         "perdure_fabric_queued_bytes",
-        "Bytes that wait to be sent to other nodes.",
+        "Bytes queued for sending to other nodes.",
         lambda c: c.transport.queued_bytes,
     ),
     counter(
@@ -172,7 +172,7 @@ CLUSTER: tuple[Row[ClusterStatistics], ...] = (
     ),
     counter(
         "perdure_fabric_sessions_opened_total",
-        "Connections opened to other nodes: one to each, and one more for each reconnect.",
+        "Connections opened to other nodes, including reconnections.",
         lambda c: c.transport.sessions_opened,
     ),
     counter(
@@ -182,18 +182,18 @@ CLUSTER: tuple[Row[ClusterStatistics], ...] = (
     ),
     counter(
         "perdure_fabric_refused_total",
-        "Connections between nodes that this node or another one has rejected.",
+        "Connections between nodes that were rejected by either side.",
         lambda c: c.transport.refused_in + c.transport.refused_out,
     ),
     gauge(
         "perdure_fabric_refusals",
-        "Nodes that currently reject this one, or are rejected by it: their secret, certificate, "
-        "cluster or release differs. Must be 0.",
+        "Nodes that currently reject this node or are rejected by it, because their secret, "
+        "certificate, cluster or release differs. Must be 0.",
         lambda c: len(c.transport.refusals),
     ),
     counter(
         "perdure_fabric_slow_cut_total",
-        "Connections that this node closed because the other node didn't read.",
+        "Connections that this node closed because the other node stopped reading.",
         lambda c: c.transport.slow_cut,
     ),
 )
@@ -201,19 +201,19 @@ CLUSTER: tuple[Row[ClusterStatistics], ...] = (
 PARTITION: tuple[Row[PartitionStatus], ...] = (
     gauge(
         "perdure_cluster_partition_epoch",
-        "Epoch of the partition. It grows with each change of the leader or of the log's nodes.",
+        "The partition's epoch, which increases whenever the leader or the log's nodes change.",
         lambda p: p.epoch,
         "partition",
     ),
     gauge(
         "perdure_cluster_partition_segments",
-        "Segments of the partition's log. Trimming removes old ones.",
+        "Segments in the partition's log. Trimming removes old segments.",
         lambda p: len(p.meta.chain),
         "partition",
     ),
     gauge(
         "perdure_cluster_partition_trim_lsn",
-        "First LSN that the partition's log still has.",
+        "First LSN retained in the partition's log.",
         lambda p: p.meta.trim_lsn,
         "partition",
     ),
@@ -241,9 +241,9 @@ TRIM: tuple[Row[TrimStatistics], ...] = (
     ),
     gauge(
         "perdure_cluster_partition_trim_floor_age_seconds",
-        "Time since the trim limit of the partition's log last moved. Reported by the leader. If "
-        "`perdure_cluster_partition_held_records` grows too, a replica or the snapshots prevent "
-        "trimming.",
+        "Time since the trim limit of the partition's log last advanced. Reported by the leader. "
+        "If `perdure_cluster_partition_held_records` is also growing, a replica or the snapshots "
+        "are blocking trimming.",
         lambda t: t.floor_age_ms / 1000,
         "partition",
     ),

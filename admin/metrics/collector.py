@@ -32,21 +32,22 @@ from perdure.node.webhooks.statistics import WebhookStatistics
 COMMIT_SECONDS = Metric(
     "perdure_log_commit_seconds",
     Kind.SUMMARY,
-    "Time from the append of a record until enough disks have it. One record of each partition is "
+    "Time from appending a record until it is committed. Sampled, with one record per partition "
     "timed at a time.",
 )
 BUILD = Metric(
     "perdure_build_info",
     Kind.GAUGE,
-    "Always 1. The labels have the versions of perdure and Python.",
+    "Always 1. The labels contain the perdure and Python versions.",
     ("version", "python"),
 )
 REQUESTS = Metric(
     "restate_ingress_requests_total",
     Kind.COUNTER,
-    "Ingress requests. Each is counted as `admitted` when it begins, and again with its result: "
-    "`completed`, `request_error`, `ingress_error` or `invocation_error`. A request above the "
-    "limit is only counted as `rate-limited`. Service and type are empty while they are unknown.",
+    "Ingress requests. Each is counted as `admitted` when it starts, and again with its outcome: "
+    "`completed`, `request_error`, `ingress_error` or `invocation_error`. A request over the "
+    "limit is counted only as `rate-limited`. The service and type labels are empty if not yet "
+    "known.",
     ("status", "rpc_service", "rpc_type"),
 )
 REQUEST_SECONDS = Metric(
@@ -59,8 +60,8 @@ REQUEST_SECONDS = Metric(
 TASKS = Metric(
     "restate_invoker_invocation_tasks_total",
     Kind.COUNTER,
-    "Attempts, counted as `started` and again with their end: `completed` the invocation, "
-    "`suspended` it, or `failed`. `transient` is true for failures that are retried.",
+    "Attempts. Each is counted as `started`, and again with its outcome: `completed`, `suspended` "
+    "or `failed`. `transient` is true for failures that are retried.",
     ("status", "transient", "partition_id"),
 )
 TASK_SECONDS = Metric(
@@ -72,55 +73,56 @@ TASK_SECONDS = Metric(
 ABORTED = Metric(
     "perdure_invoker_aborted_attempts_total",
     Kind.COUNTER,
-    "Attempts that were ended by an operator or by the stop of this node.",
+    "Attempts that were aborted by an operator or by this node shutting down.",
     ("partition",),
 )
 ANSWERS = Metric(
     "restate_invoker_client_requests_total",
     Kind.COUNTER,
-    "Responses from services to attempts, by HTTP status, since this node leads the partition.",
+    "Responses from services to attempts, by HTTP status, since this node became the partition's "
+    "leader.",
     ("type", "status_code", "partition_id"),
 )
 NODES = Metric(
     "restate_failure_detector_nodes_total",
     Kind.GAUGE,
-    "Nodes of the cluster by state.",
+    "Cluster nodes by state.",
     ("state",),
 )
 FLARE = Metric(
     "restate_partition_blocked_flare",
     Kind.GAUGE,
-    "1 while the partition accepts nothing new: `halted` after an internal error, or `disk_full`.",
+    "1 while the partition rejects new work: `halted` after an internal error, or `disk_full`.",
     ("partition", "reason"),
 )
 APPLIED = Metric(
     "restate_partition_apply_command_duration_seconds",
     Kind.COUNT,
-    "Applied records. It has only `_count`, because single records are not timed.",
+    "Applied records. Only `_count` is reported, because individual records are not timed.",
     ("partition",),
 )
 ARCHIVED = Metric(
     "perdure_partition_archived_lsn",
     Kind.GAUGE,
-    "LSN up to which the valid snapshots contain the partition, so that the log can be trimmed. 0 "
-    "without usable snapshots. Present only if a snapshot destination is set.",
+    "LSN up to which valid snapshots cover the partition, so that the log can be trimmed. 0 if "
+    "there are no usable snapshots. Present only if a snapshot destination is set.",
     ("partition",),
 )
 ADMIN_ANSWERS = Metric(
-    "perdure_admin_requests_total", Kind.COUNTER, "Answered admin requests.", ("status_class",)
+    "perdure_admin_requests_total", Kind.COUNTER, "Completed admin API requests.", ("status_class",)
 )
 
 _PORT_ROWS: tuple[Row[PortStatistics], ...] = (
     gauge(
         "perdure_port_is_exposed",
-        "1 while the port serves other machines without credentials, and no setting of the node "
-        "says that it is meant to. `perdure auth status` shows the callers.",
+        "1 while the port accepts unauthenticated remote requests without being explicitly "
+        "configured as open. `perdure auth status` shows the callers.",
         lambda p: p.is_exposed,
         "port",
     ),
     counter(
         "perdure_credentials_refused_total",
-        "Requests with wrong credentials: unknown or expired API keys, and invalid tokens.",
+        "Requests with invalid credentials: unknown or expired API keys, and invalid tokens.",
         lambda p: p.refused,
         "port",
     ),
@@ -130,21 +132,21 @@ PORT_METRICS: tuple[Metric, ...] = tuple(row.metric for row in _PORT_ROWS)
 HOOK_EVENTS = Metric(
     "perdure_hook_events_total",
     Kind.COUNTER,
-    "Events of invocations that a hook was called for, by partitions that this node leads.",
+    "Invocation events that triggered a hook, in partitions that this node leads.",
     ("hook", "event"),
 )
 HOOK_DELIVERIES = Metric(
     "perdure_hook_deliveries_total",
     Kind.COUNTER,
-    "Requests to the URLs of hooks: `delivered`, or `failed`, and most of these are repeated.",
+    "Requests to hook URLs: `delivered` or `failed`. Most failed requests are retried.",
     ("hook", "outcome"),
 )
 
 WEBHOOKS = Metric(
     "perdure_webhooks_total",
     Kind.COUNTER,
-    "Requests of other systems to webhooks: `accepted`, `wrong_signature`, or `refused` for "
-    "another reason. Repeated deliveries count again.",
+    "Incoming webhook requests: `accepted`, `wrong_signature`, or `refused` for another reason. "
+    "Redeliveries are counted again.",
     ("webhook", "outcome"),
 )
 
@@ -153,28 +155,29 @@ HOOK_METRICS = (HOOK_EVENTS, HOOK_DELIVERIES, WEBHOOKS)
 GATHERED_CALLS = Metric(
     "perdure_gathered_calls_total",
     Kind.COUNTER,
-    "Calls that runs of a handler have taken together, by partitions that this node leads.",
+    "Calls that were combined by debouncing or batching, in partitions that this node leads.",
     ("handler",),
 )
 GATHERED_RUNS = Metric(
     "perdure_gathered_runs_total",
     Kind.COUNTER,
-    "Runs that have taken these calls.",
+    "Handler runs that resulted from debouncing or batching.",
     ("handler",),
 )
 SERVICE_PROCESSES = Metric(
     "perdure_service_processes",
     Kind.GAUGE,
-    "Processes that are connected to this node and get new calls of a service. Calls wait while it "
-    "is 0. Missing for services at an address.",
+    "Workers connected to this node that receive new calls to a service. Calls wait while this is "
+    "0. Not reported for services registered by URL.",
     ("service",),
 )
 SERVICE_WAITING = Metric(
     "perdure_service_waiting_invocations",
     Kind.GAUGE,
-    "Invocations on this node that are ready to run and wait for a worker with a free slot, or for "
-    "any worker. Excludes those held back by a limit, an object's lock or a retry delay. Scale "
-    "workers on the sum over all nodes. Missing for services at an address.",
+    "Invocations on this node that are ready to run but are waiting for a worker with a free "
+    "slot, or for any worker to connect. Excludes invocations held back by a limit, an object's "
+    "lock or a retry delay. Scale workers on the sum over all nodes. Not reported for services "
+    "registered by URL.",
     ("service",),
 )
 WORKER_PROBLEMS = Metric(
@@ -191,23 +194,27 @@ HANDLER_METRICS = (GATHERED_CALLS, GATHERED_RUNS, SERVICE_PROCESSES, SERVICE_WAI
 POOL_PLACES = Metric(
     "perdure_pool_places",
     Kind.GAUGE,
-    "Pools with a rule of their own, without `*`, at the leader of the pool. "
-    "How many invocations may run. Missing without a limit.",
+    "The pool's concurrency limit, if it has one. Reported by the pool's leader, and only for "
+    "pools that have their own rule without `*`.",
     ("pool",),
 )
-POOL_USED = Metric("perdure_pool_places_used", Kind.GAUGE, "Invocations that run there.", ("pool",))
-POOL_WAITING = Metric("perdure_pool_waiting", Kind.GAUGE, "Invocations that wait there.", ("pool",))
+POOL_USED = Metric(
+    "perdure_pool_places_used", Kind.GAUGE, "Invocations running in the pool.", ("pool",)
+)
+POOL_WAITING = Metric(
+    "perdure_pool_waiting", Kind.GAUGE, "Invocations queued in the pool.", ("pool",)
+)
 POOL_OLDEST = Metric(
     "perdure_pool_oldest_waiting_seconds",
     Kind.GAUGE,
-    "How long the first of them has waited.",
+    "How long the first invocation in the pool's queue has been waiting.",
     ("pool",),
 )
 POOL_REFUSED = Metric(
     "perdure_pool_refused_total",
     Kind.COUNTER,
-    "Calls of clients that got status 429, because `rule` lets no further one wait. Counted by the "
-    "leader of the pool.",
+    "Client calls rejected with status 429 because the queue limit of `rule` was reached. Counted "
+    "by the pool's leader.",
     ("rule",),
 )
 POOL_METRICS = (POOL_PLACES, POOL_USED, POOL_WAITING, POOL_OLDEST, POOL_REFUSED)
@@ -215,14 +222,14 @@ POOL_METRICS = (POOL_PLACES, POOL_USED, POOL_WAITING, POOL_OLDEST, POOL_REFUSED)
 SCHEDULE_RUNS = Metric(
     "perdure_schedule_runs_total",
     Kind.COUNTER,
-    "Runs of schedules: `started`, then `succeeded`, `failed` or `canceled`. Others were `missed` "
-    "while no node was up, `skipped` because of the previous run, or `queued` behind it.",
+    "Scheduled runs: `started`, then `succeeded`, `failed` or `canceled`. A run can also be "
+    "`missed` while no node was up, `skipped` because of the previous run, or `queued` behind it.",
     ("outcome",),
 )
 SCHEDULE_LATENESS = Metric(
     "perdure_schedule_lateness_seconds",
     Kind.SUMMARY,
-    "How late runs of schedules start. Missed runs don't count.",
+    "How late scheduled runs start. Missed runs are excluded.",
 )
 SCHEDULE_METRICS = (SCHEDULE_RUNS, SCHEDULE_LATENESS)
 _RUN_OUTCOMES = {

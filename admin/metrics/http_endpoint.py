@@ -65,7 +65,7 @@ class MetricsEndpoint:
         if path not in ("/health", "/ready", "/metrics"):
             self._refuse(
                 exchange,
-                NotFound(f"{path} doesn't exist here: this port has /health, /ready and /metrics"),
+                NotFound(f"{path} was not found: this port serves /health, /ready and /metrics"),
             )
         elif exchange.method not in ("GET", "HEAD"):
             self._refuse(

@@ -10,10 +10,10 @@ from perdure.admin.metrics.metric_types import Kind, Metric, Row, Sample, gauge
 WAITS = Metric(
     "perdure_cluster_partitions_waiting",
     Kind.GAUGE,
-    "Partitions that this node can't take over yet, by reason. `seal_quorum`: too few replicas "
-    "answer to find the end of the log. `repair_copies`: too few nodes can store copies of the "
-    "last records. `repair_source`: no replica with the last records answers. Should last only "
-    "seconds.",
+    "Partitions that this node can't take over yet, by reason: too few replicas respond to find "
+    "the end of the log (`seal_quorum`), too few nodes can store copies of the last records "
+    "(`repair_copies`), or no replica with the last records responds (`repair_source`). Should "
+    "last only seconds.",
     ("reason",),
 )
 _REASONS = ("seal_quorum", "repair_copies", "repair_source")
@@ -21,15 +21,15 @@ _REASONS = ("seal_quorum", "repair_copies", "repair_source")
 CERTIFICATES = Metric(
     "perdure_certificate_expiry_timestamp_seconds",
     Kind.GAUGE,
-    "Unix time at which a certificate file of this node expires, by the setting that names it. Of "
-    "several authorities in a file, the last one counts.",
+    "Unix time at which a certificate file on this node expires, by setting. If a file contains "
+    "several CA certificates, the latest expiry is reported.",
     ("setting",),
 )
 
 METADATA: tuple[Row[MetadataStatus], ...] = (
     gauge(
         "perdure_metadata_is_readable",
-        "1 while this node can read the cluster's metadata. Without it failover is not possible.",
+        "1 while this node can read the cluster's metadata, which failover requires.",
         lambda m: m.failure is None,
     ),
     gauge(
@@ -39,12 +39,12 @@ METADATA: tuple[Row[MetadataStatus], ...] = (
     ),
     gauge(
         "perdure_metadata_places_reached",
-        "Metadata members that answer this node. Should equal `perdure_metadata_places`.",
+        "Metadata members that respond to this node. Should equal `perdure_metadata_places`.",
         lambda m: m.reached_count,
     ),
     gauge(
         "perdure_metadata_term",
-        "Raft term of the metadata. It grows with each election, and should hardly change.",
+        "Raft term of the metadata. It increases with each election, and should rarely change.",
         lambda m: m.term,
     ),
     gauge(
@@ -57,26 +57,27 @@ METADATA: tuple[Row[MetadataStatus], ...] = (
 LOGS: tuple[Row[Verification], ...] = (
     gauge(
         "perdure_log_verified_timestamp_seconds",
-        "Unix time at which this node last compared the replicas of the partition's log.",
+        "Unix time at which this node last verified the replicas of the partition's log.",
         lambda v: (v.ended_at_ms or 0) / 1000,
         "partition",
     ),
     gauge(
         "perdure_log_diverging_records",
-        "Records that differed between replicas in the last comparison. Must be 0.",
+        "Records that differed between replicas in the last verification. Must be 0.",
         lambda v: v.count("diverging"),
         "partition",
     ),
     gauge(
         "perdure_log_missing_records",
-        "Records that no answering replica had in the last comparison. Those that all tables "
-        "have count after half an hour.",
+        "Records that were missing from all responding replicas in the last verification. Records "
+        "already applied to all tables are counted only after half an hour.",
         lambda v: v.count("missing"),
         "partition",
     ),
     gauge(
         "perdure_log_short_records",
-        "Records that too few of the answering replicas had in the last comparison.",
+        "Records that were under-replicated among the responding replicas in the last "
+        "verification.",
         lambda v: v.count("under_replicated"),
         "partition",
     ),

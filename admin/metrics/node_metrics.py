@@ -13,7 +13,9 @@ from perdure.node.snapshots.scheduler import SnapshotStatistics
 NODE: tuple[Row[NodeStatistics], ...] = (
     # --- Names of existing dashboards -----------------------------------------------------------
     gauge(
-        "restate_num_partitions", "Partitions of the cluster.", lambda n: len(n.runtime.partitions)
+        "restate_num_partitions",
+        "Number of partitions in the cluster.",
+        lambda n: len(n.runtime.partitions),
     ),
     gauge(
         "restate_num_active_partitions",
@@ -27,7 +29,7 @@ NODE: tuple[Row[NodeStatistics], ...] = (
     ),
     gauge(
         "restate_partition_num_unknown_applied_lsn_lag",
-        "Always 0. See `perdure_cluster_replica_lag_records` for the lag of replicas.",
+        "Always 0. See `perdure_cluster_replica_lag_records` for replica lag.",
         lambda n: 0,
     ),
     counter(
@@ -62,7 +64,7 @@ NODE: tuple[Row[NodeStatistics], ...] = (
     ),
     counter(
         "restate_connection_pool_stream_closed_total",
-        "Requests to services that have ended.",
+        "Finished requests to services.",
         lambda n: n.client.opened - n.client.streams,
     ),
     counter(
@@ -88,28 +90,28 @@ NODE: tuple[Row[NodeStatistics], ...] = (
     # --- The write-ahead log --------------------------------------------------------------------
     gauge(
         "perdure_wal_staged_bytes",
-        "Bytes that wait for the next group commit.",
+        "Bytes waiting for the next group commit.",
         lambda n: n.runtime.writer.staged_bytes,
     ),
     counter(
         "perdure_wal_groups_total",
-        "Group commits: one write and one sync each.",
+        "Group commits, each consisting of one write and one sync.",
         lambda n: n.runtime.writer.groups,
     ),
     counter(
         "perdure_wal_inline_groups_total",
-        "Group commits that ran on the event loop, because syncs are fast.",
+        "Group commits that ran directly on the event loop because syncs were fast.",
         lambda n: n.runtime.writer.inline_groups,
     ),
     gauge(
         "perdure_wal_sync_seconds",
-        "Moving average of the duration of a sync.",
+        "Moving average of the disk sync duration.",
         lambda n: n.runtime.writer.sync_ms / 1000,
     ),
     gauge(
         "perdure_wal_is_full",
-        "1 while the node refuses new work, because only its disk reserve is free, or its log or "
-        "tables can't be written.",
+        "1 while the node rejects new work, because free disk space is down to the reserve, or "
+        "its log or tables can't be written.",
         lambda n: n.runtime.is_disk_full,
     ),
     counter(
@@ -124,43 +126,44 @@ NODE: tuple[Row[NodeStatistics], ...] = (
     ),
     gauge(
         "perdure_wal_files",
-        "Files of the write-ahead log that contain records.",
+        "Write-ahead log files that contain records.",
         lambda n: n.runtime.wal.files,
     ),
     gauge(
         "perdure_wal_spare_files",
-        "Empty files of the write-ahead log that are ready for use.",
+        "Empty write-ahead log files that are ready for use.",
         lambda n: n.runtime.wal.spares,
     ),
     gauge(
         "perdure_wal_disk_bytes",
-        "Disk space of all files of the write-ahead log.",
+        "Disk space used by all write-ahead log files.",
         lambda n: n.runtime.wal.disk_bytes,
     ),
     gauge(
         "perdure_boot_replayed_records",
-        "Records that the last start replayed.",
+        "Records replayed at the last startup.",
         lambda n: n.runtime.boot.records_replayed,
     ),
     # --- Disk space -----------------------------------------------------------------------------
     gauge(
         "perdure_disk_free_bytes",
-        "Free space on the volume of the data directory, including the reserve.",
+        "Free space on the data directory's volume, including the reserve.",
         lambda n: n.runtime.disk.free_bytes,
     ),
     gauge(
         "perdure_disk_reserve_bytes",
-        "Free space below which the node refuses new work. It grows with the largest partition.",
+        "Free space below which the node rejects new work. It grows with the largest partition.",
         lambda n: n.runtime.disk.reserve_bytes,
     ),
     gauge(
         "perdure_tables_disk_bytes",
-        "Disk space of the tables of all partitions on this node.",
+        "Disk space used by the tables of all partitions on this node.",
         lambda n: sum(each.file_bytes for each in n.runtime.disk.tables.values()),
     ),
     gauge(
         "perdure_tables_live_bytes",
-        "Live data in these tables. Compaction can reclaim the rest of their disk space.",
+        "Size of the live data in this node's tables. Compaction can reclaim the rest of their "
+        "disk space.",
         lambda n: sum(each.live_bytes for each in n.runtime.disk.tables.values()),
     ),
     gauge(
@@ -181,17 +184,17 @@ NODE: tuple[Row[NodeStatistics], ...] = (
     # --- Requests, queries, services ------------------------------------------------------------
     gauge(
         "perdure_partitions_halted",
-        "Partitions that halted after an internal error. Restart the node, and report it.",
+        "Partitions that halted after an internal error. Restart the node and report a bug.",
         lambda n: sum(p.processor.is_halted for p in n.runtime.partitions),
     ),
     gauge(
         "perdure_ingress_pending_requests",
-        "Ingress requests that wait for their response.",
+        "Ingress requests that are awaiting a response.",
         lambda n: n.ingress.pending,
     ),
     gauge(
         "perdure_ingress_is_draining",
-        "1 while the node stops and accepts no new requests.",
+        "1 while the node is shutting down and rejecting new requests.",
         lambda n: n.ingress.is_draining,
     ),
     gauge(
@@ -206,7 +209,8 @@ NODE: tuple[Row[NodeStatistics], ...] = (
     ),
     counter(
         "perdure_audit_failures_total",
-        "Events that could not be written to the audit log. Changes among them were not made.",
+        "Events that could not be written to the audit log. Any changes they described were "
+        "rejected.",
         lambda n: n.admin.audit.failures,
     ),
     gauge(
@@ -216,12 +220,12 @@ NODE: tuple[Row[NodeStatistics], ...] = (
     ),
     gauge(
         "perdure_query_waiting_statements",
-        "SQL statements that wait for a free slot.",
+        "SQL statements waiting for a free slot.",
         lambda n: n.query.waiting,
     ),
     counter(
         "perdure_query_answered_statements_total",
-        "SQL statements with a complete result.",
+        "SQL statements that returned a complete result.",
         lambda n: n.query.completed,
     ),
     counter(
@@ -240,16 +244,18 @@ NODE: tuple[Row[NodeStatistics], ...] = (
         lambda n: n.client.connections,
     ),
     gauge(
-        "perdure_http_client_streams", "Running requests to services.", lambda n: n.client.streams
+        "perdure_http_client_streams", "In-flight requests to services.", lambda n: n.client.streams
     ),
     gauge(
         "perdure_http_client_waiting_streams",
-        "Requests to services that wait for a connection.",
+        "Requests to services that are waiting for a connection.",
         lambda n: n.client.waiting,
     ),
     gauge("perdure_deployments", "Registered deployments.", lambda n: n.deployment_count),
     gauge("perdure_services", "Registered services.", lambda n: n.service_count),
-    gauge("perdure_node_generation", "Number of starts of this node.", lambda n: n.generation),
+    gauge(
+        "perdure_node_generation", "Number of times this node has started.", lambda n: n.generation
+    ),
     gauge("perdure_uptime_seconds", "Time since the process started.", lambda n: n.age_ms / 1000),
     # --- The process, with the usual names of Prometheus clients --------------------------------
     counter(
@@ -265,8 +271,8 @@ NODE: tuple[Row[NodeStatistics], ...] = (
     ),
     counter(
         "perdure_output_dropped_lines_total",
-        "Lines of the log and of workers' output that were dropped because stderr was blocked or "
-        "could not be written.",
+        "Log and worker output lines that were dropped because stderr was blocked or could not be "
+        "written.",
         lambda n: n.process.dropped_lines,
     ),
 )
@@ -276,61 +282,61 @@ PARTITION: tuple[Row[PartitionStatistics], ...] = (
     # over partitions, because Prometheus would take a smaller sum for a restart of the counter.
     counter(
         "restate_bifrost_replicatedloglet_enqueued_records_total",
-        "Records appended to the partition's log since this node leads it.",
+        "Records appended to the partition's log since this node became its leader.",
         lambda p: p.leader.log.appended,
         "partition",
     ),
     counter(
         "restate_invoker_concurrency_slots_acquired",
-        "Concurrency slots taken since this node leads the partition.",
+        "Concurrency slots acquired since this node became the partition's leader.",
         lambda p: p.leader.invoker.acquired,
         "partition_id",
     ),
     counter(
         "restate_invoker_concurrency_slots_released",
-        "Concurrency slots released since this node leads the partition.",
+        "Concurrency slots released since this node became the partition's leader.",
         lambda p: p.leader.invoker.released,
         "partition_id",
     ),
     counter(
         "restate_invoker_enqueue_total",
-        "Invocations given to the invoker since this node leads the partition.",
+        "Invocations passed to the invoker since this node became the partition's leader.",
         lambda p: p.leader.invoker.enqueued,
         "partition_id",
     ),
     gauge(
         "restate_invoker_concurrency_limit",
-        "Invocations that may run at the same time.",
+        "Maximum number of concurrent invocations.",
         lambda p: p.leader.invoker.slots,
         "invoker_id",
     ),
     counter(
         "restate_partition_start_total",
-        "Starts of the partition in this process.",
+        "Times that the partition has started in this process.",
         lambda p: 1,
         "partition",
     ),
     counter(
         "restate_partition_stop_total",
-        "Halts of the partition in this process.",
+        "Times that the partition has halted in this process.",
         lambda p: p.processor.is_halted,
         "partition",
     ),
     gauge(
         "restate_partition_applied_lsn_lag",
-        "Log records that are not applied yet, for partitions that this node leads. 0 for others.",
+        "Log records not yet applied, for partitions that this node leads. 0 for other partitions.",
         lambda p: _lag(p),
         "partition",
     ),
     counter(
         "restate_partition_shuffle_message_total",
-        "Messages sent to other partitions since this node leads the partition.",
+        "Messages sent to other partitions since this node became the partition's leader.",
         lambda p: p.leader.outbox_sent,
         "partition",
     ),
     gauge(
         "restate_partition_shuffle_inflight",
-        "Messages to other partitions that may not be applied there yet.",
+        "Messages to other partitions that may not have been applied yet.",
         lambda p: p.leader.outbox_in_flight,
         "partition",
     ),
@@ -366,7 +372,7 @@ PARTITION: tuple[Row[PartitionStatistics], ...] = (
     ),
     gauge(
         "perdure_log_waiting_proposals",
-        "Proposals that wait because too many records are not committed yet.",
+        "Proposals waiting because too many records are uncommitted.",
         lambda p: p.leader.log.waiting,
         "partition",
     ),
@@ -378,7 +384,8 @@ PARTITION: tuple[Row[PartitionStatistics], ...] = (
     ),
     gauge(
         "perdure_partition_durable_lsn",
-        "LSN of the last record in the tables on disk. The node needs the log after it.",
+        "LSN of the last record flushed to the tables on disk. The node needs all later log "
+        "records.",
         lambda p: p.processor.durable_lsn,
         "partition",
     ),
@@ -390,7 +397,7 @@ PARTITION: tuple[Row[PartitionStatistics], ...] = (
     ),
     gauge(
         "perdure_partition_memtable_bytes",
-        "Table changes in memory that wait for the next flush.",
+        "Table changes in memory that are waiting for the next flush.",
         lambda p: p.processor.memtable_bytes,
         "partition",
     ),
@@ -402,25 +409,25 @@ PARTITION: tuple[Row[PartitionStatistics], ...] = (
     ),
     gauge(
         "perdure_partition_waiters",
-        "Invocations whose result a caller waits for.",
+        "Invocations with a caller waiting for the result.",
         lambda p: p.leader.waiting,
         "partition",
     ),
     gauge(
         "perdure_partition_timers",
-        "Timers in memory. Later ones are only in the table.",
+        "Timers loaded in memory. Timers that are due later are stored only in the table.",
         lambda p: p.leader.timers,
         "partition",
     ),
     gauge(
         "perdure_invoker_running",
-        "Invocations that the invoker has started, including those that back off.",
+        "Invocations that the invoker has started, including those that are backing off.",
         lambda p: p.leader.invoker.running,
         "partition",
     ),
     gauge(
         "perdure_invoker_backing_off",
-        "Invocations that wait for their next attempt. They hold no slot.",
+        "Invocations waiting for their next attempt. They don't hold a slot.",
         lambda p: p.leader.invoker.backing_off,
         "partition",
     ),
@@ -433,27 +440,27 @@ PARTITION: tuple[Row[PartitionStatistics], ...] = (
     ),
     gauge(
         "perdure_invoker_held_back",
-        "Invocations whose attempt waits because the service is busy. They hold a slot.",
+        "Invocations whose attempt is delayed because the service is busy. They hold a slot.",
         lambda p: p.leader.invoker.held_back,
         "partition",
     ),
     gauge(
         "perdure_invoker_without_process",
-        "Invocations that wait for a process of their program: none is connected that fits. Beyond "
-        "100 for each handler, they count as queued instead.",
+        "Invocations waiting because no compatible worker is connected. Beyond 100 per handler, "
+        "they are counted as queued instead.",
         lambda p: p.leader.invoker.without_process,
         "partition",
     ),
     gauge(
         "perdure_invoker_misfits",
-        "Those of them for which processes are connected, but their code differs from the journal "
-        "or lacks the handler. `perdure doctor` shows the difference.",
+        "Invocations waiting because the connected workers' code is incompatible with the journal "
+        "or lacks the handler. `perdure doctor` shows the mismatch.",
         lambda p: p.leader.invoker.misfits,
         "partition",
     ),
     gauge(
         "perdure_invoker_queued",
-        "Invocations that wait for a slot.",
+        "Invocations waiting for a slot.",
         lambda p: p.leader.invoker.queued,
         "partition",
     ),
@@ -492,7 +499,7 @@ LISTENER: tuple[Row[ListenerStatistics], ...] = (
     ),
     counter(
         "perdure_http_server_cut_answers_total",
-        "Streamed responses that ended early, after an error or at the stop of the node.",
+        "Streamed responses that ended early because of an error or a node shutdown.",
         lambda s: s.statistics.aborted,
         "listener",
     ),
@@ -514,11 +521,11 @@ SNAPSHOTS: tuple[Row[SnapshotStatistics], ...] = (
     ),
     gauge(
         "perdure_snapshots_is_taking",
-        "1 while a set of snapshots is being taken.",
+        "1 while a snapshot set is being taken.",
         lambda s: s.is_taking,
     ),
     counter(
-        "perdure_snapshots_sets_taken_total", "Completed sets of snapshots.", lambda s: s.sets_taken
+        "perdure_snapshots_sets_taken_total", "Completed snapshot sets.", lambda s: s.sets_taken
     ),
     counter(
         "perdure_snapshots_failures_total",
@@ -527,13 +534,13 @@ SNAPSHOTS: tuple[Row[SnapshotStatistics], ...] = (
     ),
     gauge(
         "perdure_snapshots_newest_timestamp_seconds",
-        "Unix time of the newest set of snapshots that this node knows, or 0 without one. Of "
-        "several nodes, the highest value counts. A restore loses everything after it.",
+        "Unix time of the newest snapshot set known to this node, or 0 if there is none. In a "
+        "cluster, use the maximum over all nodes. A restore loses all later changes.",
         lambda s: (s.newest_ms or 0) / 1000,
     ),
     gauge(
         "perdure_snapshots_stored_bytes",
-        "Total size of the retained snapshots. Data that they share is counted for each.",
+        "Total size of the retained snapshots. Shared data is counted once per snapshot.",
         lambda s: s.stored_bytes,
     ),
 )

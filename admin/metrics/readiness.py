@@ -28,12 +28,12 @@ def readiness_blockers(status: ClusterStatus, targets: dict[int, int]) -> Iterat
     if own.value.metadata is MemberState.VOTER:
         member = members.get(own.value.name)
         if member is None or member.failure is not None or not member.has_leader:
-            yield "its metadata member follows no leader yet"
+            yield "its metadata member has no leader yet"
     if own.value.storage is StorageState.PROVISIONING:
         yield "it doesn't store log records yet"
     behind = [part.partition for part in status.partitions if _is_behind(status, part, targets)]
     if behind:
-        yield f"its tables of {list_partitions(behind)} are not up to date yet"
+        yield f"its tables for {list_partitions(behind)} are not up to date yet"
 
 
 def _is_behind(status: ClusterStatus, part: PartitionStatus, targets: dict[int, int]) -> bool:

@@ -12,8 +12,9 @@ _HEAD = f"""# Metrics
 
 <!-- Generated: python -m perdure.admin.metrics.reference_page > docs/metrics.md -->
 
-Each node serves its metrics in the Prometheus text format: `GET /metrics` on its own port
-(`bind-address`, by default 127.0.0.1:5122). `GET /health` there returns the node's state as JSON.
+Each node serves metrics in the Prometheus text format at `GET /metrics`, on the node's own port
+(`bind-address`, 127.0.0.1:5122 by default). `GET /health` on the same port returns the node's
+status as JSON. Nodes never push metrics, so add them to your scrape configuration:
 
 ```yaml
 scrape_configs:
@@ -21,37 +22,46 @@ scrape_configs:
     static_configs: [{{ targets: ["127.0.0.1:5122"] }}]
 ```
 
-- All metrics have the labels `cluster_name` and `node_name`. The tables list further labels.
-- Counters start at 0 when the process starts.
+- Every metric has the labels `cluster_name` and `node_name`. The tables list any additional labels.
+- Counters reset to 0 when the process starts.
 - Summaries have `_sum`, `_count` and the quantiles {_QUANTILES}. The quantiles are exact, and
-  cover the latest {RECENT_COUNT} observations, however old they are. For the average of the last
-  five minutes use `rate(…_sum[5m]) / rate(…_count[5m])`.
-- An unknown label is empty, which Prometheus treats like a missing one.
-- A node never sends metrics by itself.
+  cover the latest {RECENT_COUNT} observations regardless of their age. For a five-minute average,
+  use `rate(…_sum[5m]) / rate(…_count[5m])`.
+- If a label's value is unknown, it is empty, which Prometheus treats as a missing label.
 
-## What to watch
+## Key metrics
 
-[Ready-made alerts](monitoring.md#prometheus-alerts) cover these metrics and more.
+Start with the metrics below.
+The [bundled alert rules](monitoring.md#prometheus-alerts) cover these and more.
 
 - `perdure_partitions_halted` and `perdure_wal_is_full` must be 0.
-- `perdure_partition_backlog_records` and `perdure_log_waiting_proposals` grow while the node is too
-  slow for its load.
-- `perdure_invoker_held_back` and `perdure_invoker_queued` grow while services get more calls than
-  they can process.
-- `restate_invoker_invocation_tasks_total{{status="failed"}}` shows services that fail.
-- `perdure_snapshots_is_sound` must be 1, if you use snapshots. The age of the newest set,
-  `time() - max(perdure_snapshots_newest_timestamp_seconds)`, should stay near `snapshots.interval`,
-  unless the cluster is idle.
+- `perdure_partition_backlog_records` and `perdure_log_waiting_proposals` grow when the node can't
+  keep up with its load.
+- `perdure_invoker_held_back` and `perdure_invoker_queued` grow when services receive more calls
+  than they can process.
+- `restate_invoker_invocation_tasks_total{{status="failed"}}` shows which services are failing.
+- If you use snapshots, `perdure_snapshots_is_sound` must be 1. The age of the newest snapshot set,
+  `time() - max(perdure_snapshots_newest_timestamp_seconds)`, should stay close to
+  `snapshots.interval` unless the cluster is idle.
 """
 _SECTIONS = (
     (
         "restate_",
-        "## Metrics for existing dashboards",
-        "Dashboards for Restate servers work with these metrics. Metrics of parts that perdure "
-        "doesn't have (RocksDB), or has in another form (gossip, metadata), are missing.",
+        "## Restate-compatible metrics",
+        "These metrics let you use existing dashboards for Restate's server. Metrics for "
+        "components that perdure doesn't have (RocksDB) or implements differently (gossip, "
+        "metadata) are not provided.",
     ),
-    ("perdure_", "## perdure's own metrics", "All queues, positions and states of a node."),
-    ("process_", "## The process", "These have the names that all Prometheus clients use."),
+    (
+        "perdure_",
+        "## perdure metrics",
+        "These metrics cover a node's queues, log positions and status.",
+    ),
+    (
+        "process_",
+        "## Process metrics",
+        "These metrics use the standard names of Prometheus client libraries.",
+    ),
 )
 
 
@@ -59,7 +69,7 @@ def text() -> str:
     """Returns the text of the page."""
     parts = [_HEAD]
     for prefix, title, meaning in _SECTIONS:
-        parts.append(f"\n{title}\n\n{meaning}\n\n| metric | type | labels | meaning |\n")
+        parts.append(f"\n{title}\n\n{meaning}\n\n| Metric | Type | Labels | Description |\n")
         parts.append("| --- | --- | --- | --- |\n")
         parts += [_line(metric) for metric in METRICS if metric.name.startswith(prefix)]
     return "".join(parts)

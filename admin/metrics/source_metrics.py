@@ -9,37 +9,39 @@ from perdure.node.sources.statistics import SourceStatistics
 RECORDS = Metric(
     "perdure_source_records_total",
     Kind.COUNTER,
-    "Records of subscriptions that were `called`, or `parked` because they can't be invocations.",
+    "Subscription records that were delivered (`called`), or `parked` because they can't be "
+    "turned into invocations.",
     ("subscription", "outcome"),
 )
 LAG = Metric(
     "perdure_source_lag_records",
     Kind.GAUGE,
-    "Records that were not read yet, in the parts that this node reads.",
+    "Unread records in the source partitions that this node reads.",
     ("subscription", "part"),
 )
 WAITING = Metric(
     "perdure_source_waiting_parts",
     Kind.GAUGE,
-    "Parts that this node should read, and that wait for brokers, a handler or an operator. "
-    "`perdure subscriptions describe` says why.",
+    "Source partitions assigned to this node that are waiting for brokers, a handler or an "
+    "operator. `perdure subscriptions describe` shows why.",
     ("subscription",),
 )
 DELAY = Metric(
     "perdure_source_delay_seconds",
     Kind.SUMMARY,
-    "From the time of a record until its invocation was stored: the last record of each batch.",
+    "Time from a record's timestamp until its invocation was stored, measured for the last record "
+    "of each batch.",
 )
 KAFKA_RECORDS = Metric(
     "restate_kafka_ingress_requests_total",
     Kind.COUNTER,
-    "Records of Kafka that have called a handler.",
+    "Kafka records delivered to a handler.",
     ("subscription",),
 )
 KAFKA_LAG = Metric(
     "restate_kafka_ingress_consumer_lag",
     Kind.GAUGE,
-    "Records of Kafka that were not read yet, in the partitions that this node reads.",
+    "Unread Kafka records in the partitions that this node reads.",
     ("subscription", "topic", "partition"),
 )
 METRICS = (RECORDS, LAG, WAITING, DELAY, KAFKA_RECORDS, KAFKA_LAG)

@@ -9,44 +9,49 @@ from perdure.node.streams.subscription_state import PULL_WAKE, WEBHOOK
 PUBLISH_SECONDS = Metric(
     "perdure_stream_publish_seconds",
     Kind.SUMMARY,
-    "Time from an append to a stream until readers can read it.",
+    "Time until data appended to a stream becomes readable.",
 )
 READERS = Metric(
-    "perdure_stream_readers", Kind.GAUGE, "Readers of streams at this node that wait for more."
+    "perdure_stream_readers",
+    Kind.GAUGE,
+    "Stream readers on this node that are waiting for new data.",
 )
 ITEMS = Metric(
     "perdure_stream_items_total", Kind.COUNTER, "Appends to streams that this node leads."
 )
-BYTES = Metric("perdure_stream_bytes_total", Kind.COUNTER, "Bytes that these appends had.")
+BYTES = Metric(
+    "perdure_stream_bytes_total", Kind.COUNTER, "Bytes appended to streams that this node leads."
+)
 WAITING = Metric(
     "perdure_stream_waiting_bytes",
     Kind.GAUGE,
-    "Bytes of appends that wait for the log. Above 8 MiB in a partition, writers get 429.",
+    "Appended bytes waiting to be written to the log. Above 8 MiB per partition, writers receive "
+    "status 429.",
 )
 WAKES = Metric(
     "perdure_stream_wakes_total",
     Kind.COUNTER,
-    "Calls of the workers of subscriptions to streams: `delivered` or `failed`. Each failure is "
-    "followed by another call. `expired`: a worker was called, and didn't finish in time.",
+    "Calls to stream consumers: `delivered`, `failed` (always retried), or `expired` if the "
+    "consumer didn't finish in time.",
     ("type", "outcome"),
 )
 BEHIND = Metric(
     "perdure_stream_subscription_behind_streams",
     Kind.GAUGE,
-    "Streams that have grown, and that the workers of subscriptions have not read to the end. Each "
-    "subscription counts at the leader of its partition.",
+    "Streams with data that their consumers have not read yet. Each subscription is counted by "
+    "its partition's leader.",
 )
 FAILED = Metric(
     "perdure_stream_subscription_failed",
     Kind.GAUGE,
-    "Subscriptions to streams whose workers can't be called. "
-    "`perdure streams subscriptions list` says why.",
+    "Stream subscriptions whose consumers can't be called. `perdure streams subscriptions list` "
+    "shows why.",
 )
 STALLED = Metric(
     "perdure_stream_subscription_stalled_seconds",
     Kind.GAUGE,
-    "Longest time for which a subscription has had something to read, and its worker has not "
-    "confirmed anything.",
+    "Longest time that any subscription has had unread data without an acknowledgement from its "
+    "consumer.",
 )
 METRICS = (
     PUBLISH_SECONDS,

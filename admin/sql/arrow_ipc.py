@@ -33,8 +33,8 @@ def unpack_batches(schema: Any, packed: bytes) -> Iterator[Any]:
     with arrow.ipc.open_stream(arrow.py_buffer(packed)) as reader:
         if not reader.schema.equals(schema):
             raise QueryRefused(
-                "another node runs a release with other columns in this table: send the statement "
-                "to that node, or finish the upgrade"
+                "another node runs a release with different columns in this table: send the "
+                "statement to that node, or finish the upgrade"
             )
         yield from reader
 

@@ -72,7 +72,9 @@ class LocalTables:
 
     async def _confirm(self, number: int) -> None:
         if not self.leads(number):
-            raise PartitionUnavailable(f"this node doesn't lead partition {number}: ask its leader")
+            raise PartitionUnavailable(
+                f"this node doesn't lead partition {number}: query its leader"
+            )
         await self._partitions[number].leader.confirm()
 
     async def _flush(self, partitions: Sequence[int]) -> None:

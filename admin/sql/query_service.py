@@ -299,7 +299,9 @@ class QueryService:
             self._threads.append(thread)
             return thread
         if len(self._waiting) >= QUERIES_WAITING_MAX:
-            raise TooManyRequests(f"{QUERIES_WAITING_MAX} statements wait already: try again later")
+            raise TooManyRequests(
+                f"{QUERIES_WAITING_MAX} statements are already queued: retry later"
+            )
         waiter: asyncio.Future[Executor] = asyncio.get_running_loop().create_future()
         self._waiting.append(waiter)
         try:

@@ -118,10 +118,12 @@ class RemoteScanServer:
             raise PartitionUnavailable("the node is stopping")
         count = sum(statement.peer.node == peer.node for statement in self._statements.values())
         if count >= QUERY_REMOTE_SCANS_PER_PEER_MAX:
-            raise TooManyRequests(f"{count} statements of node {peer.node} read from this node")
+            raise TooManyRequests(
+                f"{count} statements from node {peer.node} are already reading from this node"
+            )
         known = range(self._tables.partition_count)
         if not all(each in known for each in (*request.partitions, *request.live)):
-            raise PartitionUnavailable("the request names a partition that doesn't exist")
+            raise PartitionUnavailable("the request refers to a partition that doesn't exist")
         key = (peer.incarnation, request.ticket)
         statement = self._statements[key] = _RemoteStatement(peer)
         timeout_ms = min(request.timeout_ms, QUERY_TIMEOUT_MS_MAX)

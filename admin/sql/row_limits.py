@@ -46,7 +46,7 @@ def limited_columns(table: str) -> frozenset[str]:
     """
     if table not in _TARGETS:
         raise RightMissing(
-            f"a caller with a right for some services only can't read {table}: it can read "
+            f"a caller that is restricted to certain services can't read {table}: it can read "
             f"{', '.join(sorted(_TARGETS))}"
         )
     return frozenset(name for name in _TARGETS[table] if name is not None)

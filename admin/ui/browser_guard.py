@@ -49,8 +49,8 @@ class BrowserGuard(msgspec.Struct, frozen=True, kw_only=True):
         has_check = self.is_local or self.is_open
         if has_check and _is_browser(fields) and not self._is_known(host):
             raise CrossSiteRequest(
-                f"this port needs no API key, and another site's name may be {host!r}: use an IP "
-                "address or localhost, or list the name in ui.hosts"
+                f"this port requires no API key, so requests for the unknown host {host!r} are "
+                "rejected: use an IP address or localhost, or add the name to ui.hosts"
             )
         if method in _READING_METHODS:
             return
@@ -59,11 +59,11 @@ class BrowserGuard(msgspec.Struct, frozen=True, kw_only=True):
             return  # not a browser
         if not (site in _OWN_SITES if site is not None else self._is_own(origin, host)):
             raise CrossSiteRequest(
-                "a page of another site sent this request; if it is a proxy of this port, list its "
-                "name in ui.hosts"
+                "this request came from a page on another site; if that site is a proxy for this "
+                "port, add its name to ui.hosts"
             )
         if self.is_read_only and not target.partition("?")[0].endswith(_READING_PATHS):
-            raise CrossSiteRequest("ui.mode is read-only: pages can't change anything")
+            raise CrossSiteRequest("ui.mode is read-only, so the web UI can't make changes")
 
     def _is_known(self, host: str) -> bool:
         """Returns whether a page of another site can't have this host name."""

@@ -1,6 +1,6 @@
-# Alerts for Prometheus: name this file in rule_files. `severity: page` needs a person at once, `warn` can
-# wait until the next working day. `perdure cluster status` and `perdure doctor` show the problem and the
-# next step. See docs/monitoring.md and docs/troubleshooting.md.
+# Prometheus alert rules for perdure. Add this file to rule_files. `severity: page` needs immediate attention,
+# while `warn` can wait until the next working day. `perdure cluster status` and `perdure doctor` show the
+# problem and what to do next. See docs/monitoring.md and docs/troubleshooting.md.
 groups:
   - name: perdure
     rules:
@@ -9,68 +9,68 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} doesn't respond"
-          description: "Start the node. Its log says why it ended. LOG0007 there means that the metadata was rolled back: restore its newest copy, never an older one."
+          summary: "{{ $labels.instance }} is not responding"
+          description: "Start the node. Its log shows why it exited. Error LOG0007 means that the metadata was rolled back: restore its newest copy, never an older one."
       - alert: PerdureNodeKeepsRestarting
         expr: changes(perdure_node_generation[30m]) > 3
         labels: { severity: warn }
         annotations:
-          summary: "{{ $labels.node_name }} was started more than three times within half an hour"
-          description: "The node's log says why it ended each time."
+          summary: "{{ $labels.node_name }} has restarted more than three times in 30 minutes"
+          description: "Check the node's log to see why it exited."
       - alert: PerdurePartitionHalted
         expr: perdure_partitions_halted > 0
         labels: { severity: page }
         annotations:
-          summary: "{{ $value }} partitions of {{ $labels.node_name }} stopped, because their data is inconsistent"
+          summary: "{{ $value }} partitions of {{ $labels.node_name }} halted because their data is inconsistent"
           description: "Keep the data directory, report the error, and restart the node."
       - alert: PerdureDiskFull
         expr: perdure_wal_is_full > 0
         labels: { severity: page }
         annotations:
-          summary: "the disk of {{ $labels.node_name }} is full: the node rejects writes"
-          description: "Purge completed invocations, or free some disk space. The node then continues by itself."
+          summary: "the disk of {{ $labels.node_name }} is full, and the node is rejecting writes"
+          description: "Purge completed invocations, or free some disk space. The node then resumes automatically."
       - alert: PerdureServiceWithoutProcess
         expr: perdure_service_processes == 0
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "no process of {{ $labels.service }} is connected to {{ $labels.node_name }}: calls wait"
-          description: "Start the program, or see in its log why it can't start or connect. `perdure deployments list` shows which processes are connected."
+          summary: "no worker for {{ $labels.service }} is connected to {{ $labels.node_name }}, so calls are waiting"
+          description: "Start the program, or check its log to see why it can't start or connect. `perdure deployments list` shows which workers are connected."
       - alert: PerdureWorkerFrozen
         expr: max by (cluster_name) (perdure_worker_problems{problem="frozen"}) > 0
         for: 2m
         labels: { severity: warn }
         annotations:
           summary: "{{ $value }} workers of {{ $labels.cluster_name }} aren't answering pings"
-          description: "`perdure cluster status` names the workers. Look for code that blocks the event loop, for example with py-spy, or kill them."
+          description: "`perdure cluster status` lists the workers. Look for code that blocks the event loop, for example with py-spy, or kill them."
       - alert: PerdureWorkerCrashLoop
         expr: max by (cluster_name) (perdure_worker_problems{problem="crash_loop"}) > 0
         for: 3m
         labels: { severity: warn }
         annotations:
           summary: "{{ $value }} workers of {{ $labels.cluster_name }} keep crashing"
-          description: "`perdure cluster status` names the workers. Check their output for a traceback, and the system log for out-of-memory kills."
+          description: "`perdure cluster status` lists the workers. Check their output for a traceback, and the system log for out-of-memory kills."
       - alert: PerdureStepsAbandoned
         expr: max by (cluster_name) (perdure_worker_problems{problem="abandoned_steps"}) > 0
         for: 5m
         labels: { severity: warn }
         annotations:
           summary: "{{ $value }} workers of {{ $labels.cluster_name }} are still running steps that were told to stop"
-          description: "`perdure cluster status` names the steps. Make them check for cancellation, or run them in a process. Restart workers that aren't supervised."
+          description: "`perdure cluster status` lists the steps. Make them check for cancellation, or run them in a process. Restart workers that aren't supervised."
       - alert: PerdureWorkerSlotsBlocked
         expr: max by (cluster_name) (perdure_worker_problems{problem="blocked_slots"}) > 0
         for: 5m
         labels: { severity: warn }
         annotations:
           summary: "{{ $value }} workers of {{ $labels.cluster_name }} have all their slots held by steps that wait for other invocations"
-          description: "`perdure cluster status` names the steps. Make those calls from the handler. To break a deadlock now, cancel the invocations of those steps."
+          description: "`perdure cluster status` lists the steps. Make those calls from the handler. To break a deadlock now, cancel the invocations of those steps."
       - alert: PerdureStickyHostMissing
         expr: max by (cluster_name) (perdure_worker_problems{problem="missing_host"}) > 0
         for: 10m
         labels: { severity: warn }
         annotations:
           summary: "sticky invocations in {{ $labels.cluster_name }} are waiting for {{ $value }} hosts that have no worker"
-          description: "`perdure cluster status` names the hosts. Start a worker there, or move the invocations to another host."
+          description: "`perdure cluster status` lists the hosts. Start a worker there, or move the invocations to another host."
       - alert: PerdureInvocationsKeepFailing
         expr: sum by (cluster_name) (perdure_invoker_failing) > 0
         for: 10m
@@ -83,20 +83,20 @@ groups:
         for: 5m
         labels: { severity: warn }
         annotations:
-          summary: "{{ $value }} invocations on {{ $labels.node_name }} wait for code that fits their journal"
-          description: "`perdure doctor` names the recorded step and the line. Deploy a version that keeps it, such as the one before."
+          summary: "{{ $value }} invocations on {{ $labels.node_name }} are waiting for code that is compatible with their journal"
+          description: "`perdure doctor` shows the mismatched step and its source line. Deploy a compatible version, such as the previous one."
       - alert: PerdureCertificateExpires
         expr: perdure_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.setting }} of {{ $labels.node_name }} expires in {{ $value | humanizeDuration }}"
-          description: "Renew the certificate. Nodes read changed files without a restart."
+          description: "Renew the certificate. Nodes reload changed files without a restart."
       - alert: PerdureCertificateExpired
         expr: perdure_certificate_expiry_timestamp_seconds - time() < 86400
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.setting }} of {{ $labels.node_name }} has expired, or expires within a day"
-          description: "Renew the certificate now. Without it, the node can't connect to the others again."
+          description: "Renew the certificate now. Once it expires, the node can't reconnect to the other nodes."
       - alert: PerdureSyncSlow
         expr: perdure_wal_sync_seconds > 0.05
         for: 10m
@@ -109,21 +109,21 @@ groups:
         for: 10m
         labels: { severity: warn }
         annotations:
-          summary: "commits of {{ $labels.node_name }} take {{ $value | humanizeDuration }} at the 90th percentile"
-          description: "Compare perdure_wal_sync_seconds of all nodes, and check the network between them."
+          summary: "commits on {{ $labels.node_name }} take {{ $value | humanizeDuration }} at the 90th percentile"
+          description: "Compare perdure_wal_sync_seconds across all nodes, and check the network between them."
       - alert: PerdureLogBackedUp
         expr: perdure_log_waiting_proposals > 0
         for: 5m
         labels: { severity: warn }
         annotations:
-          summary: "proposals wait for earlier records of partition {{ $labels.partition }} to be committed"
-          description: "More requests arrive than the log can store. Check the disks, and whether enough nodes store the log."
+          summary: "proposals are waiting for earlier records of partition {{ $labels.partition }} to be committed"
+          description: "Requests are arriving faster than the log can store them. Check the disks, and whether enough nodes store the log."
       - alert: PerdureApplyBehind
         expr: perdure_partition_backlog_records > 10000
         for: 5m
         labels: { severity: warn }
         annotations:
-          summary: "partition {{ $labels.partition }} on {{ $labels.node_name }} has {{ $value }} committed records that are not applied"
+          summary: "partition {{ $labels.partition }} on {{ $labels.node_name }} has {{ $value }} committed records that have not been applied"
           description: "Check the CPU and the disk of the node."
       - alert: PerdureSnapshotsUnsound
         expr: perdure_snapshots_is_sound == 0
@@ -131,14 +131,14 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: "the object store of {{ $labels.node_name }} can't be reached, or failed its self-test"
-          description: "Until this is solved, the log is not trimmed after snapshots. `perdure doctor` shows the cause."
+          description: "Until this is fixed, the log is not trimmed after snapshots. `perdure doctor` shows the cause."
       - alert: PerdureSnapshotsOld
         expr: time() - max by (cluster_name) (perdure_snapshots_newest_timestamp_seconds) > 6 * 3600
         for: 30m
         labels: { severity: warn }
         annotations:
           summary: "the newest snapshots of {{ $labels.cluster_name }} are {{ $value | humanizeDuration }} old"
-          description: "A restored cluster would lack everything since then. This is normal if nothing has changed. Otherwise see snapshots.failed in the logs."
+          description: "A restore would lose all changes since then. This is normal if the cluster is idle. Otherwise, look for snapshots.failed in the logs."
   - name: perdure-cluster
     rules:
       - alert: PerdureClusterCritical
@@ -146,37 +146,37 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "part of {{ $labels.cluster_name }} doesn't work, or could not be taken over if its leader died"
-          description: "`perdure cluster status` shows the problem and the next step."
+          summary: "part of {{ $labels.cluster_name }} is unavailable, or can't fail over"
+          description: "`perdure cluster status` shows the problem and what to do next."
       - alert: PerdureClusterWarning
         expr: max by (cluster_name) (perdure_cluster_problems{severity="warning"}) > 0
         for: 15m
         labels: { severity: warn }
         annotations:
-          summary: "{{ $labels.cluster_name }} works, but survives fewer failures than it should, or a source, hook, schedule or other part fails"
-          description: "`perdure cluster status` shows the problem and the next step."
+          summary: "{{ $labels.cluster_name }} has reduced fault tolerance, or a source, hook, schedule or other component is failing"
+          description: "`perdure cluster status` shows the problem and what to do next."
       - alert: PerdureZoneOrHostDown
         # Nodes that are cut off see everything else as down, so at least half of the nodes must agree.
         expr: avg by (cluster_name, level, domain) (perdure_cluster_domain_is_down) >= 0.5
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.level }} {{ $labels.domain }} of {{ $labels.cluster_name }} is down or cut off"
-          description: "Start its nodes, or repair the network. If it is one of only two zones, writes wait: see `perdure cluster status`."
+          summary: "{{ $labels.level }} {{ $labels.domain }} of {{ $labels.cluster_name }} is down or unreachable"
+          description: "Start its nodes, or repair the network. If it is one of only two zones, writes are blocked: see `perdure cluster status`."
       - alert: PerdureDataInOneZoneOrHost
         expr: max by (cluster_name, level, domain) (perdure_cluster_domain_risk{impact="data_loss"}) > 0
         for: 10m
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.cluster_name }} could lose data if {{ $labels.level }} {{ $labels.domain }} were lost"
-          description: "`perdure cluster status` names the partitions and the next step."
+          description: "`perdure cluster status` lists the partitions and what to do next."
       - alert: PerdureSinglePointOfFailure
         expr: max by (cluster_name, level, domain) (perdure_cluster_domain_risk{impact="outage"}) > 0
         for: 15m
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.cluster_name }} would stop if {{ $labels.level }} {{ $labels.domain }} were lost"
-          description: "`perdure cluster status` shows the next step. With exactly two zones this always fires: add a third zone, or silence it."
+          description: "`perdure cluster status` shows what to do next. With exactly two zones, this alert always fires: add a third zone, or silence it."
       - alert: PerdurePartitionWithoutLeader
         expr: min by (cluster_name) (perdure_cluster_partitions_without_leader) > 0
         for: 30s
@@ -190,7 +190,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} logs of {{ $labels.cluster_name }} can't be recovered: {{ $labels.reason }}"
-          description: "Start the nodes that log.recovery.waiting names, with their disks. No acknowledged data is lost meanwhile."
+          description: "Start the nodes listed in the log.recovery.waiting event, with their original disks. No acknowledged data is lost in the meantime."
       - alert: PerdurePartitionBroken
         expr: perdure_cluster_partitions_broken > 0
         labels: { severity: page }
@@ -202,12 +202,12 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.node_name }} rejected records from a second writer of a log segment"
-          description: "The metadata assigned one segment to two nodes. Keep all data directories and report it."
+          description: "The metadata assigned one segment to two nodes. Keep all data directories and report a bug."
       - alert: PerdureIdentityConflict
         expr: perdure_cluster_identity_conflicts_total > 0
         labels: { severity: page }
         annotations:
-          summary: "a second process runs as {{ $labels.node_name }}"
+          summary: "a second process is running as {{ $labels.node_name }}"
           description: "A data directory was copied. Stop the process that uses the copy."
       - alert: PerdureReplicasDiffer
         expr: perdure_log_diverging_records > 0
@@ -219,21 +219,21 @@ groups:
         expr: perdure_cluster_tables_differing > 0 or increase(perdure_cluster_tables_replaced_total[1h]) > 0
         labels: { severity: page }
         annotations:
-          summary: "replicas of a partition had different tables, as {{ $labels.node_name }} reports"
-          description: "The node with the wrong tables copies them from another one. Look for partition.tables.differ in the logs, and report it."
+          summary: "{{ $labels.node_name }} reports that the tables of a partition's replicas diverged"
+          description: "The affected node copies the tables from another replica. Look for partition.tables.differ in the logs, and report a bug."
       - alert: PerdureRecordsMissing
         expr: perdure_log_missing_records > 0
         labels: { severity: page }
         annotations:
-          summary: "{{ $value }} records of partition {{ $labels.partition }} are on no node that responded"
-          description: "Start all nodes, and compare again with `perdure log verify`."
+          summary: "{{ $value }} records of partition {{ $labels.partition }} are missing from all nodes that responded"
+          description: "Start all nodes, and check again with `perdure log verify`."
       - alert: PerdureLogsNotCompared
         expr: time() - max by (cluster_name, partition) (perdure_log_verified_timestamp_seconds) > 3 * 24 * 3600
         for: 1h
         labels: { severity: warn }
         annotations:
-          summary: "the replicas of the log of partition {{ $labels.partition }} were not compared for {{ $value | humanizeDuration }}"
-          description: "They are compared once a day (worker.log-verify-interval), if all of them are up. Start the missing node, or see log.verify.failed in the logs. `perdure log verify` compares them now."
+          summary: "the replicas of the log of partition {{ $labels.partition }} have not been verified for {{ $value | humanizeDuration }}"
+          description: "Replicas are verified once a day (worker.log-verify-interval) if all of them are up. Start the missing node, or look for log.verify.failed in the logs. To verify them now, run `perdure log verify`."
       - alert: PerdureMetadataUnreadable
         expr: perdure_metadata_is_readable == 0
         for: 30s
@@ -246,21 +246,21 @@ groups:
         for: 5m
         labels: { severity: warn }
         annotations:
-          summary: "{{ $labels.node_name }} reaches only {{ $value }} metadata members"
-          description: "Without a majority of them failover is not possible. `perdure metadata status` shows each member."
+          summary: "{{ $labels.node_name }} can reach only {{ $value }} metadata members"
+          description: "Without a majority of the members, failover is not possible. `perdure metadata status` shows each member."
       - alert: PerdureMetadataFlapping
         expr: delta(perdure_metadata_term[15m]) > 5
         labels: { severity: warn }
         annotations:
-          summary: "the metadata members of {{ $labels.cluster_name }} elect new leaders again and again"
-          description: "Check the network between their nodes, and the load of the machines and disks."
+          summary: "the metadata members of {{ $labels.cluster_name }} keep electing new leaders"
+          description: "Check the network between their nodes, and the load on the machines and disks."
       - alert: PerdureNodesRefuseEachOther
         expr: perdure_fabric_refusals > 0
         for: 2m
         labels: { severity: warn }
         annotations:
-          summary: "{{ $labels.node_name }} and another node reject each other"
-          description: "Their secret, certificate, cluster or release differs. `perdure cluster status` and the fabric.… events of the log show which."
+          summary: "{{ $labels.node_name }} and another node are rejecting each other's connections"
+          description: "Their secret, certificate, cluster or release differs. `perdure cluster status` and the fabric.… log events show which."
       - alert: PerdureNodeUnreachable
         expr: perdure_fabric_sessions < perdure_fabric_members
         for: 2m
@@ -273,7 +273,7 @@ groups:
         for: 10s
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.node_name }} has lost contact with the other nodes, and gives up its partitions"
+          summary: "{{ $labels.node_name }} has lost contact with the other nodes, and is giving up its partitions"
           description: "Check the network, the firewall and cluster.advertised-address."
       - alert: PerdureClockWrong
         expr: abs(perdure_cluster_clock_error_seconds) > 1
@@ -281,7 +281,7 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: "the clock of {{ $labels.node_name }} differs from the other nodes' clocks by {{ $value | humanizeDuration }}"
-          description: "Synchronize it, for example with chrony. Beyond 10 seconds other nodes lead its partitions."
+          description: "Synchronize it, for example with chrony. Beyond 10 seconds, other nodes take over its partitions."
       - alert: PerdureReplicaBehind
         expr: perdure_cluster_replica_lag_records > 10000
         for: 10m
@@ -293,25 +293,25 @@ groups:
         expr: changes(perdure_cluster_partition_epoch[10m]) > 10
         labels: { severity: warn }
         annotations:
-          summary: "partition {{ $labels.partition }} changes its leader or the nodes of its log again and again"
-          description: "Check perdure_cluster_loop_lag_seconds, the network, and the leadership.… events of the logs."
+          summary: "partition {{ $labels.partition }} keeps changing its leader or the nodes that store its log"
+          description: "Check perdure_cluster_loop_lag_seconds, the network, and the leadership.… log events."
       - alert: PerdureClaimsCollide
         expr: increase(perdure_cluster_claims_lost_total[10m]) > 20
         labels: { severity: warn }
         annotations:
-          summary: "several nodes try to lead the same partitions: {{ $labels.node_name }} lost {{ $value }} times"
-          description: "Check that all nodes reach each other: compare `perdure nodes list` on each of them."
+          summary: "several nodes are competing to lead the same partitions: {{ $labels.node_name }} lost {{ $value }} times"
+          description: "Check that all nodes can reach each other: compare `perdure nodes list` on each of them."
       - alert: PerdureLogNotTrimmed
         expr: perdure_cluster_partition_segments > 200 or (perdure_cluster_partition_trim_floor_age_seconds > 24 * 3600 and perdure_cluster_partition_held_records > 1000)
         for: 15m
         labels: { severity: warn }
         annotations:
-          summary: "the log of partition {{ $labels.partition }} grows, because it can't be trimmed"
-          description: "A replica is behind or down, or snapshots fail. See `perdure partitions replicas` and `perdure snapshots list`."
+          summary: "the log of partition {{ $labels.partition }} is growing because it can't be trimmed"
+          description: "A replica is behind or down, or snapshots are failing. See `perdure partitions replicas` and `perdure snapshots list`."
       - alert: PerdureLoopLag
         expr: perdure_cluster_loop_lag_seconds > 1
         for: 1m
         labels: { severity: warn }
         annotations:
-          summary: "{{ $labels.node_name }} doesn't react for {{ $value | humanizeDuration }} at a time"
+          summary: "the event loop of {{ $labels.node_name }} is blocked for {{ $value | humanizeDuration }} at a time"
           description: "Other nodes may consider it dead. Give it more CPU, or fewer partitions and concurrent attempts."

@@ -188,7 +188,7 @@ def test_unsafe_close_needs_segment_number(terminal: Terminal, admin: FakeAdminS
     done = terminal.type("log", "unsafe-close", "0", "--segment", "0", "--yes", *address)
     assert (done.code, "not done yet" in done.err) == (0, True)
     found = [problem.what for problem in problems(cluster(part=waiting))]
-    assert any("will be closed unsafely, as root@h has allowed" in what for what in found)
+    assert any("will be closed unsafely, as authorized by root@h" in what for what in found)
     found = [problem.what for problem in problems(cluster(part=part))]
     assert any("root@h closed log segment 0 unsafely before record 10" in what for what in found)
 

@@ -167,7 +167,7 @@ def test_deployment_in_use_is_not_removed(shop: Shop) -> None:
     deployment = shop.type("deployments", "list", "--json").json["deployments"][0]["id"]
     done = shop.type("deployments", "remove", deployment, "--yes")
     assert done.code == exit_codes.FAILED
-    assert "serves new calls of Greeter, Till" in done.err
+    assert "serves new calls to Greeter, Till" in done.err
     unknown = shop.type("deployments", "remove", "dp_nothing", "--yes")
     assert unknown.code == exit_codes.FAILED
     assert "error: [" in unknown.err

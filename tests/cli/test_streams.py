@@ -59,7 +59,7 @@ def test_subscription_to_streams(terminal: Terminal, admin: FakeAdminServer) -> 
         "url": "http://localhost:8080/Archive/take",
         "status": "failing",
         "problem": "no route",
-        "advice": "Repair the worker.",
+        "advice": "Fix the consumer.",
         "stream_count": 2,
         "behind_count": 1,
     }
@@ -71,7 +71,7 @@ def test_subscription_to_streams(terminal: Terminal, admin: FakeAdminServer) -> 
     assert "--after b" in listed.err
     admin.documents["GET", f"{at}/chat%2Farchive"] = (200, {**row, "streams": [stream]})
     shown = terminal.type(*command, "describe", "chat/archive", *address).out
-    assert "Repair the worker." in shown
+    assert "Fix the consumer." in shown
     assert "chat/1  3    0_1" in shown
     admin.documents["PUT", f"{at}/chat%2Farchive"] = (201, {**row, "streams": []})
     create = (*command, "create", "chat/archive")

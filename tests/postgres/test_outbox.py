@@ -150,8 +150,8 @@ def test_each_row_calls_once_while_all_die(
 def test_wrong_settings_are_explained(database: Database, node: RunningNode) -> None:
     for properties, reason in (
         ({"options": "-c x"}, "no property options"),
-        ({"sslkey": "engine:x"}, "name a file"),
-        ({"dbname": "postgres://joe:secret@db/shop"}, "no URL"),
+        ({"sslkey": "engine:x"}, "path of a file"),
+        ({"dbname": "postgres://joe:secret@db/shop"}, "URLs are not accepted"),
     ):
         refused = node.admin("PUT", "/perdure/databases/bad", {"properties": properties})
         assert (refused.status, reason in refused.json()["message"]) == (400, True)
@@ -164,11 +164,11 @@ def test_wrong_settings_are_explained(database: Database, node: RunningNode) -> 
     assert (refused.status, id in refused.json()["message"]) == (409, True)
     useless = twice | {"options": {"auto.offset.reset": "earliest"}}
     refused = node.admin("POST", "/subscriptions", useless)
-    assert (refused.status, "outbox takes only" in refused.json()["message"]) == (400, True)
+    assert (refused.status, "outbox accepts only" in refused.json()["message"]) == (400, True)
 
     def reason() -> str:
         return "".join(part["waits_for"] for part in describe(node, id)["parts"])
 
     wait_for(reason, lambda found: 'relation "no_table" does not exist' in found)
     refused = node.admin("POST", f"/perdure/subscriptions/{id}/seek", {"to": "end"})
-    assert (refused.status, "no positions" in refused.json()["message"]) == (400, True)
+    assert (refused.status, "doesn't support seeking" in refused.json()["message"]) == (400, True)

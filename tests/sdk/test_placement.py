@@ -58,7 +58,7 @@ def test_calls_wait_for_a_worker_with_their_service(tmp_path: Path, program: Pat
         sent = node.call("Cpu/both/send")["invocationId"]
         assert node.call("Cpu/where") == "--only=Cpu"
         problems = node.admin("GET", "perdure/cluster")["problems"]
-        assert any("no process of Gpu is connected" in each["what"] for each in problems)
+        assert any("no worker for Gpu is connected" in each["what"] for each in problems)
         with connected(program, node.ingress_url, "--only=Gpu"):
             assert node.attach(sent) == ["--only=Cpu", "--only=Gpu"]
             assert node.call("Cpu/both") == ["--only=Cpu", "--only=Gpu"]

@@ -195,7 +195,7 @@ def test_abandoned_step_is_reported_until_it_ends(node: Server, folder: Path) ->
 
 def test_failures_are_counted_during_a_long_delay_in_a_scope(node: Server) -> None:
     failing = str(node.call("restate/scope/tenant/send/Jobs/fail")["invocationId"])
-    await_reason(node, failing, "the next one may start at")
+    await_reason(node, failing, "it can be retried at")
     wait_for(lambda: metric(node, "perdure_invoker_failing", ""), lambda found: found == 1)
     node.admin("PATCH", f"invocations/{failing}/kill")
     wait_for(lambda: metric(node, "perdure_invoker_failing", ""), lambda found: found == 0)

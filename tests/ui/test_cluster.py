@@ -58,14 +58,14 @@ def test_leader_of_a_partition_is_moved_preferred_and_frozen(page: "Page") -> No
     former = heading.get_by_role("link").inner_text()
     other = "n1" if former != "n1" else "n2"
     row = page.get_by_role("table", name="Replicas").get_by_role("row").filter(has_text=other)
-    row.get_by_role("button", name="Prefer it").click()
+    row.get_by_role("button", name="Set as preferred").click()
     row.get_by_text("preferred").wait_for()
     page.get_by_role("button", name="Freeze").click()
     page.get_by_role("button", name="Unfreeze").click()
     page.get_by_role("button", name="Freeze", exact=True).wait_for()
     heading.filter(has_text=f"Partition 3 is led by {other}").wait_for()
-    page.get_by_role("button", name="Prefer no node").click()
-    row.get_by_role("button", name="Prefer it").wait_for()
+    page.get_by_role("button", name="Clear preferred leader").click()
+    row.get_by_role("button", name="Set as preferred").wait_for()
 
 
 def test_change_is_seen_although_an_older_answer_comes_after_it(page: "Page") -> None:
@@ -85,8 +85,8 @@ def test_change_is_seen_although_an_older_answer_comes_after_it(page: "Page") ->
 
 def test_replicas_of_a_log_are_compared(page: "Page") -> None:
     page.get_by_role("link", name="5", exact=True).click()
-    page.get_by_role("button", name="Compare the replicas").click()
-    page.get_by_text("All copies are equal").wait_for()
+    page.get_by_role("button", name="Verify replicas").click()
+    page.get_by_text("All replicas match").wait_for()
 
 
 def test_node_is_drained_and_put_back(page: "Page") -> None:
@@ -95,8 +95,8 @@ def test_node_is_drained_and_put_back(page: "Page") -> None:
     heading.filter(has_text="n3 leads").wait_for()
     page.get_by_role("button", name="Drain").click()
     page.get_by_role("dialog").get_by_role("button", name="Drain").click()
-    heading.filter(has_text="is being drained").wait_for()
-    page.get_by_role("button", name="Put back").click()
+    heading.filter(has_text="is draining").wait_for()
+    page.get_by_role("button", name="Undrain").click()
     heading.filter(has_text="n3 leads").wait_for()
 
 
@@ -106,8 +106,8 @@ def test_each_page_names_what_keeps_the_cluster_from_working(
     for node in servers.nodes[1:]:
         node.kill()
     heading = page.get_by_role("heading", level=1)
-    heading.filter(has_text=re.compile("is cut off|are needed")).wait_for()
+    heading.filter(has_text=re.compile("is isolated|are needed")).wait_for()
     page.goto(page.url.replace("cluster", "services"))
-    bar = page.get_by_role("alert").filter(has_text="is refused until then")
+    bar = page.get_by_role("alert").filter(has_text="rejected until this is resolved")
     bar.get_by_role("link").click()
     page.get_by_role("table", name="Nodes").wait_for()

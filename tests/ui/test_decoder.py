@@ -60,7 +60,7 @@ def test_values_are_decoded_by_the_browser(
         page.get_by_role("button", name="Decode").first.click()
         page.locator(".json-string", has_text="secret").wait_for()
         page.locator(".json-number", has_text="21").wait_for()
-        page.get_by_role("button", name="As stored").first.click()
+        page.get_by_role("button", name="Raw").first.click()
         page.locator(".json-string", has_text="terces").wait_for()
         context.close()
     finally:

@@ -20,7 +20,7 @@ def test_stranger_finds_why_an_order_is_stuck_and_resumes_it(
     page = visitor.open("", width)
     page.get_by_role("combobox", name="Search").fill(str(order))
     page.get_by_role("option", name=f"Checkout/{order}/run").click()
-    chain = page.get_by_role("region", name="What it waits for")
+    chain = page.get_by_role("region", name="Waiting for", exact=True)
     chain.get_by_text("connection refused").first.wait_for()
     running.shop.call("Payments/repair", True)
     chain.get_by_role("button", name="Retry now").click()
@@ -34,12 +34,12 @@ def test_deadlock_is_named_and_ended(visitor: Visitor, running: RunningShop) -> 
     ]
     pages = [visitor.open(f"invocations/{invocation}") for invocation in sent]
     for page in pages:
-        heading = page.get_by_role("heading", level=1).filter(has_text="wait for each other")
+        heading = page.get_by_role("heading", level=1).filter(has_text="waiting for each other")
         heading.wait_for()
         assert "Wallet/olga" in heading.inner_text() and "Wallet/paul" in heading.inner_text()
     page = pages[0]
     page.locator(".deadlock").get_by_role("button", name="Cancel").first.click()
-    page.get_by_role("button", name="Cancel the invocation").click()
+    page.get_by_role("button", name="Cancel invocation").click()
     page.get_by_role("heading", level=1).filter(has_text="Succeeded after").wait_for()
 
 
@@ -49,7 +49,7 @@ def test_many_invocations_are_resumed_by_one_job(visitor: Visitor, running: Runn
         mail = {"customer": f"{number}@bounced.example", "order": f"many {number}"}
         running.shop.send("Mails/confirm/send", mail)
     page = visitor.open("invocations?view=paused&service=Mails")
-    page.get_by_role("button", name="Change all").click()
+    page.get_by_role("button", name="Bulk action").click()
     dialog = page.get_by_role("dialog")
     label = dialog.get_by_text(re.compile(r"Type \d+ to confirm"))
     label.wait_for()
@@ -75,9 +75,9 @@ def test_bad_deploy_is_seen_and_taken_back(visitor: Visitor, running: RunningSho
     for number in range(8):
         mail = {"customer": f"{number}@example.com", "order": f"new {number}"}
         running.shop.send("Mails/confirm/send", mail)
-    new_version = page.get_by_role("region", name="New version").filter(has_text="fails: Mails")
-    new_version.get_by_role("button", name="Take it back").click()
-    page.get_by_role("dialog").get_by_role("button", name="Take it back").click()
+    new_version = page.get_by_role("region", name="New version").filter(has_text="failing: Mails")
+    new_version.get_by_role("button", name="Roll back").click()
+    page.get_by_role("dialog").get_by_role("button", name="Roll back").click()
     new_version.wait_for(state="detached")
     assert running.admin("GET", "services/Mails")["deployment_id"] == before
 
@@ -89,7 +89,7 @@ def test_state_is_edited_after_a_comparison(visitor: Visitor, running: RunningSh
     page = visitor.open("objects/Wallet/rosa")
     page.get_by_role("button", name="Edit cents").click()
     page.get_by_role("textbox", name="Value").fill("900")
-    page.get_by_role("button", name="Compare").click()
+    page.get_by_role("button", name="Review changes").click()
     page.get_by_role("button", name="Save").click()
     page.get_by_text("Saved", exact=True).wait_for()
     found = running.admin("GET", "perdure/state/Wallet/rosa")["entries"]
@@ -104,12 +104,12 @@ def test_object_of_a_scope_has_a_state_of_its_own(visitor: Visitor, running: Run
     received = running.shop.send("restate/scope/fair/send/Wallet/sara/receive", 5)
     page = visitor.open(f"invocations/{received}")
     page.get_by_role("link", name="sara", exact=True).first.click()
-    page.get_by_text("in the scope").get_by_role("link", name="fair").click()
+    page.get_by_text("in scope").get_by_role("link", name="fair").click()
     page.get_by_role("table", name="Keys").get_by_role("link", name="sara").click()
     page.locator(".json-number", has_text="5005").wait_for()
     page.get_by_role("button", name="Edit cents").click()
     page.get_by_role("textbox", name="Value").fill("7")
-    page.get_by_role("button", name="Compare").click()
+    page.get_by_role("button", name="Review changes").click()
     page.get_by_role("button", name="Save").click()
     page.get_by_text("Saved", exact=True).wait_for()
     for scope, value in (("", "100"), ("?scope=fair", "7")):
@@ -122,7 +122,7 @@ def test_key_that_its_scope_does_not_list_opens_by_its_name(
 ) -> None:
     sent = running.shop.send("restate/scope/fair/send/Stock/lamp/available")
     page = visitor.open("objects/Stock?scope=fair")
-    page.get_by_label("Keys that begin with").fill("lamp")
+    page.get_by_label("Filter by prefix").fill("lamp")
     page.get_by_role("link", name="Open lamp").click()
     page.locator(f"a[href*={sent}]").first.wait_for()
 
@@ -180,13 +180,13 @@ def test_error_code_leads_to_the_manual(visitor: Visitor, running: RunningShop) 
 def test_manual_is_searched(visitor: Visitor, running: RunningShop) -> None:
     page = visitor.open("docs")
     search = page.get_by_label("Search the documentation")
-    search.fill("restore cluster store")
-    page.get_by_role("link", name="Restore a cluster", exact=True).click()
-    page.get_by_role("heading", name="Restore a cluster", exact=True).wait_for()
+    search.fill("restoring cluster")
+    page.get_by_role("link", name="Restoring a cluster", exact=True).click()
+    page.get_by_role("heading", name="Restoring a cluster", exact=True).wait_for()
     assert search.input_value() == ""
     page.go_back()
-    page.get_by_role("link", name="Restore a cluster", exact=True).wait_for()
-    assert search.input_value() == "restore cluster store"
+    page.get_by_role("link", name="Restoring a cluster", exact=True).wait_for()
+    assert search.input_value() == "restoring cluster"
 
 
 @pytest.mark.parametrize("key", ["", "..", "a/b"])
@@ -204,7 +204,7 @@ def test_handler_is_called_from_its_page(visitor: Visitor, running: RunningShop)
     page = visitor.open("services/Stock/available")
     page.get_by_label("Key", exact=True).fill("teapot")
     page.get_by_role("button", name="Call and wait").click()
-    page.get_by_role("link", name="Open the invocation").click()
+    page.get_by_role("link", name="View invocation").click()
     page.get_by_role("heading", level=1).filter(has_text="Succeeded after").wait_for()
 
 
@@ -217,10 +217,10 @@ def test_form_of_a_handler_opens_with_its_last_input(
     page.get_by_label("Key", exact=True).fill("tom")
     field.fill("12")
     page.get_by_role("button", name="Call and wait").click()
-    page.get_by_role("link", name="Open the invocation").wait_for()
+    page.get_by_role("link", name="View invocation").wait_for()
     page.reload()
     page.wait_for_function("() => document.querySelector('textarea')?.value === '12'")
-    page.get_by_role("button", name="Begin with the example").click()
+    page.get_by_role("button", name="Use example").click()
     page.wait_for_function(
         "(text) => document.querySelector('textarea').value === text", arg=sample
     )
@@ -250,7 +250,7 @@ def test_older_steps_are_loaded_on_demand(visitor: Visitor, running: RunningShop
 
 def test_timeline_is_zoomed_by_keys_and_mouse(visitor: Visitor, running: RunningShop) -> None:
     page = visitor.open(f"invocations/{running.shop.sent['order 4700']}")
-    shown = page.get_by_role("slider", name="Shown time")
+    shown = page.get_by_role("slider", name="Visible time range")
     blocks = page.locator(".timeline tbody .phase-work")
     blocks.first.wait_for()
     whole = blocks.first.bounding_box()
@@ -273,7 +273,7 @@ def test_attempts_are_listed_with_their_reasons(visitor: Visitor, running: Runni
     order = {"order": "1", "card": BAD_CARD, "cents": 1}
     failing = running.shop.send("Payments/charge/send", order)
     page = visitor.open(f"invocations/{failing}?step=attempts")
-    page.get_by_text("for the same reason").first.wait_for()
+    page.get_by_text("with the same error").first.wait_for()
     running.shop.call("Payments/repair", True)
 
 
@@ -283,8 +283,8 @@ def test_completed_invocation_runs_again_from_a_step(
     page = visitor.open(f"invocations/{running.shop.sent['import']}")
     page.get_by_role("button", name="result").click()
     page.get_by_role("button", name=re.compile("import_row")).click()
-    page.get_by_role("button", name="Run again from here").click()
-    page.get_by_role("dialog").get_by_role("button", name="Run again").click()
+    page.get_by_role("button", name="Rerun from here").click()
+    page.get_by_role("dialog").get_by_role("button", name="Rerun").click()
     page.get_by_role("link", name=re.compile("open")).click()
     page.get_by_role("heading", level=1).filter(has_text="Succeeded after").wait_for()
 
@@ -299,8 +299,8 @@ def test_page_follows_the_rerun_of_a_workflow(visitor: Visitor, running: Running
     charge = page.get_by_role("button", name="Payments/charge")
     charge.wait_for()
     page.get_by_role("button", name="Stock/rerun/reserve").click()
-    page.get_by_role("button", name="Run again from here").click()
-    page.get_by_role("dialog").get_by_role("button", name="Run again").click()
+    page.get_by_role("button", name="Rerun from here").click()
+    page.get_by_role("dialog").get_by_role("button", name="Rerun").click()
     page.get_by_text("a rerun", exact=True).wait_for()
     charge.wait_for(state="detached")  # the new run waits for another approval
     assert not [url for url in page.evaluate("asked") if url.endswith("invocations/lookup")]
@@ -360,7 +360,7 @@ def test_invocations_between_two_times_are_listed(visitor: Visitor, running: Run
     page.evaluate("() => new Promise((done) => requestAnimationFrame(() => setTimeout(done)))")
     assert page.locator("#new-rows").count() == 0
     page.get_by_label("To", exact=True).fill("2020-01-02T00:00")
-    page.get_by_text("No invocation matches.").wait_for()
+    page.get_by_text("No matching invocations.").wait_for()
     page.get_by_role("link", name="without before:").click()
     page.get_by_role("link", name=re.compile("Payments")).first.wait_for()
 
@@ -394,10 +394,10 @@ def test_handler_is_called_again_with_an_earlier_input(
 
 def test_saved_invocation_is_opened_again(visitor: Visitor, running: RunningShop) -> None:
     page = visitor.open(f"invocations/{running.shop.sent['bounced']}")
-    page.get_by_role("button", name="Save as a file").click()
-    page.get_by_label("With inputs and results").check()
+    page.get_by_role("button", name="Export").click()
+    page.get_by_label("Include inputs and results").check()
     with page.expect_download() as download:
-        page.get_by_role("button", name="Save", exact=True).click()
+        page.get_by_role("dialog").get_by_role("button", name="Export").click()
     other = visitor.open("file")
     other.locator("input[type=file]").set_input_files(download.value.path())
     other.get_by_role("heading", level=1).filter(has_text="mailbox unavailable").wait_for()
@@ -447,8 +447,8 @@ def test_schedule_is_made_and_run(visitor: Visitor, running: RunningShop) -> Non
     page = visitor.open("schedules")
     page.get_by_role("button", name="New schedule").click()
     page.get_by_label("Name").fill("rates/night")
-    page.get_by_label("Calls").fill("Reports/nightly")
-    page.get_by_label("Input as JSON").fill('"2026-12-23"')
+    page.get_by_label("Target").fill("Reports/nightly")
+    page.get_by_label("Input (JSON)").fill('"2026-12-23"')
     page.get_by_label("Time zone").fill("Europe/Nowhere")
     page.get_by_role("dialog").get_by_text("Nowhere").wait_for()
     page.get_by_label("Time zone").fill("Europe/Berlin")
@@ -474,12 +474,12 @@ def test_hook_is_made_tested_and_removed(visitor: Visitor, running: RunningShop)
     page.get_by_role("button", name="New hook").click()
     page.get_by_label("Name").fill("pager")
     page.get_by_label("URL or handler").fill("service://Reports/note")
-    page.get_by_label("Only of these handlers").fill("Nothing/*, Never/*")
+    page.get_by_label("Limit to handlers").fill("Nothing/*, Never/*")
     page.get_by_role("button", name="Save").click()
     hook = page.get_by_role("table", name="Hooks").get_by_role("row").filter(has_text="pager")
-    hook.get_by_text("of Nothing/*, Never/*").wait_for()
+    hook.get_by_text("for Nothing/*, Never/*").wait_for()
     hook.get_by_role("button", name="Test").click()
-    hook.get_by_text("service://Reports/note has returned").wait_for()
+    hook.get_by_text("service://Reports/note completed successfully").wait_for()
     hook.get_by_role("button", name="Remove").click()
     page.get_by_role("dialog").get_by_role("button", name="Remove").click()
     hook.wait_for(state="detached")
@@ -489,7 +489,7 @@ def test_webhook_is_made(visitor: Visitor, running: RunningShop) -> None:
     page = visitor.open("hooks")
     page.get_by_role("button", name="New webhook").click()
     page.get_by_label("Name").fill("bank")
-    page.get_by_label("Calls").fill("service://Reports/note")
+    page.get_by_label("Target").fill("service://Reports/note")
     page.get_by_label("Signature").select_option("none")
     page.get_by_role("button", name="Save").click()
     table = page.get_by_role("table", name="Webhooks")
@@ -509,7 +509,7 @@ def test_pages_work_by_keyboard(visitor: Visitor, running: RunningShop) -> None:
     page.get_by_role("table", name="All").wait_for()
     page.keyboard.press("j")
     page.keyboard.press("x")
-    page.get_by_role("button", name="Change 1 chosen").wait_for()
+    page.get_by_role("button", name="Bulk action on 1 selected").wait_for()
     page.keyboard.press("/")
     page.keyboard.type("Wallet")
     page.get_by_role("option", name="Wallet").first.wait_for()

@@ -14,7 +14,7 @@ def test_label_links_to_its_invocations(visitor: Visitor, running: RunningShop) 
     }
     id = running.shop.send("Parcel/labelled/pack/send?delay=1h", "anna", **headers)
     page = visitor.open(f"invocations/{id}")
-    facts = page.get_by_role("complementary", name="Facts")
+    facts = page.get_by_role("complementary", name="Details")
     facts.get_by_text("Deadline").wait_for()
     facts.get_by_role("link", name="show=Tea, Time").click()
     page.get_by_role("heading", name="Invocations 1", exact=True).wait_for()

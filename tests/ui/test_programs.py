@@ -29,10 +29,10 @@ def test_processes_of_a_program_are_shown(
         id = running.admin("GET", "services/Ledger")["deployment_id"]
         page = visitor.open(f"deployments/{id}")
         page.get_by_role("heading", name="ledger, version").wait_for()
-        page.get_by_text("1 process on").wait_for()
+        page.get_by_text("1 worker on").wait_for()
     try:
-        page.get_by_text("No process is connected.").wait_for()
+        page.get_by_text("No workers connected.").wait_for()
         page = visitor.open("")
-        page.get_by_text("no process of Ledger is connected").first.wait_for()
+        page.get_by_text("no worker for Ledger is connected").first.wait_for()
     finally:
         running.admin("DELETE", f"deployments/{id}?force=true")

@@ -38,7 +38,7 @@ def test_a_link_signs_in_and_leaves_no_key_in_the_address(
     page.get_by_role("button", name="Sign out").wait_for()
     assert page.url == f"{node.url}/ui/"
     page.goto(f"{node.url}/ui/objects/Wallet/rosa")
-    page.get_by_text("1 value, 7 B, hidden from your role.").wait_for()
+    page.get_by_text("1 value, 7 B. You don't have permission").wait_for()
     page.get_by_text("read-only").wait_for()
     context.close()
 

@@ -19,7 +19,7 @@ def test_topic_is_subscribed_to(visitor: Visitor, running: RunningShop) -> None:
         page.get_by_role("button", name="Save").click()
         page.get_by_role("button", name="New subscription").click()
         page.get_by_label("Topic").fill("movements")
-        page.get_by_label("Calls").fill("Reports/note")
+        page.get_by_label("Target").fill("Reports/note")
         page.get_by_role("button", name="Save").click()
         row = page.get_by_role("table", name="Subscriptions").get_by_role("row")
         row = row.filter(has_text="main/movements")

@@ -9,7 +9,7 @@ pytestmark = pytest.mark.slow
 
 def test_sql_is_completed_and_run(visitor: Visitor, running: RunningShop) -> None:
     page = visitor.open("sql")
-    field = page.get_by_role("textbox", name="Statement")
+    field = page.get_by_role("textbox", name="Query")
     field.fill("")
     field.press_sequentially("select target from sys_invocation_s")
     page.get_by_role("button", name="sys_invocation_state").wait_for()
@@ -27,7 +27,7 @@ def test_long_sql_result_is_shown_in_parts(visitor: Visitor, running: RunningSho
     page = visitor.open("sql")
     columns = "information_schema.columns"
     statement = f"select a.column_name, 9007199254740993 as n from {columns} a, {columns} b"
-    page.get_by_role("textbox", name="Statement").fill(f"{statement} limit 2500")
+    page.get_by_role("textbox", name="Query").fill(f"{statement} limit 2500")
     page.get_by_role("button", name="Run", exact=True).click()
     page.get_by_role("heading", name="2,500 rows", exact=True).wait_for()
     rows = page.get_by_role("region", name="Rows").locator("tbody tr")
@@ -41,7 +41,7 @@ def test_sql_that_is_not_drawn_yet_is_completed_and_run(
     visitor: Visitor, running: RunningShop
 ) -> None:
     page = visitor.open("sql")
-    field = page.get_by_role("textbox", name="Statement")
+    field = page.get_by_role("textbox", name="Query")
     field.fill("select target_service_n")
     page.get_by_role("status").get_by_role("button", name="target_service_name").wait_for()
     field.evaluate(

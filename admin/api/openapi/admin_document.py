@@ -35,8 +35,8 @@ def api_document(routes: Sequence[Route[Any]], version: int) -> Json:
         "info": {
             "title": "perdure admin API",
             "version": str(version or VERSION_MAX),
-            "description": f"The API of operators and their tools (perdure {perdure.__version__}). "
-            "All errors have one format.",
+            "description": f"The API for managing perdure {perdure.__version__}. "
+            "All errors use the same format.",
         },
         "servers": [{"url": f"/v{version}" if version else "/"}],
         "tags": [{"name": name} for name in dict.fromkeys(route.group for route in routes)],

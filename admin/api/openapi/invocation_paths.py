@@ -62,7 +62,7 @@ def _target(kind: str, required: str, optional: str = "") -> Document:
 
 _RESULT: Document = {"description": "The result, as the handler returned it."}
 _STATUS: Document = {
-    "description": "How far the invocation is.",
+    "description": "The invocation's status.",
     "content": {
         "application/json": {"schema": {"$ref": "#/components/schemas/RestateInvocationStatus"}}
     },
@@ -93,7 +93,7 @@ INVOCATION_SCHEMAS: Document = {
             "stage": {"type": "string", "enum": ["created", "started", "completed"]},
             "error": {
                 "type": "object",
-                "description": "The failure with which the invocation completed.",
+                "description": "The failure that the invocation completed with.",
                 "required": ["code", "message"],
                 "properties": {
                     "code": {"type": "integer"},

@@ -14,85 +14,97 @@ from perdure.admin.api.routes import Route
 from perdure.node.access.rights import Entry
 
 _INTRODUCTION = """\
-# The admin API
+# Admin API
 
-The node serves this API on its admin port, 9070 by default, over HTTP/1.1 and HTTP/2. Tools for Restate's admin API
-work with it, including those that use [SQL](sql.md). Every path also exists under `/v2` to `/v5`.
+Use the admin API to manage deployments, invocations and the cluster. Every node serves it on its admin port (9070 by default) over
+HTTP/1.1 and HTTP/2. Tools built for Restate's admin API work with it, including those that use [SQL](sql.md). Every path is also
+available under the prefixes `/v2` to `/v5`.
 
-- `GET /openapi` returns an OpenAPI 3.1 document. It has the schemas of the types that are named below.
-- Bodies are JSON with `content-type: application/json`. Below `/perdure/`, an unknown field is an error (422).
-- Any other field or query parameter that has no effect causes a `Warning` header and the log event `admin.field.ignored`. A
-  misspelt or misplaced `dry_run`, `public` or `version` is an error (422) on every path.
-- Every error is `{"message": "[CODE] what failed, what to do", "restate_code": "CODE"}`;
-  [errors/](errors/README.md) has a page for each code.
-- An object's key is percent-encoded in a path. Browsers remove the keys `.` and `..` from paths: leave that part of the path
-  empty, and add `?key=..`.
-- While the port is closed, each request needs an API key, `authorization: Bearer pdk_…`, with the right that the tables
-  name. *any*: every key will do. *free*: no key is needed. [Security](security.md) has the rights of each role.
-- You can use any node of a cluster. It forwards a request about an invocation or an object to the leader of the
-  partition. If there is no leader for 30 seconds, the request fails with 503 (PART0001).
-- Queues can't be paused: requests to `/vqueues` are rejected with 501.
+- **Schemas.** `GET /openapi` returns an OpenAPI 3.1 document with the schemas of all the types on this page.
+- **Authentication.** If the port requires authentication, send an API key as `authorization: Bearer pdk_…`. The tables list the
+  permission that each request needs: *any* means that any valid key is accepted, and *free* that no key is required. See
+  [Authentication and permissions](security.md) for the permissions of each role.
+- **Request bodies.** Send JSON with `content-type: application/json`.
+- **Unknown fields.** Under `/perdure/`, an unknown field is rejected with 422. Any other field or query parameter that has no effect
+  produces a `Warning` header and the log event `admin.field.ignored`. However, a misspelt or misplaced `dry_run`, `public` or
+  `version` is rejected with 422 on every path.
+- **Errors.** All errors have the form `{"message": "[CODE] what failed, what to do", "restate_code": "CODE"}`. Each code has a page
+  in the [error reference](errors/README.md).
+- **Object keys.** Percent-encode keys in paths. Because browsers remove `.` and `..` from paths, pass those two keys as a query
+  parameter (`?key=..`) and leave the path segment empty.
+- **Clusters.** You can send requests to any node, which forwards requests about an invocation or object to the partition's leader.
+  If the partition has no leader for 30 seconds, the request fails with 503 (PART0001).
+- **Pausing queues** is not supported. Requests to `/vqueues` are rejected with 501.
 """  # noqa: E501 (lines of a page)
 
 # Heading of each group, and what its table can't say.
 _SECTIONS = {
-    "node": ("The node", ""),
+    "node": ("Node", ""),
     "deployments": (
         "Deployments",
-        "A deployment without a `uri` has the `arn` of an AWS Lambda function.",
+        "A deployment has either a `uri` or the `arn` of an AWS Lambda function.",
     ),
     "services": (
         "Services",
-        "Settings changed here last until the service is registered again.",
+        "Settings that you change here are reset when the service is registered again.",
     ),
     "invocations": (
         "Invocations",
-        "404: there is no such invocation. 409 and 425: its state doesn't allow the request.",
+        "These endpoints return 404 if the invocation doesn't exist, and 409 or 425 if its "
+        "current status doesn't allow the operation.",
     ),
     "schedules": (
         "Schedules",
-        "[Schedules](schedules.md) explains the fields. A name with a slash is one segment: "
+        "See [Cron schedules](schedules.md) for the fields. Percent-encode any slash in a name: "
         "`Reports%2Frun`.",
     ),
-    "subscriptions": ("Subscriptions", "[Kafka](kafka.md) explains what they do."),
+    "subscriptions": (
+        "Subscriptions",
+        "See [Kafka](kafka.md) and [PostgreSQL outbox](postgres.md) for how subscriptions work.",
+    ),
     "streams": (
         "Streams",
-        "Writers use the [ingress](streams.md). [Workers for streams](stream-subscriptions.md) "
-        "explains the subscriptions. A name with a slash is one segment: `chat%2Farchive`.",
+        "To write to a stream, use the [ingress](streams.md). See [Stream "
+        "consumers](stream-subscriptions.md) for how subscriptions work. Percent-encode any slash "
+        "in a name: `chat%2Farchive`.",
     ),
     "reading": (
         "Reading invocations and state",
-        "Statuses: `scheduled`, `pending` (waits for its object's key), `ready`, `running`, "
-        "`backing-off`, `suspended`, `paused`, `completed`; separate several with commas.\n\n"
-        "A page may end before `limit`, because it has at most 8 MiB. Request the next page while "
-        "the response has a `cursor`. `order=newest` sorts by creation; for other orders use "
-        "[SQL](sql.md).",
+        "You can filter by one or more comma-separated statuses: `scheduled`, `pending` (waiting "
+        "for its object's key), `ready`, `running`, `backing-off`, `suspended`, `paused` and "
+        "`completed`.\n\nPages are limited to 8 MiB, so a page may contain fewer than `limit` "
+        "items. Keep requesting pages until the response has no `cursor`. `order=newest` sorts by "
+        "creation time; for any other order, use [SQL](sql.md).",
     ),
     "limits": (
-        "Limits",
-        "[Scopes and rules](limits.md). Compatible clients use `/limits/rules`.",
+        "Concurrency and rate limits",
+        "See [Concurrency limits, rate limits and queues](limits.md). Restate-compatible clients "
+        "use `/limits/rules`.",
     ),
     "cluster": (
-        "The cluster",
-        "LSNs of other nodes are up to about a second old. A single node accepts the GET requests "
-        "of this section and the next, and rejects changes with 409 (MEMB0001).",
+        "Cluster",
+        "LSNs reported for other nodes can be about a second out of date. A single node accepts "
+        "the GET requests in this section and the next, but rejects changes with 409 (MEMB0001).",
     ),
     "logs": (
         "Logs",
-        "An unsafe close is for logs whose disks are lost for good: "
-        "[when and how](disaster-recovery.md#recovering-a-log-after-losing-several-disks).",
+        "Use an unsafe close only if a log's disks are permanently lost. See "
+        "[Disaster recovery](disaster-recovery.md#recovering-a-log-after-losing-several-disks).",
     ),
     "metadata": ("Metadata", ""),
     "access": (
-        "Access",
-        "`services` and `handlers` of a grant may end in `*`, and its `keys` "
-        "are prefixes of object keys.",
+        "Authentication and permissions",
+        "In a grant, `services` and `handlers` may end in a `*` wildcard, and `keys` lists "
+        "prefixes of object keys.",
     ),
     "hooks": (
         "Hooks",
-        "[hooks.md](hooks.md) has the events and what receivers get.",
+        "See [Failure notifications](hooks.md) for the event types and payloads.",
     ),
-    "views": ("Views of the web UI", "Filters and queries that users of the web UI share."),
+    "views": (
+        "Shared views",
+        "Shared views are filters and queries that are available to all users of the web UI.",
+    ),
 }
 
 _ENTRIES: dict[str, str] = {Entry.FREE: "*free*", Entry.ANY_CALLER: "*any*"}
@@ -106,7 +118,7 @@ def text() -> str:
 def _sections() -> Iterator[str]:
     for group, (heading, notes) in _SECTIONS.items():
         yield f"## {heading}\n"
-        yield "| request | right | what it does | response |"
+        yield "| Request | Permission | Description | Response |"
         yield "| --- | --- | --- | --- |"
         for route in ROUTES:
             if route.group == group and route.only is None:

@@ -188,14 +188,14 @@ _PARAMETERS: Document = {
         "name": "delay",
         "in": "query",
         "required": False,
-        "description": "When to start, from now on: ISO 8601 (PT10S) or in words (10s).",
+        "description": "How long to wait before starting, in ISO 8601 (PT10S) or short form (10s).",
         "schema": _TEXT,
     },
     "idempotencyKeyHeader": {
         "name": "idempotency-key",
         "in": "header",
         "required": False,
-        "description": "Calls with the same key are the same call.",
+        "description": "Calls with the same idempotency key are deduplicated.",
         "schema": _TEXT,
     },
     "idempotencyKeyPath": {
@@ -221,10 +221,10 @@ _ERROR_SCHEMA: Document = {
 }
 _RESPONSES: Document = {
     "Send": {
-        "description": "The invocation is accepted, or was before.",
+        "description": "The invocation was accepted, now or by an earlier request.",
         "content": {"application/json": {"schema": _SENT_SCHEMA}},
     },
-    "GenericError": _error_response("The request was refused, or the invocation failed."),
+    "GenericError": _error_response("The request was rejected, or the invocation failed."),
     "InvocationNotFoundError": _error_response("There is no such invocation."),
     "InvocationNotReadyError": _error_response("The invocation has not completed yet."),
 }

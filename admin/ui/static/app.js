@@ -65,7 +65,7 @@ function Page({ first }) {
     };
   }, [load]);
   if (!load) {
-    return html`<${Heading} title="Not found">There is no such page<//><${Empty} title="The address names none of the pages."><a href="./">To the overview</a><//>`;
+    return html`<${Heading} title="Not found">Page not found<//><${Empty} title="Check the URL, or use the navigation to find what you need."><a href="./">Go to the overview</a><//>`;
   }
   if (!shown) return null;
   // The former page stays, with its own parts, until the module of the next one is there.
@@ -76,7 +76,7 @@ function Page({ first }) {
 /** After an upgrade, a node refuses modules of the former release. @param {{ error: Error }} props */
 function Failed({ error }) {
   return html`<${Heading} title="Reload">This page could not be loaded<//>
-    <${Empty} title="The node may have been upgraded just now.">
+    <${Empty} title="The node may have just been upgraded. Reload to get the new version.">
       <button type="button" onClick=${() => location.reload()}>Reload</button>
       <p class="muted">${error.message}</p>
     <//>`;

@@ -275,7 +275,7 @@ def test_dead_node_is_reported_and_can_be_marked_lost() -> None:
         await wait_until_balanced(cluster)
         operator = Operator(cluster.nodes[0])
         lost = "/perdure/nodes/n2/mark-lost"
-        await _assert_rejected(operator.send("PATCH", lost), MembershipRefused, "stop it first")
+        await _assert_rejected(operator.send("PATCH", lost), MembershipRefused, "stop it before")
         await cluster.nodes[1].kill()
         await operator.wait_for("/perdure/nodes/n2", lambda row: row["state"] == "dead")
         seen = await operator.wait_for(

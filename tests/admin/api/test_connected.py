@@ -42,7 +42,7 @@ def test_deployments_show_their_processes(tmp_path: Path, terminal: Terminal) ->
         assert "shop, version" in listed
         problems = node.admin("GET", "perdure/cluster")["problems"]
         assert [each["what"] for each in problems] == [
-            "no process of Shop is connected to node-1: calls wait"
+            "no worker for Shop is connected to node-1: calls are waiting"
         ]
         assert _processes(node) == "0.0"
 
@@ -62,7 +62,10 @@ def test_code_that_does_not_fit_is_named_with_its_line(tmp_path: Path) -> None:
             listed = node.admin("GET", "perdure/invocations?status=backing-off")["invocations"]
             assert [each["id"] for each in listed] == [sent]
             (problem,) = node.admin("GET", "perdure/cluster")["problems"]
-            assert f"1 invocation waits for code that fits, for example {sent}" in problem["what"]
+            assert (
+                f"1 invocation is waiting for compatible code, for example {sent}"
+                in problem["what"]
+            )
             assert 'recorded #1 step "charge", now' in problem["what"]
             assert "shop.py:" in problem["what"] and "perdure check" in problem["advice"]
             before = node.admin("GET", f"perdure/invocations/{sent}")["attempt_count"]

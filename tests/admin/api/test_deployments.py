@@ -165,7 +165,7 @@ def test_delete_deployment(empty: RunningNode) -> None:
     path = f"/deployments/{created['id']}"
     refused = empty.admin("DELETE", path)
     assert refused.status == 409
-    assert "serves new calls of Flow, Keyed, Probe" in refused.json()["message"]
+    assert "serves new calls to Flow, Keyed, Probe" in refused.json()["message"]
     assert empty.admin("DELETE", f"{path}?force=maybe").status == 400
     response = empty.admin("DELETE", f"{path}?force=true")
     assert (response.status, response.body) == (202, b"")
@@ -217,7 +217,7 @@ def test_deployment_is_removable_once_unused(empty: RunningNode) -> None:
     assert empty.admin("GET", uses).json()["latest_of"] == []
     refused = empty.admin("DELETE", path)
     assert refused.status == 409
-    assert refused.json()["message"].startswith("[REQ0004] 2 invocations need dp_")
+    assert refused.json()["message"].startswith("[REQ0004] 2 in-flight invocations still use dp_")
     for target in (pinned, unpinned):
         assert empty.admin("PATCH", f"/invocations/{target}/kill").status == 200
     assert empty.admin("GET", uses).json()["is_removable"]

@@ -36,7 +36,7 @@ def test_mutual_calls_are_a_circle_on_both_sides(server: RunningNode) -> None:
         found = wait_for(lambda holder=holder: why(server, holder), lambda it: "circle" in it)
         assert set(holders) <= set(found["circle"]) and len(found["circle"]) == 4
         objects = ["Keyed/circle-1", "Keyed/circle-2"]
-        named = f"{objects[0]} and {objects[1]} wait for each other: cancel one of the calls"
+        named = f"{objects[0]} and {objects[1]} are waiting for each other: cancel one of the calls"
         assert (found["sentence"], found["objects"]) == (named, objects)
         shown = server.describe(holder)["reason"]
         assert (shown["deadlock"], shown["short"]) == (objects, f"deadlock: {', '.join(objects)}")

@@ -34,7 +34,7 @@ def test_other_services_lose_their_names() -> None:
 
 
 def test_deadlock_names_only_visible_objects() -> None:
-    reason = Reason(code="key_held", short="", sentence="waits for key 'a'", since=SINCE)
+    reason = Reason(code="key_held", short="", sentence="waiting for key 'a'", since=SINCE)
     reason.deadlock = ["Pay/a", "Pay/b", "Shop/a"]
     shown = visible_reason(reason, VIEWER)
     assert shown.deadlock == ["Shop/a", OTHER_SERVICE]
@@ -62,7 +62,7 @@ def test_chain_keeps_the_reason_at_its_end() -> None:
         Link(id="inv_2", target="Pay/a/b/charge", reason=waits(Waiting((TIMER,), 1), SINCE)),
     ]
     sentence = describe(Chain([visible_link(each, VIEWER) for each in links], [], False))
-    assert sentence == f"waits for inv_2: sleeps until {LATER}"
+    assert sentence == f"waiting for inv_2: sleeping until {LATER}"
 
 
 def test_link_that_could_not_be_read_has_no_name() -> None:

@@ -85,7 +85,7 @@ def test_rate_delays_and_a_full_queue_refuses(server: RunningNode) -> None:
     reason = server.admin("GET", f"/perdure/invocations/{ids[1]}").json()["reason"]
     assert (reason["code"], reason["rule"], reason["place"]) == ("limited", "slow", 1)
     assert reason["next_at"] == pool["next_at"]
-    assert "which lets the next one start at" in reason["sentence"]
+    assert "which allows the next start at" in reason["sentence"]
     assert (
         pool["next_at"] > server.admin("GET", f"/perdure/invocations/{ids[1]}").json()["created_at"]
     )
@@ -168,7 +168,7 @@ def test_call_waits_for_a_place_in_a_shared_pool(server: RunningNode) -> None:
     waiting = server.describe(ids[1])
     reason = waiting["reason"]
     assert (waiting["status"], reason["code"], reason["rule"]) == ("pending", "limited", "@narrow")
-    assert "1 invocation runs: rule @narrow allows 1; place 1 of 1" in reason["sentence"]
+    assert "1 invocation is running: rule @narrow allows 1; position 1 of 1" in reason["sentence"]
     assert "scope" not in waiting and "deadlocked_with" not in waiting
     server.admin("PATCH", f"/invocations/{ids[0]}/kill")
     server.wait_status(ids[1], "running")

@@ -13,7 +13,7 @@ def link(id: str, *waits_for: str, is_all: bool = False, status: str = "suspende
     reason = Reason(
         code="several" if len(waits_for) > 1 else "call",
         short="",
-        sentence=f"waits for {' and '.join(waits_for)}" if waits_for else "fails",
+        sentence=f"waiting for {' and '.join(waits_for)}" if waits_for else "fails",
         since="",
         waits_for=[Awaited(kind="call", invocation=each) for each in waits_for],
         waits_for_count=len(waits_for),
@@ -31,47 +31,47 @@ def follow_all(*links: Link) -> Chain:
     ("links", "path", "circle", "sentence"),
     [
         ([link("a")], "a", "", "fails"),
-        ([link("a", "b")], "a", "", "waits for b"),
+        ([link("a", "b")], "a", "", "waiting for b"),
         (
             [link("a", "b"), link("b", "c"), link("c")],
             "abc",
             "",
-            "waits for b: waits for c: fails",
+            "waiting for b: waiting for c: fails",
         ),
         (
             [link("a", "b"), link("b", "c"), link("c", "d"), link("d", "e"), link("e")],
             "abcde",
             "",
-            "waits for b; 3 more in between; e: fails",
+            "waiting for b; 3 more in between; e: fails",
         ),
         (
             [link("a", "b"), link("b", "a")],
             "ab",
             "ab",
-            "a and b wait for each other: cancel one of the calls",
+            "a and b are waiting for each other: cancel one of the calls",
         ),
-        ([link("a", "a")], "a", "a", "a waits for itself: cancel one of its calls"),
+        ([link("a", "a")], "a", "a", "a is waiting for itself: cancel one of its calls"),
         (
             [link("a", "b"), link("b", "c"), link("c", "b")],
             "abc",
             "bc",
-            "waits for b: b and c wait for each other: cancel one of the calls",
+            "waiting for b: b and c are waiting for each other: cancel one of the calls",
         ),
         # Of all that it waits for, one can never end.
         (
             [link("a", "b", "c", is_all=True), link("b"), link("c", "a")],
             "ac",
             "ac",
-            "a and c wait for each other: cancel one of the calls",
+            "a and c are waiting for each other: cancel one of the calls",
         ),
         # The other one can still end, and then it goes on.
         (
             [link("a", "b", "c"), link("b"), link("c", "a")],
             "ab",
             "",
-            "waits for b and c; b: fails",
+            "waiting for b and c; b: fails",
         ),
-        ([link("a", "b"), link("b", status="completed")], "a", "", "waits for b"),
+        ([link("a", "b"), link("b", status="completed")], "a", "", "waiting for b"),
     ],
 )
 def test_chain_is_followed_to_its_end(
@@ -96,5 +96,5 @@ def test_wide_chain_ends() -> None:
 
 def test_unknown_link_says_why() -> None:
     chain = follow_all(link("a", "b"), Link(id="b", unknown="partition 7 has no leader"))
-    assert describe(chain) == "waits for b: can't be read: partition 7 has no leader"
+    assert describe(chain) == "waiting for b: can't be read: partition 7 has no leader"
     assert chain.links[1].reason is UNSET

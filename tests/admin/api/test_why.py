@@ -90,23 +90,23 @@ def facts(row: Invocation, **changes: object) -> Facts:
         (
             facts(Inboxed(SPEC, False, 4, 1_700), queue=Queue(OTHER, 1_100, 2, 5)),
             "key_held",
-            f"waits for key '4711', which {OTHER_TEXT} has held since {format_time(1_100)}; "
-            "place 2 of 5",
+            f"waiting for key '4711', which {OTHER_TEXT} has held since {format_time(1_100)}; "
+            "position 2 of 5",
         ),
         (
             facts(INVOKED),
             "node_busy",
-            "waits for a free slot: the node runs as many invocations as it may",
+            "waiting for a free slot: the node is at its concurrency limit",
         ),
         (
             facts(INVOKED, is_read_only=True),
             "node_busy",
-            "waits until the node is restarted without `read-only`",
+            "waiting until the node is restarted without `read-only`",
         ),
         (
             facts(INVOKED, session=session(is_running=False, is_held_back=True)),
             "service_busy",
-            "waits to start: its service is busy with other attempts",
+            "waiting to start: its service is busy with other attempts",
         ),
         (
             facts(INVOKED, session=session()),
@@ -131,12 +131,13 @@ def facts(row: Invocation, **changes: object) -> Facts:
         (
             facts(INVOKED, session=session(), waiting=Waiting((TIMER,), 1)),
             "timer",
-            f"sleeps until {T7}",
+            f"sleeping until {T7}",
         ),
         (
             facts(INVOKED, session=BACKING_OFF),
             "failing",
-            f"attempt 7 failed at step 'charge': connection refused; the next one starts at {T8}",
+            f"attempt 7 failed at step 'charge': connection refused; "
+            f"the next attempt starts at {T8}",
         ),
         (
             facts(
@@ -146,43 +147,42 @@ def facts(row: Invocation, **changes: object) -> Facts:
                 ),
             ),
             "code_changed",
-            f"the code no longer does what the journal has recorded: no call; the next attempt "
-            f"starts at {T8}",
+            f"the code is incompatible with the journal: no call; the next attempt starts at {T8}",
         ),
         (
             suspended(AWAKEABLE),
             "awakeable",
-            "waits for awakeable sign_1x, which has not been resolved",
+            "waiting for awakeable sign_1x, which has not been resolved",
         ),
         (
             suspended(Awaited(kind="promise", name="paid")),
             "promise",
-            "waits for promise 'paid', which has not been resolved",
+            "waiting for promise 'paid', which has not been resolved",
         ),
         (
             suspended(Awaited(kind="signal", name="go")),
             "signal",
-            "waits for signal 'go', which has not been sent",
+            "waiting for signal 'go', which has not been sent",
         ),
         (
             suspended(Awaited(kind="call", target="Bank/pay", invocation=OTHER_TEXT)),
             "call",
-            f"waits for the result of Bank/pay ({OTHER_TEXT})",
+            f"waiting for the result of Bank/pay ({OTHER_TEXT})",
         ),
         (
             suspended(AWAKEABLE, TIMER),
             "several",
-            f"waits for one of 2: awakeable sign_1x, a timer until {T7}",
+            f"waiting for one of 2: awakeable sign_1x, a timer until {T7}",
         ),
         (
             suspended(*(TIMER,) * 5, is_all=True),
             "several",
-            f"waits for all of 5: {', '.join([f'a timer until {T7}'] * 3)} and 2 more",
+            f"waiting for all of 5: {', '.join([f'a timer until {T7}'] * 3)} and 2 more",
         ),
         (
             facts(Paused(SPEC, PROGRESS)),
             "by_operator",
-            "paused by an operator, until it is resumed",
+            "paused by an operator until it is resumed",
         ),
         (
             facts(Paused(SPEC, PROGRESS), last_event=Event(EventKind.PAUSED, 1, 5, REFUSED)),
@@ -284,7 +284,7 @@ def waiting(**changes: object) -> SessionStatistics:
         (
             waiting(is_suspect=True),
             "crash_suspect",
-            "waiting for its turn: workers died while running it, and suspects run in isolation",
+            "waiting to run in isolation, because workers died while running it",
         ),
         (
             waiting(is_behind_stopping_step=True),

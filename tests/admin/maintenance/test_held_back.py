@@ -31,7 +31,9 @@ def test_features_and_nodes_are_named() -> None:
         "scopes and limits, schedules, streams, hooks and webhooks can't be used until all nodes "
         "run release 0.3.0 or later. Not upgraded yet: node-2, node-3"
     )
-    assert found.advice == "upgrade node-2, node-3; a node that is down has to start once"
+    assert (
+        found.advice == "upgrade node-2, node-3; a node that is down must be started at least once"
+    )
 
 
 def test_node_of_this_release_that_starts_is_no_news() -> None:

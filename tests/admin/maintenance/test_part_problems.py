@@ -293,7 +293,7 @@ def break_long_journals(node: RunningNode, port: int) -> str:
 
 def break_traces(node: RunningNode, port: int) -> str:
     node.send("/Probe/echo/send", "hello")
-    return f"no traces reach http://127.0.0.1:{port}"
+    return f"traces can't be exported to http://127.0.0.1:{port}"
 
 
 BREAK: dict[str, Callable[[RunningNode, int], str]] = {

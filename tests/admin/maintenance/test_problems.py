@@ -103,12 +103,12 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(node(ONE), node(TWO, NodeState.DEAD), node(THREE, NodeState.DEAD)),
             0,
-            "1 of 3 nodes that hold the metadata are up, and 2 are needed",
+            "1 of 3 metadata voters are up, but 2 are needed",
         ),
         (
             cluster(node(ONE), node(TWO, NodeState.DEAD), node(THREE, NodeState.DEAD)),
             0,
-            "nodes that can store log records: 1",
+            "too few nodes can store log records (1",
         ),
         (
             cluster(node(ONE), node(TWO), node(THREE, storage=StorageState.DATA_LOSS)),
@@ -130,12 +130,12 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(node(ONE), node(TWO, clock_error_ms=172_800_007, is_clock_wrong=True)),
             1,
-            "the clock of node-2 is 2d ahead of those of the other nodes",
+            "the clock of node-2 is 2d ahead of the other nodes",
         ),
-        (cluster(clocks_apart_ms=90_000), 0, "the clocks of the nodes differ by 1m 30s"),
-        (cluster(is_isolated=True), 0, "node-1, which reports this, is cut off"),
+        (cluster(clocks_apart_ms=90_000), 0, "the nodes' clocks differ by 1m 30s"),
+        (cluster(is_isolated=True), 0, "node-1, which reports this, is isolated"),
         (cluster(pin_conflicts=3), 0, "a second writer of a log segment, 3 times"),
-        (cluster(conflicts=2), 0, "second process runs as node-1"),
+        (cluster(conflicts=2), 0, "second process is running as node-1"),
         (
             cluster(refusals=(Refusal("h9:5122", TWO, "FAB0004", "no such secret", 7),)),
             1,
@@ -144,12 +144,12 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(findings=MaintenanceResults(certificate_faults=(UNUSABLE,))),
             0,
-            "can't use the new files of tls.certificate-file, and continues with the previous",
+            "can't use the new files for tls.certificate-file, and is still using the previous",
         ),
         (
             cluster(findings=MaintenanceResults(certificates=(expiring(-1),))),
             0,
-            "cluster.tls-certificate-file /tls/node.pem of node-1 has expired on 2026-01-02 03:04",
+            "cluster.tls-certificate-file /tls/node.pem of node-1 expired on 2026-01-02 03:04",
         ),
         (
             cluster(findings=MaintenanceResults(certificates=(expiring(13), expiring(14)))),
@@ -167,7 +167,7 @@ def test_healthy_cluster_has_no_problems() -> None:
                 part=partition(None, waiting=Wait("seal_quorum", (disk(TWO),))),
             ),
             0,
-            "partition 0 can't be recovered without node-2: too few replicas answer",
+            "partition 0 can't be recovered without node-2: too few replicas are responding",
         ),
         (
             cluster(node(ONE), node(TWO), node(THREE, storage=StorageState.DISABLED)),
@@ -175,7 +175,7 @@ def test_healthy_cluster_has_no_problems() -> None:
             "node-3 accepts partitions, but its storage is disabled",
         ),
         (promoted(), 1, "partition 0: some log records have fewer copies"),
-        (narrow(), 1, "partition 0: new records go to 2 nodes only"),
+        (narrow(), 1, "partition 0: new records are stored on only 2 nodes"),
         (chained(CHAIN_SEGMENTS_WARNING), 1, "partition 0: the log has 200 segments or more"),
         (
             cluster(
@@ -196,7 +196,7 @@ def test_healthy_cluster_has_no_problems() -> None:
                 )
             ),
             1,
-            "etcd-2:2379, one of 2 metadata members, doesn't answer: connection refused",
+            "etcd-2:2379, one of 2 metadata members, is not responding: connection refused",
         ),
         (
             cluster(
@@ -205,7 +205,7 @@ def test_healthy_cluster_has_no_problems() -> None:
                 )
             ),
             0,
-            "etcd accepts no changes of the metadata (alarm NOSPACE)",
+            "etcd is rejecting metadata changes (alarm NOSPACE)",
         ),
         (
             cluster(findings=MaintenanceResults(snapshot_failure="the bucket can't be used")),
@@ -220,12 +220,12 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(findings=MaintenanceResults(refused={"10.0.0.7": 120})),
             2,
-            "10.0.0.7 has sent 120 requests with wrong credentials to node-1",
+            "10.0.0.7 has sent 120 requests with invalid credentials to node-1",
         ),
         (
             cluster(findings=MaintenanceResults(recorded_credentials=("authorization", "cookie"))),
             2,
-            "node-1 has recorded headers of calls that may have credentials: authorization, cookie",
+            "has recorded request headers that may contain credentials: authorization, cookie",
         ),
         (
             cluster(
@@ -234,7 +234,7 @@ def test_healthy_cluster_has_no_problems() -> None:
                 )
             ),
             1,
-            "no process of Cart, Shop is connected to node-1: calls wait",
+            "no worker for Cart, Shop is connected to node-1: calls are waiting",
         ),
         (
             cluster(
@@ -243,12 +243,12 @@ def test_healthy_cluster_has_no_problems() -> None:
                 )
             ),
             1,
-            "3 invocations wait for code that fits, for example inv_1 of Shop/buy: now timer",
+            "3 invocations are waiting for compatible code, for example inv_1 of Shop/buy: now",
         ),
         (
             cluster(findings=MaintenanceResults(exposed_ports=("ingress",))),
             2,
-            "the ingress port of node-1 serves other machines without an API key",
+            "the ingress port of node-1 accepts remote requests without an API key",
         ),
         (
             cluster(findings=compared(diverging=(LsnRange(3, 5), LsnRange(9, 10)))),
@@ -260,7 +260,7 @@ def test_healthy_cluster_has_no_problems() -> None:
                 findings=compared(missing=(LsnRange(3, 5),), under_replicated=(LsnRange(3, 5),))
             ),
             0,
-            "lacks 2 records on all replicas that answered",
+            "is missing 2 records on all replicas that responded",
         ),
         (
             cluster(findings=compared(under_replicated=(LsnRange(1, 8),))),
@@ -291,7 +291,7 @@ def test_isolated_node_counts_itself_as_up() -> None:
     gone = (node(TWO, NodeState.DEAD), node(THREE, NodeState.DEAD))
     seen = cluster(node(ONE, NodeState.FAILING_OVER), *gone, is_isolated=True)
     found = [problem.what for problem in problems(seen)]
-    assert any("1 of 3 nodes that hold the metadata are up" in what for what in found)
+    assert any("1 of 3 metadata voters are up" in what for what in found)
     assert not any("node-1 is failing over" in what for what in found)
     assert all("node-1" not in problem.advice for problem in problems(seen))
 
@@ -312,7 +312,7 @@ def test_draining_metadata_member_needs_other_voters() -> None:
 
 
 def test_shortage_of_nodes_has_advice_for_its_cause() -> None:
-    others, few = (node(ONE), node(TWO)), "nodes that can store log records: 2"
+    others, few = (node(ONE), node(TWO)), "only 2 nodes can store log records"
     down = cluster(*others, node(THREE, NodeState.DEAD))
     assert advice(down, few) == "start node-3"
     assert advice(cluster(*others, lost(THREE, NodeState.DEAD)), few).startswith("see the advice")
@@ -328,7 +328,7 @@ def test_missing_tables_are_waited_for_only_if_enough_nodes_are_up() -> None:
     short = replace(part, replicas=part.replicas[:2])
     words = "fewer than 3 nodes have usable tables"
     found = advice(cluster(part=short), words)
-    assert found.startswith("wait while tables are copied. A node that has been dead for 5m is")
+    assert found.startswith("wait for the tables to be copied. A node that has been dead for 5m is")
     assert advice(cluster(node(ONE), node(TWO), part=short), words) == "add a node"
 
 
@@ -347,11 +347,9 @@ def advice(seen: ClusterStatus, words: str) -> str:
 def test_lost_disk_has_advice_for_replacement() -> None:
     others = (node(ONE), node(TWO))
     dead = cluster(*others, lost(THREE, NodeState.DEAD))
-    words = (
-        "let other nodes hold the metadata: perdure cluster voters node-1; then start it with an"
-    )
+    words = "move the metadata to other nodes: perdure cluster voters node-1; then start it with an"
     assert advice(dead, "node-3 is dead, and its disk was marked as lost").startswith(words)
-    assert advice(dead, "2 of 3 nodes that").endswith("hold it: perdure cluster voters node-1")
+    assert advice(dead, "2 of 3 metadata").endswith("nodes: perdure cluster voters node-1")
     spare = node(NodeId(4))
     helped = cluster(*others, lost(THREE, NodeState.DEAD), spare)
     assert "perdure cluster voters --auto node-1 node-2 node-4; then" in advice(
@@ -409,10 +407,10 @@ def _change_node(
 
 def test_lost_majority_of_metadata_has_advice_that_works() -> None:
     """Other nodes can't be chosen without a majority, and a node with an empty disk can't vote."""
-    words = "1 of 3 nodes that hold the metadata are up"
+    words = "1 of 3 metadata voters are up"
     one_lost = cluster(node(ONE), node(TWO, NodeState.DEAD), lost(THREE, NodeState.DEAD))
     assert advice(one_lost, words) == "start node-2"
-    assert advice(one_lost, "node-3 is dead").startswith("start node-2; then let other nodes")
+    assert advice(one_lost, "node-3 is dead").startswith("start node-2; then move the metadata")
     two_lost = cluster(node(ONE), lost(TWO, NodeState.DEAD), lost(THREE, NodeState.DEAD))
     assert "perdure metadata restore" in advice(two_lost, words)
 
@@ -425,7 +423,7 @@ def test_log_that_waits_for_lost_disks_has_advice() -> None:
     words = "partition 0 can't be recovered"
     dead, gone = node(TWO, NodeState.DEAD), lost(THREE, NodeState.DEAD)
     found = advice(waiting("seal_quorum", dead, gone), words)
-    assert found.startswith("start node-2 with the old disks")
+    assert found.startswith("start node-2 with the original disks")
     assert found.endswith("perdure nodes mark-lost node-2")
     found = advice(waiting("seal_quorum", lost(TWO, NodeState.DEAD), gone), words)
     assert found.endswith("perdure log unsafe-close 0")
@@ -438,7 +436,7 @@ def test_single_metadata_member_is_a_problem() -> None:
         replace(one, value=msgspec.structs.replace(one.value, metadata=MemberState.STANDBY))
         for one in standby
     ]
-    found = advice(cluster(node(ONE), *alone), "only node-1 holds the metadata")
+    found = advice(cluster(node(ONE), *alone), "node-1 is the only metadata voter")
     assert found.endswith("perdure cluster voters --auto node-1 node-2 node-3")
 
 
@@ -462,7 +460,7 @@ def test_dead_node_is_not_reported_as_behind() -> None:
         ({"node-1": b"a", "node-2": b"a", "node-3": b"a"}, None),
         (
             {"node-1": b"a", "node-2": b"b"},
-            "the access file of node-1 differs from that of node-2, node-3:",
+            "the access file of node-1 differs from the one on node-2, node-3:",
         ),
         ({"node-2": b"a", "node-3": b"b"}, None),  # this node has no file
     ],

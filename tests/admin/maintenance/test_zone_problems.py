@@ -111,11 +111,16 @@ def test_plain_or_well_spread_cluster_has_no_problems(places: str) -> None:
         ),
         (
             spread(SIX, voters=(1, 2, 4)),
-            "losing zone a would leave the metadata without a majority",
+            "losing zone a would lose the metadata quorum",
             "perdure cluster voters --auto node-1 node-2 node-3",
             False,
         ),
-        (spread(SIX, voters=(1,)), "losing zone a would leave", "in three zones", False),
+        (
+            spread(SIX, voters=(1,)),
+            "losing zone a would lose the metadata",
+            "in three zones",
+            False,
+        ),
         (spread("-1 -1 -2 -2"), "losing host 1 could lose", "on a third host", True),
     ],
 )
@@ -220,12 +225,14 @@ def test_last_zone_is_told_how_to_continue_after_the_other_is_marked_lost() -> N
 
 def test_voters_crowded_by_an_outage_need_the_missing_zone() -> None:
     seen = spread(SIX, voters=(1, 2, 4), dead=(3, 6))
-    assert find(seen, "losing zone a would leave").advice.startswith("start the nodes of zone c")
+    assert find(seen, "losing zone a would lose the metadata").advice.startswith(
+        "start the nodes of zone c"
+    )
 
 
 def test_cluster_that_continues_in_one_zone_is_reported() -> None:
     seen = with_cluster(spread("a1 a2 a3", state=ZoneQuorumState.SINGLE_ZONE), continued_in="a")
-    assert find(seen, "continues in zone a alone").severity is Severity.WARNING
+    assert find(seen, "running in zone a alone").severity is Severity.WARNING
 
 
 def test_node_without_a_zone_is_reported() -> None:
@@ -236,7 +243,7 @@ def test_wrong_leader_zones_are_reported() -> None:
     seen = with_nodes(spread(SIX), range(1, 7), leader_zones=("b", "a"))
     assert problems(seen) == []
     (found,) = problems(with_nodes(seen, [5], leader_zones=()))
-    assert "'b, a' is in effect, but is not the setting of node-5" in found.what
+    assert "'b, a' is in effect, but a different value is set on node-5" in found.what
     (found,) = problems(with_nodes(seen, range(1, 7), leader_zones=("x", "a")))
     assert "skipped: x. The nodes' zones are: a, b, c" in found.what
 
@@ -267,7 +274,7 @@ def test_zone_that_only_votes_does_not_count_as_storage() -> None:
 
     layout: Any = {"places": "a1 b1 c1 a2 b2 a3", "log": (1, 2, 4, 5), "tables": (1, 2, 4)}
     assert find(drain_c(spread(**layout)), "losing zone a").advice == "add nodes in a third zone"
-    found = find(drain_c(spread(**layout, dead=(2, 5))), "Writes wait")
+    found = find(drain_c(spread(**layout, dead=(2, 5))), "Writes are blocked")
     assert (found.severity, found.advice) == (Severity.CRITICAL, "start node-2, node-5")
 
 
@@ -301,6 +308,6 @@ def test_three_copies_need_three_machines_outside_each_zone() -> None:
 def test_spare_log_servers_are_counted_by_the_rule_of_the_segment() -> None:
     five = spread("a1 b1 a2 b2 b3", log=(1, 2, 3, 4), dead=(4,))
     assert five.cluster.replication == 2
-    assert "go to 3 nodes only" in find(five, "new records go to").what
+    assert "only 3 nodes" in find(five, "new records are stored on only").what
     four = spread("a1 b1 a2 b2", log=(1, 2, 3, 4), dead=(4,))
-    assert not any("new records go to" in problem.what for problem in problems(four))
+    assert not any("new records are stored on only" in problem.what for problem in problems(four))

@@ -38,7 +38,7 @@ FOLLOWING = MemberStatus(name="node-3", has_leader=True)
 )
 def test_node_waits_for_its_metadata_member(members: tuple[MemberStatus, ...]) -> None:
     (found,) = blockers(seen_by_three(cluster(), *members))
-    assert found == "its metadata member follows no leader yet"
+    assert found == "its metadata member has no leader yet"
 
 
 def test_node_that_has_caught_up_is_ready() -> None:
@@ -55,7 +55,7 @@ def test_node_waits_for_log_and_tables() -> None:
     assert found == "it doesn't store log records yet"
     behind = cluster(part=partition(lag=REPLICA_LAG_RECORDS_MAX))
     (found,) = blockers(seen_by_three(behind, FOLLOWING))
-    assert found == "its tables of partition 0 are not up to date yet"
+    assert found == "its tables for partition 0 are not up to date yet"
     assert blockers(seen_by_three(cluster(part=partition(None)), FOLLOWING)) == []
 
 

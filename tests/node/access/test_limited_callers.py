@@ -71,7 +71,7 @@ def test_why_hides_names_and_keeps_the_reason(probe: Ask, invocations: dict[str,
         for each in probe("GET", "/perdure/invocations?order=newest").json()["invocations"]
         if each["id"] == invocations["own"]
     ]
-    assert listed["reason"]["short"] == "waits for another invocation"
+    assert listed["reason"]["short"] == "waiting for another invocation"
 
 
 def test_overview_counts_what_is_visible(

@@ -30,7 +30,7 @@ when = {{ "kubernetes.io" = {{ namespace = "shop", serviceaccount = {{ name = "w
 role = "caller"
 services = ["Probe"]
 """
-_UNKNOWN = "this browser has begun no such sign-in, or it took too long: sign in again"
+_UNKNOWN = "this sign-in has expired or was not started in this browser: sign in again"
 
 
 @pytest.fixture(scope="module")

@@ -19,7 +19,7 @@ def _without_cookies(config: Config) -> Config:
 
 async def _problems(scene: Scene) -> list[Any]:
     found: list[Any] = (await scene.admin("GET", "/perdure/cluster")).json()["problems"]
-    return [each for each in found if "headers of calls" in each["what"]]
+    return [each for each in found if "request headers" in each["what"]]
 
 
 @pytest.mark.slow
@@ -37,7 +37,7 @@ def test_excluded_headers_reach_neither_journal_nor_handler(tmp_path: Path) -> N
             assert "cookie" not in headers
         (problem,) = await _problems(scene)
         assert problem["severity"] == "note"
-        assert problem["what"].endswith("may have credentials: authorization")
+        assert problem["what"].endswith("may contain credentials: authorization")
 
     with_node(tmp_path, work, _without_cookies)
     stored = b"".join(path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())

@@ -173,7 +173,7 @@ def test_command_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Non
             code, shown, _ = await perdure("create", "pager", "--to", url, "--on", "failed,killed")
             assert (code, "failed, killed" in shown) == (0, True)
             code, _, told = await perdure("test", "pager")
-            assert (code, "has accepted it" in told) == (0, True)
+            assert (code, "accepted the event" in told) == (0, True)
             assert receiver.events()[0]["type"] == "perdure.invocation.test"
             code, _, told = await perdure("test", "pager")
             assert (code, "answered with status 503" in told) == (1, True)

@@ -11,7 +11,7 @@ test("a node has the problems that name it", () => {
 test("what a node does", () => {
   const node = { state: "alive", worker: "active", is_disk_unfit: false, leads: 1, holds: 8 };
   assert.equal(verdict(node), "leads 1 partition and follows 7");
-  assert.equal(verdict({ ...node, worker: "draining", leads: 8 }), "is being drained, and leads 8 partitions");
+  assert.equal(verdict({ ...node, worker: "draining", leads: 8 }), "is draining, and leads 8 partitions");
   assert.equal(verdict({ ...node, state: "failing_over" }), "is failing over");
 });
 

@@ -10,13 +10,13 @@ test("parts of a scope stand below it", () => {
 test("the reason names the pool that is full, unless it is the same one", () => {
   const use = { pool: "@ai/acme", running: 1, waiting: 2 };
   assert.equal(reasonOf(use), "");
-  assert.equal(reasonOf({ ...use, waits_for: "@ai/acme" }), "a place");
-  assert.equal(reasonOf({ ...use, waits_for: "@ai" }), "a place in @ai");
-  assert.equal(reasonOf({ ...use, waits_for: "@ai", next_at: "2026-01-01T00:00:00.000Z" }), "the next start in @ai");
+  assert.equal(reasonOf({ ...use, waits_for: "@ai/acme" }), "a free slot");
+  assert.equal(reasonOf({ ...use, waits_for: "@ai" }), "a free slot in @ai");
+  assert.equal(reasonOf({ ...use, waits_for: "@ai", next_at: "2026-01-01T00:00:00.000Z" }), "the rate limit in @ai");
 });
 
 test("terms of a rule are said only if they have an effect", () => {
   assert.equal(termsOf({}), "");
-  assert.equal(termsOf({ rate: "300/1m", burst: 20, queue: 0, rank: 50 }), "300 starts in 1m, 20 at once; none may wait");
-  assert.equal(termsOf({ queue: 5, weight: 3, rank: 90, idle: "30s" }), "5 may wait; 3 turns for one of the others; rank 90; suspends waiting attempts after 30s");
+  assert.equal(termsOf({ rate: "300/1m", burst: 20, queue: 0, rank: 50 }), "300 starts per 1m, burst of 20; no queueing");
+  assert.equal(termsOf({ queue: 5, weight: 3, rank: 90, idle: "30s" }), "queue limit 5; weight 3; rank 90; suspends waiting attempts after 30s");
 });

@@ -13,8 +13,8 @@ test("a saved invocation is read, also one without events", () => {
 });
 
 test("other files are refused with the reason", () => {
-  assert.throws(() => readSaved("id,target"), /not JSON/);
+  assert.throws(() => readSaved("id,target"), /not valid JSON/);
   for (const other of [null, [], 7, { id: "inv_1" }, { ...saved, journal: [{}] }, { ...saved, created_at: "soon" }]) {
-    assert.throws(() => readSaved(JSON.stringify(other)), /holds no invocation/);
+    assert.throws(() => readSaved(JSON.stringify(other)), /doesn't contain an invocation/);
   }
 });

@@ -7,30 +7,30 @@
 export const ACTIONS = {
   resume: { verb: "resume", title: "Resume", done: "Resumed", isMain: true },
   "resume-latest": { verb: "resume", query: { deployment: "latest" }, title: "Resume on the latest version", done: "Resumed" },
-  retry: { verb: "resume", title: "Retry now", done: "Trying again", isMain: true },
+  retry: { verb: "resume", title: "Retry now", done: "Retrying", isMain: true },
   start: { verb: "start", root: "perdure/", title: "Start now", done: "Started", isMain: true },
   move: {
-    ...{ verb: "move", root: "perdure/", title: "Move to another host", done: "Moved", isDanger: true, button: "Move the invocation" },
-    question: "It continues on any host that has a worker. Files that its completed steps wrote on the former host won't be there.",
+    ...{ verb: "move", root: "perdure/", title: "Move to another host", done: "Moved", isDanger: true, button: "Move invocation" },
+    question: "The invocation will continue on any host that has a worker. Files written by its completed steps on the previous host won't be available there.",
   },
   pause: { verb: "pause", title: "Pause", done: "Paused" },
-  "restart-as-new": { verb: "restart-as-new", title: "Run again", done: "Runs again" },
+  "restart-as-new": { verb: "restart-as-new", title: "Rerun", done: "Rerun started" },
   "restart-from": {
-    ...{ verb: "restart-as-new", title: "Run again from here", done: "Runs again, with the steps before this one", button: "Run again" },
-    heading: "Run again from this step?",
-    question: "Earlier results are kept. This step and all later ones run again, on the latest version. A workflow's new run replaces this one.",
+    ...{ verb: "restart-as-new", title: "Rerun from here", done: "Rerun started from this step", button: "Rerun" },
+    heading: "Rerun from this step?",
+    question: "Earlier results are reused. This step and all later steps run again on the latest version. For a workflow, the new run replaces this one.",
   },
   cancel: {
-    ...{ verb: "cancel", title: "Cancel", done: "Cancelled", isDanger: true, button: "Cancel the invocation" },
-    question: "Its handler gets an error at the step that it waits for, and may clean up. What it called is cancelled, too.",
+    ...{ verb: "cancel", title: "Cancel", done: "Cancelled", isDanger: true, button: "Cancel invocation" },
+    question: "The handler receives an error at the step it is waiting for, and can clean up. Invocations that it called are also cancelled.",
   },
   kill: {
-    ...{ verb: "kill", title: "Kill", done: "Killed", isDanger: true, button: "Kill the invocation" },
-    question: "It ends at once, with everything that it called. Its handler can't clean up: steps that it has taken stay.",
+    ...{ verb: "kill", title: "Kill", done: "Killed", isDanger: true, button: "Kill invocation" },
+    question: "The invocation and everything it called stop immediately. The handler can't clean up, so completed steps are not compensated.",
   },
   purge: {
-    ...{ verb: "purge", title: "Remove", done: "Removed", isDanger: true, button: "Remove for good" },
-    question: "Its result, journal and history are deleted. A call with the same idempotency key would run again.",
+    ...{ verb: "purge", title: "Purge", done: "Purged", isDanger: true, button: "Purge permanently" },
+    question: "This deletes the invocation's result, journal and history. A call with the same idempotency key will run again.",
   },
 };
 
@@ -39,7 +39,7 @@ export const JOB_ACTIONS = {
   ...ACTIONS,
   retry: {
     ...{ verb: "retry", title: "Retry failed", done: "Retried" },
-    question: "Each one runs from the start, on the latest version. It is skipped if it was retried before, or if its caller has failed too.",
+    question: "Each invocation runs from the start on the latest version. It is skipped if it has already been retried, or if its caller also failed.",
   },
 };
 

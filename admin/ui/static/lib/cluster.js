@@ -13,5 +13,5 @@ export function verdict({ state, worker, is_disk_unfit: isDiskUnfit, leads, hold
   if (state !== "alive") return `is ${state.replace("_", " ")}`;
   if (isDiskUnfit) return "can't write to its disk";
   const work = `leads ${leads} ${leads === 1 ? "partition" : "partitions"}${holds > leads ? ` and follows ${holds - leads}` : ""}`;
-  return worker === "active" ? work : `is ${worker === "draining" ? "being drained" : "out of use"}, and ${work}`;
+  return worker === "active" ? work : `is ${worker === "draining" ? "draining" : "out of service"}, and ${work}`;
 }

@@ -2,10 +2,10 @@
 
 /** How invocations spend their time. `name`: the field of the admin API. `kind`: of a phase. */
 export const KINDS = [
-  { name: "turn_ms", title: "Turn", kind: "turn" },
-  { name: "work_ms", title: "Work", kind: "work" },
+  { name: "turn_ms", title: "Queued", kind: "turn" },
+  { name: "work_ms", title: "Running", kind: "work" },
   { name: "waiting_ms", title: "Waiting", kind: "waiting" },
-  { name: "back_off_ms", title: "Back-off", kind: "back_off" },
+  { name: "back_off_ms", title: "Backoff", kind: "back_off" },
 ];
 
 /** @typedef {{ ended: number, failed: number, durations: number[], slowest: any[], sampled: any[], steps: any[] }} Ended

@@ -1,19 +1,19 @@
 // The pages of the navigation.
 
-/** `key`: after `g`. `docs`: the page of the manual that explains it, else `ui`. `isSecond`: on phones, only the last page lists them.
+/** `key`: after `g`. `docs`: the page of the manual that explains it (default: `ui`). `isSecond`: on phones, only the last page lists them.
  * @type {{ path: string, name: string, icon: string, key: string, docs?: string, isSecond?: boolean }[]} */
 export const PAGES = [
   { path: "", name: "Overview", icon: "overview", key: "o" },
   { path: "invocations", name: "Invocations", icon: "invocations", key: "i" },
-  { path: "objects", docs: "concepts", name: "Objects", icon: "objects", key: "b" },
+  { path: "objects", docs: "python/handlers", name: "Objects", icon: "objects", key: "b" },
   { path: "services", docs: "calling", name: "Services", icon: "services", key: "s" },
   { path: "limits", docs: "limits", name: "Limits", icon: "limits", key: "l", isSecond: true },
   { path: "schedules", docs: "schedules", name: "Schedules", icon: "schedules", key: "h", isSecond: true },
   { path: "streams", docs: "streams", name: "Streams", icon: "streams", key: "t", isSecond: true },
   { path: "hooks", docs: "hooks", name: "Hooks", icon: "hooks", key: "k", isSecond: true },
   { path: "sources", docs: "kafka", name: "Sources", icon: "sources", key: "f", isSecond: true },
-  { path: "deployments", name: "Deployments", icon: "deployments", key: "d", isSecond: true },
-  { path: "cluster", docs: "operations", name: "Cluster", icon: "cluster", key: "c", isSecond: true },
+  { path: "deployments", docs: "python/versioning", name: "Deployments", icon: "deployments", key: "d", isSecond: true },
+  { path: "cluster", docs: "nodes", name: "Cluster", icon: "cluster", key: "c", isSecond: true },
   { path: "sql", docs: "sql", name: "SQL", icon: "sql", key: "q", isSecond: true },
   { path: "settings", name: "Settings", icon: "settings", key: "," },
 ];

@@ -18,16 +18,16 @@ export function treeOf(pools) {
 export function reasonOf({ pool, waits_for: full, next_at: nextAt }) {
   if (!full) return "";
   const name = full === pool ? "" : ` in ${full}`;
-  return nextAt ? `the next start${name}` : `a place${name}`;
+  return nextAt ? `the rate limit${name}` : `a free slot${name}`;
 }
 
 /** What a rule allows, in words, beside the number of calls at the same time.
  * @param {{ rate?: string, burst?: number, queue?: number, weight?: number, rank?: number, idle?: string }} rule @returns {string} */
 export function termsOf({ rate, burst, queue, weight, rank, idle }) {
   return [
-    rate && `${rate.replace("/", " starts in ")}${burst ? `, ${burst} at once` : ""}`,
-    queue !== undefined && (queue === 0 ? "none may wait" : `${queue} may wait`),
-    weight && `${weight} turns for one of the others`,
+    rate && `${rate.replace("/", " starts per ")}${burst ? `, burst of ${burst}` : ""}`,
+    queue !== undefined && (queue === 0 ? "no queueing" : `queue limit ${queue}`),
+    weight && `weight ${weight}`,
     rank !== undefined && rank !== 50 && `rank ${rank}`,
     idle && `suspends waiting attempts after ${idle}`,
   ].filter(Boolean).join("; ");

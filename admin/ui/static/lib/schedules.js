@@ -28,5 +28,5 @@ export function bodyOf({ call, input, plan, when, zone, overlap }, definition = 
 /** How runs went, in a few words: "17 succeeded, 2 failed". @param {{ status: string }[]} runs @returns {string} */
 export function runsText(runs) {
   const groups = Object.entries(Object.groupBy(runs, ({ status }) => status));
-  return groups.map(([status, group = []]) => `${group.length} ${status}`).join(", ") || "no run yet";
+  return groups.map(([status, group = []]) => `${group.length} ${status}`).join(", ") || "no runs yet";
 }

@@ -10,7 +10,7 @@ export const KINDS = { Service: "service", VirtualObject: "object", Workflow: "w
 
 /** @param {string | undefined} kind  Of a handler: `ty` of the admin API. @returns {string} */
 export function handlerKind(kind) {
-  return kind === "Exclusive" ? "one at a time for each key" : kind === "Shared" ? "any number at once" : kind === "Workflow" ? "once for each key" : "any number at once";
+  return kind === "Exclusive" ? "one at a time per key" : kind === "Shared" ? "concurrently" : kind === "Workflow" ? "once per key" : "concurrently";
 }
 
 /** Where a deployment is: its address, or the version of a program whose processes connect by themselves.

@@ -25,4 +25,4 @@ export const counted = (count, noun, plural = `${noun}s`) => `${grouped(count)} 
 
 /** Some names, and how many others there are. @param {string[]} names @param {number} [max] @returns {string} */
 export const someOf = (names, max = 6) =>
-  names.length <= max + 1 ? names.join(", ") : `${names.slice(0, max).join(", ")} and ${grouped(names.length - max)} others`;
+  names.length <= max + 1 ? names.join(", ") : `${names.slice(0, max).join(", ")} and ${grouped(names.length - max)} more`;

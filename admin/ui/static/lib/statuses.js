@@ -40,7 +40,7 @@ export const VIEWS = [
   { name: "flight", title: "In flight", statuses: "pending,ready,running,backing-off,suspended,paused" },
   { name: "failing", title: "Failing", statuses: "backing-off" },
   { name: "paused", title: "Paused", statuses: "paused" },
-  { name: "turn", title: "Waiting for a turn", statuses: "pending,ready" },
+  { name: "turn", title: "Queued", statuses: "pending,ready" },
   { name: "suspended", title: "Suspended", statuses: "suspended" },
   { name: "scheduled", title: "Scheduled", statuses: "scheduled" },
   { name: "finished", title: "Finished", statuses: "completed" },

@@ -14,10 +14,10 @@ const KINDS = {
   OneWayCall: { kind: "send", icon: "send", note: "send" },
   Sleep: { kind: "sleep", icon: "clock", note: "sleep" },
   GetPromise: { kind: "promise", icon: "promise", note: "wait for promise" },
-  PeekPromise: { kind: "promise", icon: "promise", note: "look at promise" },
+  PeekPromise: { kind: "promise", icon: "promise", note: "peek at promise" },
   CompletePromise: { kind: "promise", icon: "promise", note: "resolve promise" },
   AttachInvocation: { kind: "call", icon: "link", note: "attach to" },
-  GetInvocationOutput: { kind: "call", icon: "link", note: "look at result of" },
+  GetInvocationOutput: { kind: "call", icon: "link", note: "peek at result of" },
   SendSignal: { kind: "signal", icon: "send", note: "signal to" },
   CompleteAwakeable: { kind: "signal", icon: "send", note: "resolve awakeable" },
 };
@@ -34,7 +34,7 @@ function describe(entry) {
     return { kind: "state", icon: "state", note: `${verb} state`, name: entry.key ?? "" };
   }
   const isSignal = type === "SignalNotification";
-  return { kind: isSignal ? "signal" : "other", icon: "promise", note: isSignal ? "signal arrived" : type, name: entry.signal_name ?? "" };
+  return { kind: isSignal ? "signal" : "other", icon: "promise", note: isSignal ? "signal received" : type, name: entry.signal_name ?? "" };
 }
 
 /** Returns the steps of a journal, in its order. @param {any[]} journal @returns {Step[]} */

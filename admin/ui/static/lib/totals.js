@@ -26,7 +26,7 @@ export function verdict(problems, overview) {
   const [deadlock, ...further] = overview.deadlocks ?? [];
   if (deadlock) {
     const names = `${deadlock.objects.slice(0, -1).join(", ")} and ${deadlock.objects[deadlock.objects.length - 1]}`;
-    return `${names} wait for each other${further.length ? `, and so do ${counted(further.length, "other pair")}` : ""}`;
+    return `${names} are waiting for each other${further.length ? `, as well as ${counted(further.length, "other pair")}` : ""}`;
   }
   const [worst] = overview.failures;
   if (worst) {
@@ -34,5 +34,5 @@ export function verdict(problems, overview) {
     return `${overview.is_complete === false ? "At least " : ""}${counted(worst.count, "invocation")} ${verb} at ${worst.service}/${worst.handler}: ${worst.text}`;
   }
   const warning = problems.find(({ severity }) => severity === "warning");
-  return warning ? headline(warning.what) : "All is well";
+  return warning ? headline(warning.what) : "No problems detected";
 }

@@ -22,22 +22,22 @@ export default function Cluster() {
   const cluster = data.value && { ...data.value, nodes: data.value.nodes.toSorted((/** @type {any} */ one, /** @type {any} */ other) => one.name.localeCompare(other.name, undefined, { numeric: true })) };
   if (!cluster) return html`<${Heading} title="Cluster">Cluster<//><${Missing} data=${data} what="the cluster" />`;
   const isFine = cluster.problems.every((/** @type {any} */ each) => each.severity === "note");
-  const size = cluster.is_single_node ? "A single node" : counted(cluster.nodes.length, "node");
+  const size = cluster.is_single_node ? "Single node" : counted(cluster.nodes.length, "node");
   const canChange = !cluster.is_single_node && may("cluster");
   return html`
-    <${Heading} title="Cluster">${isFine ? `${size}, and all is well` : headline(cluster.problems[0].what)}<//>
+    <${Heading} title="Cluster">${isFine ? `${size}, all healthy` : headline(cluster.problems[0].what)}<//>
     <${Problems} of=${cluster.problems} />
     <section aria-labelledby="nodes">
       <h2 id="nodes">Nodes</h2>
       <table class="rows" data-rows aria-label="Nodes">
-        <thead><tr><th>Node</th><th>State</th><th class="end">Leads</th><th class="end wide">Holds</th><th class="end wide">Event loop lag</th><th class="wide">Version</th>
+        <thead><tr><th>Node</th><th>State</th><th class="end">Leads</th><th class="end wide">Replicas</th><th class="end wide">Event loop lag</th><th class="wide">Version</th>
           ${canChange && html`<th class="end"><span class="hidden">Action</span></th>`}</tr></thead>
         <tbody>${cluster.nodes.map((/** @type {any} */ node) => html`<tr key=${node.id}>
           <td><a class="row-link" href=${address(["cluster", "nodes", node.name])}>${node.name}</a>${node.zone && html` <span class="muted">${node.zone}</span>`}${node.is_controller && !cluster.is_single_node && html` <span class="tag">controller</span>`}</td>
           <td><span class=${`tag ${node.state === "alive" ? "good" : "bad"}`}>${node.state}</span>${node.worker !== "active" && html` <span class="tag">${node.worker}</span>`}${node.is_disk_unfit && html` <span class="tag bad">disk</span>`}</td>
           <td class="end number">${grouped(node.leads)}</td><td class="end number wide">${grouped(node.holds)}</td>
           <td class="end number wide">${duration(node.loop_lag_ms)}</td><td class="wide muted">${node.software ?? version.value?.server_version}</td>
-          ${canChange && html`<td class="end"><button type="button" class="in-row" onClick=${() => ask(drainOrNot(node))}>${node.worker === "active" ? "Drain" : "Put back"}</button></td>`}
+          ${canChange && html`<td class="end"><button type="button" class="in-row" onClick=${() => ask(drainOrNot(node))}>${node.worker === "active" ? "Drain" : "Undrain"}</button></td>`}
         </tr>`)}</tbody>
       </table>
     </section>
@@ -51,8 +51,8 @@ export default function Cluster() {
 /** @param {any} node @returns {Change} */
 function drainOrNot({ name, worker }) {
   return worker === "active"
-    ? { title: `Drain ${name}?`, text: "Its partitions, tables and logs move to other nodes. Then it can be stopped. You can put it back at any time.", button: "Drain", target: path`perdure/nodes/${name}/drain` }
-    : { title: `Put ${name} back?`, text: "It gets partitions again.", button: "Put back", target: path`perdure/nodes/${name}/undrain` };
+    ? { title: `Drain ${name}?`, text: "The node's partitions, tables and logs will move to other nodes, after which you can stop it. You can undrain it at any time.", button: "Drain", target: path`perdure/nodes/${name}/drain` }
+    : { title: `Undrain ${name}?`, text: "The node will be assigned partitions again.", button: "Undrain", target: path`perdure/nodes/${name}/undrain` };
 }
 
 /** @param {{ of: Change, onClose: () => void, onDone: () => void }} props */
@@ -73,7 +73,7 @@ function Confirm({ of, onClose, onDone }) {
   return html`<${Dialog} title=${of.title} onClose=${onClose}>
     <p>${of.text}</p>
     ${error && html`<p class="message bad" role="alert">${error}</p>`}
-    <div class="dialog-buttons"><button type="button" onClick=${onClose}>Back</button><button type="button" class="main" disabled=${isBusy} onClick=${act}>${of.button}</button></div>
+    <div class="dialog-buttons"><button type="button" onClick=${onClose}>Cancel</button><button type="button" class="main" disabled=${isBusy} onClick=${act}>${of.button}</button></div>
   <//>`;
 }
 
@@ -81,15 +81,15 @@ function Confirm({ of, onClose, onDone }) {
 function Partitions({ cluster, ask }) {
   return html`<section aria-labelledby="partitions">
     <h2 id="partitions">Partitions</h2>
-    ${ask && html`<p class="muted">Choose a node that follows, to let it lead.</p>`}
-    <div class="scroll" tabindex="0" role="region" aria-label="Partitions by nodes"><table class="grid">
+    ${ask && html`<p class="muted">Select a follower to make it the leader.</p>`}
+    <div class="scroll" tabindex="0" role="region" aria-label="Partitions by node"><table class="grid">
       <thead><tr><th>Partition</th>${cluster.nodes.map((/** @type {any} */ node) => html`<th>${node.name}</th>`)}<th class="end">Records</th></tr></thead>
       <tbody>${cluster.partitions.map((/** @type {any} */ part) => html`<tr key=${part.partition}>
         <th scope="row"><a href=${address(["cluster", "partitions", part.partition])}>${part.partition}</a></th>
         ${cluster.nodes.map((/** @type {any} */ node) => {
           const replica = part.replicas.find((/** @type {any} */ each) => each.node === node.name);
           const role = part.leader === node.name ? "leads" : replica ? (replica.lag_records ? `${grouped(replica.lag_records)} behind` : "follows") : "";
-          const change = { title: `Let ${node.name} lead partition ${part.partition}?`, text: "Calls of this partition pause for a moment.", button: "Let it lead", target: path`perdure/partitions/${part.partition}/lead?to=${node.name}` };
+          const change = { title: `Make ${node.name} the leader of partition ${part.partition}?`, text: "Calls to this partition will be delayed briefly.", button: "Make leader", target: path`perdure/partitions/${part.partition}/lead?to=${node.name}` };
           return html`<td class=${role === "leads" ? "leads" : role ? "follows" : ""}>${
             role && role !== "leads" && ask ? html`<button type="button" class="link" onClick=${() => ask(change)}>${role}</button>` : role
           }${part.pinned === node.name && " (preferred)"}</td>`;
@@ -104,10 +104,10 @@ function Partitions({ cluster, ask }) {
 function Metadata() {
   const found = useData(METADATA, { every: 15_000 }).value;
   if (!found) return null;
-  const states = new Map([["leader", " (leads)"], ["unreachable", " (does not answer)"]]);
+  const states = new Map([["leader", " (leader)"], ["unreachable", " (not responding)"]]);
   return html`<section aria-labelledby="metadata">
     <h2 id="metadata">Metadata</h2>
-    <p>Held by ${found.places.map((/** @type {any} */ each, /** @type {number} */ index) => html`${index > 0 && ", "}<span class=${each.state === "unreachable" ? "bad" : ""} title=${each.detail}>${each.place}${states.get(each.state)}</span>`)}.</p>
+    <p>Stored on ${found.places.map((/** @type {any} */ each, /** @type {number} */ index) => html`${index > 0 && ", "}<span class=${each.state === "unreachable" ? "bad" : ""} title=${each.detail}>${each.place}${states.get(each.state)}</span>`)}.</p>
     ${found.failure && html`<p class="message bad" role="alert">${found.failure}</p>`}
   </section>`;
 }
@@ -131,11 +131,11 @@ function Snapshots() {
   const trouble = found.fault ?? found.last_failure;
   return html`<section aria-labelledby="snapshots">
     <header class="section-head"><h2 id="snapshots">Snapshots</h2><span class="space"></span>
-      ${found.destination && may("cluster") && html`<button type="button" class="in-row" disabled=${found.is_taking} onClick=${take}>${found.is_taking ? "Taking one …" : "Take one now"}</button>`}</header>
-    ${!found.destination && html`<p class="muted">None are taken. Set <code>snapshots.destination</code> to a folder or a bucket, and the node can be restored from there.</p>`}
+      ${found.destination && may("cluster") && html`<button type="button" class="in-row" disabled=${found.is_taking} onClick=${take}>${found.is_taking ? "Taking snapshot …" : "Take snapshot"}</button>`}</header>
+    ${!found.destination && html`<p class="muted">Snapshots are disabled. To enable backups, set <code>snapshots.destination</code> to a directory or a bucket.</p>`}
     ${found.destination && html`<p>${latest
-      ? html`The latest is from <${Ago} at=${latest.created_at} />, ${bytes(latest.size)}. ${counted(found.sets.length, "set")} can be restored from <code>${found.destination}</code>.`
-      : html`None was taken yet. They go to <code>${found.destination}</code>.`}</p>`}
+      ? html`Latest snapshot: <${Ago} at=${latest.created_at} />, ${bytes(latest.size)}. ${counted(found.sets.length, "set")} can be restored from <code>${found.destination}</code>.`
+      : html`No snapshots yet. They will be stored in <code>${found.destination}</code>.`}</p>`}
     ${(error || trouble) && html`<p class="message bad" role="alert">${error || trouble}</p>`}
   </section>`;
 }

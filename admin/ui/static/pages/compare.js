@@ -27,7 +27,7 @@ export default function Compare({ parts }) {
       <p class="subject-line muted"><a href=${address(["invocations", one])}>${found.target}</a></p>
       ${right.value ? html`<${Result} left=${found} right=${right.value} />` : html`<${Heading} title="Compare">Compare with another ${found.handler}<//>`}
     </header>
-    ${!right.value && html`<table class="rows" data-rows aria-label="Newest invocations">
+    ${!right.value && html`<table class="rows" data-rows aria-label="Recent invocations">
       <tbody>${candidates.map((/** @type {any} */ each) => html`<tr key=${each.id}>
         <td><${Status} of=${each} /></td>
         <td><a class="row-link" href=${address(["compare", one, each.id])}>${each.target}</a></td>
@@ -42,7 +42,7 @@ function Result({ left, right }) {
   const { pairs, first } = compare(stepsOf(left.journal), stepsOf(right.journal));
   const took = (/** @type {import("../lib/steps.js").Step | null} */ step) => (step?.completion != null && step.ended !== null ? duration(step.ended - step.began) : "");
   return html`
-    <${Heading} title="Compare">${first < 0 ? "They took the same steps" : `They differ from step ${first + 1} on`}<//>
+    <${Heading} title="Compare">${first < 0 ? "Both ran the same steps" : `The first difference is at step ${first + 1}`}<//>
     <table class="rows comparison-table" aria-label="Steps side by side">
       <thead><tr>${[left, right].map((each) => html`<th><a href=${address(["invocations", each.id])}>${each.target}</a> <${Status} of=${each} /></th><th class="wide"></th>`)}</tr></thead>
       <tbody>${pairs.map((pair, index) => html`<tr class=${index === first ? "differs" : ""}>

@@ -32,13 +32,13 @@ export default function Deployments({ parts }) {
     <header class="page-head">
       <${Heading} title="Deployments">Deployments <span class="count">${rows.length}</span><//>
       ${all.some((/** @type {any} */ { use }) => use.processes) && html`<a href=${address(["workers"])}>Workers</a>`}
-      ${unneeded.length > 0 && may("deployments") && html`<button type="button" onClick=${() => open("remove")}>Remove ${unneeded.length} not needed</button>`}
+      ${unneeded.length > 0 && may("deployments") && html`<button type="button" onClick=${() => open("remove")}>Remove ${unneeded.length} unused</button>`}
       ${may("deployments") && html`<button type="button" class="main" onClick=${() => open("register")}>Register</button>`}
     </header>
     <${Filter} count=${known.length} what="Address, service, id" />
     ${known.length > 0 && rows.length === 0 && html`<${NoMatch} />`}
     ${known.length === 0 && (chosen
-      ? html`<${Empty} title="There is no such deployment."><a href="deployments">All deployments</a><//>`
+      ? html`<${Empty} title="Deployment not found."><a href="deployments">All deployments</a><//>`
       : html`<${FirstService} onDone=${reload} />`)}
     ${!chosen && history.value && overview.value && html`<${DeployWatch} all=${all} handlers=${history.value.handlers} failures=${overview.value.failures} onDone=${reload} />`}
     <${Long} rows=${rows}>${(/** @type {any[]} */ drawn) => html`<ul class="cards">${drawn.map((each) => html`<${Deployment} key=${each.id} of=${each} />`)}</ul>`}<//>
@@ -54,32 +54,32 @@ function Deployment({ of }) {
   return html`<li>
     <header class="section-head">
       <h2>${placeOf(of)}</h2>
-      <span class=${isLatest ? "tag good" : "tag"}>${isLatest ? "latest" : isNeeded(use) ? "still needed" : "not needed"}</span>
+      <span class=${isLatest ? "tag good" : "tag"}>${isLatest ? "latest" : isNeeded(use) ? "in use" : "unused"}</span>
       <span class="space"></span>
       <span class="muted">registered <${Ago} at=${of.created_at} /></span>
     </header>
     <p>
       ${use.unfinished === 0
-        ? isNeeded(use) ? "No invocation is in flight." : `Nothing needs it: it ${use.processes ? "goes by itself after a day" : "can be removed"}.`
-        : html`Needed by <a href=${address(["invocations"], { view: "flight", deployment: of.id })}>${counted(use.unfinished, "invocation")}</a>${
-            use.oldest_at && html`, the oldest from <a href=${address(["invocations", use.oldest])}><${Ago} at=${use.oldest_at} /></a>`
+        ? isNeeded(use) ? "No in-flight invocations." : `This deployment is unused and ${use.processes ? "will be removed automatically after a day" : "can be removed"}.`
+        : html`Used by <a href=${address(["invocations"], { view: "flight", deployment: of.id })}>${counted(use.unfinished, "invocation")}</a>${
+            use.oldest_at && html`, oldest created <a href=${address(["invocations", use.oldest])}><${Ago} at=${use.oldest_at} /></a>`
           }.`}
       ${use.failing > 0 && html` <a class="bad" href=${address(["invocations"], { view: "attention", deployment: of.id })}>${counted(use.failing, "fails", "fail")}</a>`}
     </p>
     ${use.processes && html`<${Processes} of=${use.processes} />`}
     <p class="names">${of.services.slice(0, SERVICES_SHOWN).map((/** @type {any} */ { name, revision }) => html`<span><a href=${address(["services", name])}>${name}</a>${revision > 1 && html`<span class="muted"> revision ${revision}</span>`}</span>`)}
-      ${of.services.length > SERVICES_SHOWN && html`<span class="muted">and ${of.services.length - SERVICES_SHOWN} others</span>`}</p>
+      ${of.services.length > SERVICES_SHOWN && html`<span class="muted">and ${of.services.length - SERVICES_SHOWN} more</span>`}</p>
     <p class="muted details"><${Id} id=${of.id} />${of.sdk_version && html`<span>${of.sdk_version}</span>`}</p>
   </li>`;
 }
 
 /** The processes that have connected, by machine. @param {{ of: any[] }} props */
 function Processes({ of }) {
-  if (of.length === 0) return html`<p class="warn">No process is connected.</p>`;
+  if (of.length === 0) return html`<p class="warn">No workers connected.</p>`;
   const machines = [...new Set(of.map(({ machine }) => machine))];
   return html`<p>${machines.map((machine, index) => {
     const there = of.filter((each) => each.machine === machine);
-    return html`${index > 0 && ", "}<span title=${there.map(({ pid }) => `pid ${pid}`).join(", ")}>${counted(there.length, "process", "processes")} on ${machine} since <${Ago} at=${there[0].since} /></span>`;
+    return html`${index > 0 && ", "}<span title=${there.map(({ pid }) => `pid ${pid}`).join(", ")}>${counted(there.length, "worker")} on ${machine} since <${Ago} at=${there[0].since} /></span>`;
   })}</p>`;
 }
 
@@ -96,11 +96,11 @@ function Remove({ of, onClose, onDone }) {
     onDone();
   }
   return html`<${Dialog} title=${`Remove ${counted(of.length, "deployment")}?`} onClose=${onClose}>
-    <p>No invocation needs them, and newer ones serve their services. This can't be undone; you can register them again.</p>
+    <p>No invocations use these deployments, and newer ones serve their services. This can't be undone, but you can register them again.</p>
     <ul class="plain">${of.map((each) => html`<li>${placeOf(each)}</li>`)}</ul>
     ${error && html`<p class="message bad" role="alert">${error}</p>`}
     <div class="dialog-buttons">
-      <button type="button" onClick=${onClose}>Back</button>
+      <button type="button" onClick=${onClose}>Cancel</button>
       <button type="button" class="danger solid" onClick=${remove}>Remove</button>
     </div>
   <//>`;

@@ -29,9 +29,9 @@ export default function Docs({ parts }) {
   useLayoutEffect(() => {
     if (isThere) document.getElementById(decodeURIComponent(location.hash.slice(1)))?.scrollIntoView();
   }, [page]);
-  if (page.name !== name) return html`<${Heading} title="Documentation">Documentation<//><p class="loading" role="status">Loading the page …</p>`;
+  if (page.name !== name) return html`<${Heading} title="Documentation">Documentation<//><p class="loading" role="status">Loading …</p>`;
   if (!isThere) {
-    return html`<${Heading} title="Documentation">Documentation<//><${Empty} title="This node has no such page."><a href="docs">All pages</a><//>`;
+    return html`<${Heading} title="Documentation">Documentation<//><${Empty} title="Page not found in this node's documentation."><a href="docs">All pages</a><//>`;
   }
   const [first, ...others] = found;
   const title = first?.kind === "heading" ? first.text : name;
@@ -54,8 +54,8 @@ function Found({ wanted }) {
     fetch("manual/all.json").then((response) => response.json()).then((pages) => setParts(partsOf(pages)), () => setParts([]));
   }, []);
   const found = useMemo(() => find(parts ?? [], wanted), [parts, wanted]);
-  if (!parts) return html`<p class="loading" role="status">Reading all pages …</p>`;
-  if (!found.length) return html`<${Empty} title="No page has all these words." />`;
+  if (!parts) return html`<p class="loading" role="status">Loading the search index …</p>`;
+  if (!found.length) return html`<${Empty} title="No pages match your search." />`;
   return html`<ul class="found">${found.map(({ page, id, title, heading, excerpt }) => html`<li key=${`${page}#${id}`}>
     <a href=${address(["docs", ...page.split("/")]) + (id && `#${id}`)}>${heading}</a>${heading !== title && html` <span class="muted">in ${title}</span>`}
     <p class="muted">${excerpt}</p></li>`)}</ul>`;

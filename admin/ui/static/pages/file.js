@@ -29,17 +29,17 @@ export default function SavedInvocation() {
     ${found
       ? html`<header class="subject">
           <p class="subject-line"><${Status} of=${found} /><${Target} of=${found} link=${false} /></p>
-          <${Heading} title=${`${found.target} – saved`}><${Verdict} of=${found} /><//>
-          <p class="muted">Created at <${At} at=${found.created_at} />, saved at <${At} at=${found.saved_at} />. <${Id} id=${found.id} /></p>
+          <${Heading} title=${`${found.target} – exported`}><${Verdict} of=${found} /><//>
+          <p class="muted">Created at <${At} at=${found.created_at} />, exported at <${At} at=${found.saved_at} />. <${Id} id=${found.id} /></p>
         </header>
         <${Steps} key=${found.id + found.saved_at} invocation=${found} times=${found.times} />`
-      : html`<${Heading} title="Saved invocation">Open a saved invocation<//>`}
+      : html`<${Heading} title="Exported invocation">Open an exported invocation<//>`}
     <label class="drop" onDragOver=${(/** @type {Event} */ event) => event.preventDefault()}
       onDrop=${(/** @type {DragEvent} */ event) => {
         event.preventDefault();
         open(event.dataTransfer?.files[0]);
       }}>
-      <span>${found ? "Another file" : "A file that was saved on the page of an invocation, also of another cluster. It stays in this browser."}</span>
+      <span>${found ? "Open another file" : "Choose a file exported from an invocation's page, on this or any other cluster. The file stays in your browser."}</span>
       <input type="file" accept=".json,application/json" onChange=${(/** @type {any} */ event) => open(event.target.files[0])} />
     </label>
     ${error && html`<p class="message bad" role="alert">${error}</p>`}

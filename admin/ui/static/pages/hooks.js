@@ -23,37 +23,37 @@ export default function Hooks() {
   /** @param {"hooks" | "webhooks"} kind @param {any} of @param {import("../parts/api.js").Data} data */
   const buttons = (kind, of, data) => canChange && html`<span class="inline">
     ${kind === "hooks" && html`<${Test} name=${of.name} />`}
-    <button type="button" class="in-row" onClick=${() => edit({ kind, of })}>Change</button>
+    <button type="button" class="in-row" onClick=${() => edit({ kind, of })}>Edit</button>
     <${Act} title="Remove" look="in-row" method="DELETE" target=${path`perdure/${kind}/${of.name}`} onDone=${data.reload}
-      question=${kind === "hooks" ? "Events that it has not delivered are dropped." : "Its sender gets an error from now on."} />
+      question=${kind === "hooks" ? "Undelivered events will be dropped." : "Further requests from the sender will be rejected."} />
   </span>`;
   return html`
     <${Heading} title="Hooks">Hooks<//>
     <${Filter} count=${Math.max(all.length, allIn.length)} what="Name, handler, URL" />
     <section aria-labelledby="out">
-      <header class="section-head"><h2 id="out">Events out</h2><span class="space"></span>
+      <header class="section-head"><h2 id="out">Outgoing hooks</h2><span class="space"></span>
         ${canChange && html`<button type="button" onClick=${() => edit({ kind: "hooks", of: {} })}>New hook</button>`}</header>
-      ${all.length === 0 && html`<${Empty} title="No hook is set."><p>A hook calls a URL or a handler when invocations fail or are paused.</p><//>`}
+      ${all.length === 0 && html`<${Empty} title="No hooks yet."><p>A hook calls a URL or a handler when invocations fail or are paused.</p><//>`}
       ${all.length > 0 && out.length === 0 && html`<${NoMatch} />`}
       ${out.length > 0 && html`<${Long} rows=${out}>${(/** @type {any[]} */ drawn) => html`<table class="rows stacked" aria-label="Hooks">
-        <thead><tr><th>Hook</th><th class="wide">Reports</th><th class="wide">Deliveries</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
+        <thead><tr><th>Hook</th><th class="wide">Events</th><th class="wide">Deliveries</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
         <tbody>${drawn.map((/** @type {any} */ each) => html`<tr key=${each.name}>
-          <td class="message-cell"><strong>${each.name}</strong>${each.disabled && html` <span class="tag">off</span>`}<p class="muted">${each.to}</p></td>
-          <td class="wide">${each.events.join(", ")}${each.handlers.length > 0 && html`<p class="muted">of ${each.handlers.join(", ")}</p>`}</td>
+          <td class="message-cell"><strong>${each.name}</strong>${each.disabled && html` <span class="tag">disabled</span>`}<p class="muted">${each.to}</p></td>
+          <td class="wide">${each.events.join(", ")}${each.handlers.length > 0 && html`<p class="muted">for ${each.handlers.join(", ")}</p>`}</td>
           <td class="wide"><a href=${address(["invocations"], { ...each.calls })}>Deliveries</a></td>
           <td class="end">${buttons("hooks", each, hooks)}</td>
         </tr>`)}</tbody>
       </table>`}<//>`}
     </section>
     <section aria-labelledby="in">
-      <header class="section-head"><h2 id="in">Webhooks in</h2><span class="space"></span>
+      <header class="section-head"><h2 id="in">Incoming webhooks</h2><span class="space"></span>
         ${canChange && html`<button type="button" onClick=${() => edit({ kind: "webhooks", of: {} })}>New webhook</button>`}</header>
-      ${allIn.length === 0 && html`<${Empty} title="No webhook is set."><p>At a webhook, another system calls a handler, with a signature that is checked.</p><//>`}
+      ${allIn.length === 0 && html`<${Empty} title="No webhooks yet."><p>A webhook lets another system call a handler. perdure verifies the signature of each request.</p><//>`}
       ${allIn.length > 0 && into.length === 0 && html`<${NoMatch} />`}
       ${into.length > 0 && html`<${Long} rows=${into}>${(/** @type {any[]} */ drawn) => html`<table class="rows stacked" aria-label="Webhooks">
-        <thead><tr><th>Webhook</th><th class="wide">Calls</th><th class="wide">Signature</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
+        <thead><tr><th>Webhook</th><th class="wide">Target</th><th class="wide">Signature</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
         <tbody>${drawn.map((/** @type {any} */ each) => html`<tr key=${each.name}>
-          <td class="message-cell"><strong>${each.name}</strong>${each.disabled && html` <span class="tag">off</span>`}<p class="muted">${each.url}<${Copy} text=${each.url} what="the URL" /></p></td>
+          <td class="message-cell"><strong>${each.name}</strong>${each.disabled && html` <span class="tag">disabled</span>`}<p class="muted">${each.url}<${Copy} text=${each.url} what="the URL" /></p></td>
           <td class="wide message-cell">${each.to}</td><td class="wide muted">${each.verify}</td>
           <td class="end">${buttons("webhooks", each, webhooks)}</td>
         </tr>`)}</tbody>
@@ -91,13 +91,13 @@ function HookForm({ of, onClose, onDone }) {
   });
   const lists = () => Object.fromEntries(["events", "handlers", "include", "secrets"].map((name) => [name, words(fields[name])]));
   const save = () => send("PUT", path`perdure/hooks/${fields.name}`, { to: fields.to, disabled: of.disabled ?? false, ...lists() }).then(onDone);
-  return html`<${FormDialog} title=${of.name ? `Change ${of.name}` : "New hook"} button="Save" onSubmit=${save} onClose=${onClose}>
+  return html`<${FormDialog} title=${of.name ? `Edit ${of.name}` : "New hook"} button="Save" onSubmit=${save} onClose=${onClose}>
     ${!of.name && html`<${Field} title="Name" value=${fields.name} set=${set("name")} required autofocus />`}
     <${Field} title="URL or handler" value=${fields.to} set=${set("to")} required placeholder="https://…, or service://Service/handler" />
     <${Field} title="Events" value=${fields.events} set=${set("events")} required placeholder="completed, failed, canceled, killed, paused, retrying" />
-    <${Field} title="Only of these handlers" value=${fields.handlers} set=${set("handlers")} placeholder="Billing/*" />
-    <${Field} title="With the values" value=${fields.include} set=${set("include")} placeholder="input, result" />
-    <${Field} title="Where the secret is" value=${fields.secrets} set=${set("secrets")} placeholder="env:NAME, or file:/path" />
+    <${Field} title="Limit to handlers" value=${fields.handlers} set=${set("handlers")} placeholder="Billing/*" />
+    <${Field} title="Include payloads" value=${fields.include} set=${set("include")} placeholder="input, result" />
+    <${Field} title="Secret source" value=${fields.secrets} set=${set("secrets")} placeholder="env:NAME, or file:/path" />
   <//>`;
 }
 
@@ -110,12 +110,12 @@ function WebhookForm({ of, onClose, onDone }) {
   });
   const { name, secrets, ...others } = fields;
   const save = () => send("PUT", path`perdure/webhooks/${name}`, { ...settings, ...others, secrets: words(secrets) }).then(onDone);
-  return html`<${FormDialog} title=${of.name ? `Change ${of.name}` : "New webhook"} button="Save" onSubmit=${save} onClose=${onClose}>
+  return html`<${FormDialog} title=${of.name ? `Edit ${of.name}` : "New webhook"} button="Save" onSubmit=${save} onClose=${onClose}>
     ${!of.name && html`<${Field} title="Name" value=${name} set=${set("name")} required autofocus />`}
-    <${Field} title="Calls" value=${fields.to} set=${set("to")} required placeholder="service://Service/handler" />
-    <${Field} title="Key, for objects" value=${fields.key} set=${set("key")} placeholder="{input:/customer}" />
+    <${Field} title="Target" value=${fields.to} set=${set("to")} required placeholder="service://Service/handler" />
+    <${Field} title="Object key" value=${fields.key} set=${set("key")} placeholder="{input:/customer}" />
     <${Field} title="Signature" value=${fields.verify} set=${set("verify")} options=${SCHEMES} />
-    ${fields.verify === "hmac" && html`<${Field} title="Header with the signature" value=${fields.header} set=${set("header")} required />`}
-    ${fields.verify !== "none" && html`<${Field} title="Where the secret is" value=${secrets} set=${set("secrets")} required placeholder="env:NAME, or file:/path" />`}
+    ${fields.verify === "hmac" && html`<${Field} title="Signature header" value=${fields.header} set=${set("header")} required />`}
+    ${fields.verify !== "none" && html`<${Field} title="Secret source" value=${secrets} set=${set("secrets")} required placeholder="env:NAME, or file:/path" />`}
   <//>`;
 }

@@ -109,7 +109,7 @@ function Facts({ of, times }) {
   const step = of.running_step;
   /** @type {[string, any][]} */
   const facts = [
-    ["Id", html`<${Id} id=${of.id} />`],
+    ["ID", html`<${Id} id=${of.id} />`],
     ["Created", html`<${At} at=${of.created_at} /> <span class="muted">(<${Ago} at=${of.created_at} />)</span>`],
     ["Completed", of.completed_at && html`<${At} at=${of.completed_at} />`],
     ["Starts", of.scheduled_at && of.status === "scheduled" && html`<${At} at=${of.scheduled_at} />`],
@@ -117,7 +117,7 @@ function Facts({ of, times }) {
     ["Labels", of.labels && html`<${Labels} of=${of.labels} />`],
     ["Called by", html`<${Callers} of=${of} />`],
     ["Scope", of.scope && html`<a href="limits">${of.scope}${of.limit_key && `/${of.limit_key}`}</a>`],
-    ["Long journal", of.status !== "completed" && of.journal_length >= LONG_JOURNAL_ENTRIES && `Every attempt replays ${of.journal_length.toLocaleString("en")} entries. Let the handler call continue_as_new().`],
+    ["Long journal", of.status !== "completed" && of.journal_length >= LONG_JOURNAL_ENTRIES && `Every attempt replays ${of.journal_length.toLocaleString("en")} entries. Call continue_as_new() in the handler to start a new journal.`],
     ["Run", of.run_number],
     ["Rerun as", of.rerun_as && html`<a href=${address(["invocations", of.rerun_as])}><code>${of.rerun_as.slice(0, 12)}…</code></a>`],
     ["Attempts", of.attempt_count],
@@ -129,15 +129,15 @@ function Facts({ of, times }) {
     ["Deployment", of.deployment && html`<a href=${address(["deployments", of.deployment])}><code>${of.deployment.slice(0, 11)}…</code></a>`],
     ["Idempotency key", of.idempotency_key && html`<code>${of.idempotency_key}</code>`],
     ["Server", of.last_attempt_server],
-    ["Kept until", of.expires_at && html`<${At} at=${of.expires_at} />`],
+    ["Retained until", of.expires_at && html`<${At} at=${of.expires_at} />`],
   ];
-  return html`<aside class="facts" aria-label="Facts">
+  return html`<aside class="facts" aria-label="Details">
     ${times && html`<${Spent} of=${times} />`}
     <dl>${facts.filter(([, value]) => value !== undefined && value !== false && value !== null && value !== "").map(
       ([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`,
     )}</dl>
     <p class="links"><a href=${address(["compare", of.id])}>Compare</a>
-      <a href=${address(["services", of.service, of.handler], { from: of.id, key: of.key })}>Call again</a><button type="button" class="link" onClick=${() => save(true)}>Save as a file</button>
+      <a href=${address(["services", of.service, of.handler], { from: of.id, key: of.key })}>Call again</a><button type="button" class="link" onClick=${() => save(true)}>Export</button>
       <a href=${path`../perdure/invocations/${of.id}`} target="_blank">JSON</a></p>
     ${isSaved && html`<${Export} id=${of.id} onClose=${() => save(false)} />`}
     ${links.length > 0 && html`<p class="links">${links.map(({ name, url }) => html`<a href=${url} target="_blank" rel="noreferrer">${name}</a>`)}</p>`}

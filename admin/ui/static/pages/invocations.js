@@ -73,14 +73,14 @@ function Filter({ query }) {
     <div class="filter-field">
       <${Icon} name="search" />
       <${Combobox} field=${{ id: "filter", type: "text", placeholder: "service:Checkout key:4711", "aria-label": "Filter", "aria-describedby": "filter-help" }}
-        text=${text} onText=${setText} choices=${services && deployments ? completions(text, { services, deployments }) : null} list="Words"
+        text=${text} onText=${setText} choices=${services && deployments ? completions(text, { services, deployments }) : null} list="Filter keywords"
         onOpen=${() => use(true)} onChoose=${(/** @type {{ text: string }} */ choice) => setText(choice.text)}>
         ${(/** @type {{ word: string }} */ { word }) => html`<code>${word}</code>`}
       <//>
     </div>
     <${Created} query=${query} />
     <p id="filter-help" class=${wrong.length ? "filter-help wrong" : "filter-help"} role="status">
-      ${wrong.length ? html`Not understood: <mark>${wrong.join(" ")}</mark>. Words are service:, handler:, key:, label:name=value, error:, deployment:, caller:, result:, range:, after:, before:.` : ""}
+      ${wrong.length ? html`Invalid filter: <mark>${wrong.join(" ")}</mark>. Use service:, handler:, key:, label:name=value, error:, deployment:, caller:, result:, range:, after: or before:.` : ""}
     </p>
   </form>`;
 }
@@ -104,7 +104,7 @@ function Created({ query }) {
   };
   return html`<select aria-label="Created" value=${isBetween ? BETWEEN : chosen} onChange=${(/** @type {any} */ event) => choose(event.target.value)}>
       ${options.map(([value, name]) => html`<option value=${value}>${name}</option>`)}
-      <option value=${BETWEEN}>from … to …</option>
+      <option value=${BETWEEN}>custom range</option>
     </select>
     ${isBetween && html`<div class="between">${field("created_after", "From")}${field("created_before", "To")}</div>`}`;
 }
@@ -181,7 +181,7 @@ export default function Invocations() {
         ${view.name === "all" ? "Invocations" : view.title}${data.value && html` <span class="count">${count}</span>`}
       <//>
       ${rows.length > 0 && may("invocations") && html`<button type="button" onClick=${() => setBulk(true)}>
-        ${ids.length ? `Change ${counted(ids.length, "chosen", "chosen")}` : "Change all"}</button>`}
+        ${ids.length ? `Bulk action on ${counted(ids.length, "selected", "selected")}` : "Bulk action"}</button>`}
     </header>
     <nav class="tabs" aria-label="Views">
       ${VIEWS.map(({ name, title }) => html`<a href=${address(["invocations"], { ...Object.fromEntries(query), status: "", view: name === "all" ? "" : name })}
@@ -195,7 +195,7 @@ export default function Invocations() {
       <${ColumnChoice} />
       <span class="space"></span>
       <a href="jobs">Jobs</a>
-      <a href="file">Open a saved invocation</a>
+      <a href="file">Open an exported invocation</a>
     </div>
     ${data.error && html`<${Trouble} error=${data.error} />`}
     ${!data.value && !data.error && html`<${Missing} data=${data} what="invocations" />`}
@@ -216,7 +216,7 @@ export default function Invocations() {
 function ColumnChoice() {
   const { columns } = settings.value;
   return html`<details class="column-choice wide"><summary>Columns</summary>
-    <fieldset class="choice"><legend class="hidden">Further columns</legend>${COLUMNS.map(({ name, title }) => html`<label>
+    <fieldset class="choice"><legend class="hidden">Additional columns</legend>${COLUMNS.map(({ name, title }) => html`<label>
       <input type="checkbox" checked=${columns.includes(name)} onChange=${(/** @type {any} */ event) => {
         const others = settings.value.columns.filter((each) => each !== name);
         remember({ columns: event.target.checked ? [...others, name] : others });
@@ -230,12 +230,12 @@ function Nothing({ view, isFiltered }) {
   if (isFiltered) {
     const query = Object.fromEntries(place.value.query);
     const words = PARAMETERS.filter((name) => query[name] !== undefined);
-    return html`<${Empty} title="No invocation matches.">
+    return html`<${Empty} title="No matching invocations.">
       <p class="without">${words.map((name) => html`<a href=${address(["invocations"], { ...query, [name]: undefined })}>without ${formatFilter({ [name]: query[name] })}</a>`)}
-        ${words.length > 1 && html`<a href=${address(["invocations"], { view: view.name })}>without any filter</a>`}</p>
+        ${words.length > 1 && html`<a href=${address(["invocations"], { view: view.name })}>without filters</a>`}</p>
     <//>`;
   }
-  if (view.name === "attention") return html`<${Empty} title="Nothing needs attention."><p>All invocations make progress.</p><//>`;
-  if (view.name !== "all") return html`<${Empty} title="None at the moment."><a href="invocations">All invocations</a><//>`;
-  return html`<${Empty} title="Nothing has been called yet."><a href="services">Call a handler of a service</a><//>`;
+  if (view.name === "attention") return html`<${Empty} title="Nothing needs attention."><p>All invocations are making progress.</p><//>`;
+  if (view.name !== "all") return html`<${Empty} title="No invocations in this view."><a href="invocations">All invocations</a><//>`;
+  return html`<${Empty} title="No invocations yet."><a href="services">Call a handler</a><//>`;
 }

@@ -19,7 +19,7 @@ function verdict({ verb, state, done, failed, skipped = 0, total, has_more: hasM
   const title = JOB_ACTIONS[verb]?.title ?? verb;
   const tried = `${grouped(done + failed + skipped)}${hasMore ? "" : ` of ${grouped(total)}`}`;
   if (state === "running") return `${title}: ${tried}${hasMore ? " so far" : ""}`;
-  const refused = (skipped ? `, ${grouped(skipped)} skipped` : "") + (failed ? `, ${grouped(failed)} refused` : "");
+  const refused = (skipped ? `, ${grouped(skipped)} skipped` : "") + (failed ? `, ${grouped(failed)} rejected` : "");
   if (state === "done") return `${title}: ${counted(done, "invocation")} done${refused}`;
   return `${title}: ${state} after ${tried}${refused}`;
 }
@@ -43,17 +43,17 @@ export default function Job({ parts: [, id] }) {
     </header>
     <div class="progress">
       <progress max=${Math.max(job.total, 1)} value=${isRunning && job.has_more ? undefined : job.done + job.failed + (job.skipped ?? 0)} aria-label="Progress"></progress>
-      <p class="muted">${duration(Math.max(took, 0))}${job.done > 0 && took > 1000 ? `, ${grouped(Math.round((job.done * 1000) / took))} a second` : ""}.
-        ${isRunning ? " It goes on when this page is closed." : ""}</p>
+      <p class="muted">${duration(Math.max(took, 0))}${job.done > 0 && took > 1000 ? `, ${grouped(Math.round((job.done * 1000) / took))} per second` : ""}.
+        ${isRunning ? " The job continues if you close this page." : ""}</p>
     </div>
-    ${filter.length > 0 && html`<p class="muted">Of those with <code>${formatFilter(job.filter) || filter.map(([name, value]) => `${name}: ${value}`).join(", ")}</code></p>`}
+    ${filter.length > 0 && html`<p class="muted">Invocations matching <code>${formatFilter(job.filter) || filter.map(([name, value]) => `${name}: ${value}`).join(", ")}</code></p>`}
     ${job.error && html`<p class="message bad" role="alert">${job.error}</p>`}
     ${job.failures.length > 0 && html`<section aria-labelledby="refused">
-      <header class="section-head"><h2 id="refused">Refused</h2><span class="space"></span>
-        ${!isRunning && html`<button type="button" onClick=${() => retry(true)}>Try these again</button>`}</header>
-      <table class="rows" aria-label="Refused"><tbody>${job.failures.map((/** @type {any} */ each) => html`<tr>
+      <header class="section-head"><h2 id="refused">Rejected</h2><span class="space"></span>
+        ${!isRunning && html`<button type="button" onClick=${() => retry(true)}>Retry rejected</button>`}</header>
+      <table class="rows" aria-label="Rejected"><tbody>${job.failures.map((/** @type {any} */ each) => html`<tr>
         <td>${each.reason}</td><td class="end number">${grouped(each.count)}</td>
-        <td class="end"><a href=${address(["invocations", each.example])}>one of them</a></td>
+        <td class="end"><a href=${address(["invocations", each.example])}>example</a></td>
       </tr>`)}</tbody></table>
     </section>`}
     ${isRetrying && html`<${Bulk} ids=${job.failed_ids} verb=${job.verb} onClose=${() => retry(false)} />`}

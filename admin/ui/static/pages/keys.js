@@ -31,24 +31,24 @@ export default function Keys({ parts: [, service] }) {
       <${Heading} title=${`${service} – Objects`}>${service} <span class="count">${grouped(rows.length)}${next !== undefined ? "+" : ""}</span><//>
     </header>
     <div class="filter"><div class="filter-field"><${Icon} name="search" />
-      <input id="filter" type="text" aria-label="Keys that begin with" placeholder="Keys that begin with …" autocomplete="off" spellcheck=${false}
+      <input id="filter" type="text" aria-label="Filter by prefix" placeholder="Filter by prefix …" autocomplete="off" spellcheck=${false}
         value=${prefix} onInput=${(/** @type {any} */ event) => change({ prefix: event.target.value }, { replace: true })} /></div>
       <label class="check">Scope<input type="text" class="short" list="scopes" placeholder="none" autocomplete="off" spellcheck=${false} value=${scope} onFocus=${() => chooseScope(true)}
         onChange=${(/** @type {any} */ event) => change({ scope: event.target.value.trim() })} /></label>
       <datalist id="scopes">${pools.filter((/** @type {any} */ { pool }) => !/\//.test(pool)).map((/** @type {any} */ { pool }) => html`<option value=${pool} />`)}</datalist></div>
     ${!data.value && html`<${Missing} data=${data} what="keys" />`}
     <${NotShown} of=${data.value?.missing} what="keys" />
-    ${data.value && rows.length === 0 && html`<${Empty} title=${prefix ? "No key begins with this." : scope ? `It has no keys in the scope ${scope}.` : "It has no keys yet."} />`}
+    ${data.value && rows.length === 0 && html`<${Empty} title=${prefix ? "No keys match this prefix." : scope ? `No keys in scope ${scope}.` : "No keys yet."} />`}
     ${rows.length > 0 && html`<table class="rows" data-rows aria-label="Keys">
-      <thead><tr><th>Key</th><th>Now</th><th class="end wide">State</th></tr></thead>
+      <thead><tr><th>Key</th><th>Lock</th><th class="end wide">State</th></tr></thead>
       <tbody>${rows.map((row) => html`<tr key=${row.key}>
         <td class="message-cell"><a class="row-link" href=${address(["objects", service, row.key], { scope })}>${row.key || "“”"}</a></td>
-        <td class="muted">${row.holder ? html`held for <${Took} from=${row.held_since} />${row.waiting > 0 && html`, <strong>${grouped(row.waiting)} waiting</strong>`}` : "free"}</td>
+        <td class="muted">${row.holder ? html`locked for <${Took} from=${row.held_since} />${row.waiting > 0 && html`, <strong>${grouped(row.waiting)} waiting</strong>`}` : "unlocked"}</td>
         <td class="end number wide muted">${row.state_count ? bytes(row.state_size) : "none"}</td>
       </tr>`)}</tbody>
     </table>`}
-    ${scope && data.value && html`<p class="muted">Keys of a scope are listed if they have state or promises, or if an invocation holds them.${
+    ${scope && data.value && html`<p class="muted">Within a scope, only keys that have state or promises, or are locked by an invocation, are listed.${
       prefix && !rows.some(({ key }) => key === prefix) && html` <a href=${address(["objects", service, prefix], { scope })}>Open ${prefix}</a> to see its other invocations.`}</p>`}
-    ${next !== undefined && html`<p class="older"><button type="button" onClick=${loadMore}>More</button></p>`}
+    ${next !== undefined && html`<p class="older"><button type="button" onClick=${loadMore}>Show more</button></p>`}
   `;
 }

@@ -26,7 +26,7 @@ export default function Limits() {
   const canChange = may("cluster");
   return html`
     <header class="page-head">
-      <${Heading} title="Limits">${waiting ? `${counted(waiting, "invocation waits", "invocations wait")} for room` : "Limits"}<//>
+      <${Heading} title="Limits">${waiting ? `${counted(waiting, "invocation is waiting", "invocations are waiting")} for capacity` : "Limits"}<//>
       ${canChange && html`<span class="inline"><button type="button" onClick=${() => join({})}>New member</button>
         <button type="button" class="main" onClick=${() => edit({})}>New rule</button></span>`}
     </header>
@@ -36,29 +36,29 @@ export default function Limits() {
     <section aria-labelledby="rules">
       <h2 id="rules">Rules</h2>
       ${all.length > 0 && rules.length === 0 && html`<${NoMatch} />`}
-      ${all.length === 0 && html`<${Empty} title="There is no rule."><p>A call can name a scope, such as a tenant, and handlers can join a shared pool, such as a provider. A rule says how many of them run at the same time.</p><//>`}
+      ${all.length === 0 && html`<${Empty} title="No rules yet."><p>A rule sets a concurrency or rate limit for a scope, such as a tenant, or for a pool that several handlers share, such as an API provider.</p><//>`}
       ${rules.length > 0 && html`<${Long} rows=${rules}>${(/** @type {any[]} */ drawn) => html`<table class="rows stacked" aria-label="Rules">
-        <thead><tr><th>For</th><th class="end">At the same time</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
+        <thead><tr><th>Applies to</th><th class="end">Concurrency limit</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
         <tbody>${drawn.map((/** @type {any} */ rule) => html`<tr key=${rule.pattern}>
-          <td class="message-cell"><code>${rule.pattern}</code>${rule.disabled && html` <span class="tag">off</span>`}${rule.declared_by && html` <span class="tag" title=${rule.declared_by.join(", ")}>from code</span>`}${rule.overrides && html` <span class="tag" title=${rule.overrides.join(", ")}>overrides code</span>`}
+          <td class="message-cell"><code>${rule.pattern}</code>${rule.disabled && html` <span class="tag">disabled</span>`}${rule.declared_by && html` <span class="tag" title=${rule.declared_by.join(", ")}>from code</span>`}${rule.overrides && html` <span class="tag" title=${rule.overrides.join(", ")}>overrides code</span>`}
             ${termsOf(rule) && html`<p>${termsOf(rule)}</p>`}${rule.description && html`<p class="muted">${rule.description}</p>`}</td>
-          <td class="end number">${rule.concurrency === undefined ? "any number" : grouped(rule.concurrency)}<span class="narrow muted"> at the same time</span></td>
-          <td class="end">${canChange && html`<span class="inline"><button type="button" class="in-row" onClick=${() => edit(rule)}>Change</button>
+          <td class="end number">${rule.concurrency === undefined ? "unlimited" : grouped(rule.concurrency)}<span class="narrow muted"> concurrent</span></td>
+          <td class="end">${canChange && html`<span class="inline"><button type="button" class="in-row" onClick=${() => edit(rule)}>Edit</button>
             <${Act} title="Remove" look="in-row" method="DELETE" target=${`${LIMITS}?pattern=${encodeURIComponent(rule.pattern)}`}
-              question=${rule.overrides ? "The limit that the code declares applies again." : `What waits because of ${rule.pattern} starts.`} onDone=${data.reload} /></span>`}</td>
+              question=${rule.overrides ? "The limit declared in code will apply again." : `Invocations held back by ${rule.pattern} will start.`} onDone=${data.reload} /></span>`}</td>
         </tr>`)}</tbody>
       </table>`}<//>`}
     </section>
     ${members.length > 0 && html`<section aria-labelledby="members">
-      <h2 id="members">Members of shared pools</h2>
+      <h2 id="members">Shared pool members</h2>
       <${Long} rows=${members}>${(/** @type {any[]} */ drawn) => html`<table class="rows stacked" aria-label="Members">
         <thead><tr><th>Handlers</th><th>Pool</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
         <tbody>${drawn.map((/** @type {any} */ member) => html`<tr key=${`${member.handlers} ${member.pool}`}>
-          <td><code>${member.handlers}</code>${member.disabled && html` <span class="tag">off</span>`}</td>
-          <td class="message-cell"><code>${member.pool}</code>${member.urgency !== undefined && html`<p class="muted">urgency ${member.urgency}</p>`}</td>
-          <td class="end">${canChange && html`<span class="inline"><button type="button" class="in-row" onClick=${() => join(member)}>Change</button>
+          <td><code>${member.handlers}</code>${member.disabled && html` <span class="tag">disabled</span>`}</td>
+          <td class="message-cell"><code>${member.pool}</code>${member.urgency !== undefined && html`<p class="muted">priority ${member.urgency}</p>`}</td>
+          <td class="end">${canChange && html`<span class="inline"><button type="button" class="in-row" onClick=${() => join(member)}>Edit</button>
             <${Act} title="Remove" look="in-row" method="DELETE" target=${`${MEMBERS}?${new URLSearchParams({ handlers: member.handlers, pool: member.pool })}`}
-              question=${`Further calls of ${member.handlers} don't count in ${member.pool}.`} onDone=${data.reload} /></span>`}</td>
+              question=${`New calls to ${member.handlers} will no longer count towards ${member.pool}.`} onDone=${data.reload} /></span>`}</td>
         </tr>`)}</tbody>
       </table>`}<//>
     </section>`}
@@ -70,9 +70,9 @@ export default function Limits() {
 /** The tree of pools. @param {{ pools: import("../lib/pools.js").Pool[] }} props */
 function InUse({ pools }) {
   return html`<section aria-labelledby="in-use">
-    <h2 id="in-use">In use</h2>
-    <${Long} rows=${treeOf(pools)}>${(/** @type {any[]} */ drawn) => html`<table class="rows" aria-label="In use">
-      <thead><tr><th>Pool</th><th class="wide use-column">Use</th><th class="end">Running</th><th class="end">Waiting</th><th class="wide">For</th><th class="wide">Rule</th></tr></thead>
+    <h2 id="in-use">Active pools</h2>
+    <${Long} rows=${treeOf(pools)}>${(/** @type {any[]} */ drawn) => html`<table class="rows" aria-label="Active pools">
+      <thead><tr><th>Pool</th><th class="wide use-column">Usage</th><th class="end">Running</th><th class="end">Waiting</th><th class="wide">Waiting for</th><th class="wide">Rule</th></tr></thead>
       <tbody>${drawn.map((each) => html`<tr key=${each.pool}>
         <td class="message-cell"><span class="branch" style=${{ paddingLeft: `${each.depth * 20}px` }}>${each.name}</span></td>
         <td class="wide">${each.limit !== undefined && html`<span class="use"><span class=${each.running >= each.limit ? "full" : ""} style=${{ width: `${Math.min(each.running / Math.max(each.limit, 1), 1) * 100}%` }}></span></span>`}</td>
@@ -96,15 +96,15 @@ function RuleForm({ of, onClose, onDone }) {
     const given = Object.entries(rule).filter(([, value]) => value !== "" && value !== undefined);
     return send("PUT", LIMITS, Object.fromEntries(given.map(([name, value]) => [name, NUMBERS.includes(name) ? Number(value) : value]))).then(onDone);
   };
-  return html`<${FormDialog} title=${of.pattern ? `Change ${of.pattern}` : "New rule"} button="Save" onSubmit=${save} onClose=${onClose}>
+  return html`<${FormDialog} title=${of.pattern ? `Edit ${of.pattern}` : "New rule"} button="Save" onSubmit=${save} onClose=${onClose}>
     ${!of.pattern && html`<${Field} title="Scope, scope/key, or @pool" ...${field("pattern")} required autofocus placeholder="acme, */* or @openai" />`}
-    <${Field} title="Invocations at the same time" type="number" min="0" ...${field("concurrency")} placeholder="any number" />
-    <${Field} title="Starts per time" ...${field("rate")} placeholder="300/1m" />
-    <${Field} title="Of these, at once" type="number" min="1" ...${field("burst")} placeholder="1" />
-    <${Field} title="Invocations that may wait" type="number" min="0" ...${field("queue")} placeholder="any number" />
-    <${Field} title="Turns for one of the others" type="number" min="1" ...${field("weight")} placeholder="1" />
+    <${Field} title="Concurrency limit" type="number" min="0" ...${field("concurrency")} placeholder="unlimited" />
+    <${Field} title="Rate limit" ...${field("rate")} placeholder="300/1m" />
+    <${Field} title="Burst" type="number" min="1" ...${field("burst")} placeholder="1" />
+    <${Field} title="Queue limit" type="number" min="0" ...${field("queue")} placeholder="unlimited" />
+    <${Field} title="Weight" type="number" min="1" ...${field("weight")} placeholder="1" />
     <${Field} title="Description" ...${field("description")} />
-    <label class="check"><input type="checkbox" checked=${values.disabled} onChange=${(/** @type {any} */ event) => setValues({ ...values, disabled: event.target.checked })} />Off</label>
+    <label class="check"><input type="checkbox" checked=${values.disabled} onChange=${(/** @type {any} */ event) => setValues({ ...values, disabled: event.target.checked })} />Disabled</label>
   <//>`;
 }
 
@@ -114,9 +114,9 @@ function MemberForm({ of, onClose, onDone }) {
   const [pool, setPool] = useState(of.pool ?? "");
   const [urgency, setUrgency] = useState(String(of.urgency ?? ""));
   const save = () => send("PUT", MEMBERS, { ...of, handlers, pool, urgency: urgency === "" ? undefined : Number(urgency) }).then(onDone);
-  return html`<${FormDialog} title=${of.handlers ? `Change ${of.handlers}` : "New member"} button="Save" onSubmit=${save} onClose=${onClose}>
+  return html`<${FormDialog} title=${of.handlers ? `Edit ${of.handlers}` : "New member"} button="Save" onSubmit=${save} onClose=${onClose}>
     ${!of.handlers && html`<${Field} title="Handlers" value=${handlers} set=${setHandlers} required autofocus placeholder="Agent/*" />`}
     <${Field} title="Shared pool" value=${pool} set=${setPool} required placeholder="@openai/{header:x-tenant}" />
-    <${Field} title="Urgency, 0 goes first" type="number" min="0" max="7" value=${urgency} set=${setUrgency} placeholder="as callers say" />
+    <${Field} title="Priority (0 is highest)" type="number" min="0" max="7" value=${urgency} set=${setUrgency} placeholder="set by the caller" />
   <//>`;
 }

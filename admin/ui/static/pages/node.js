@@ -13,7 +13,7 @@ import { may } from "../parts/session.js";
 
 /** What a node does with log records, by the state of its storage. */
 const STORAGE = new Map([
-  ["provisioning", "not stored yet"], ["read_write", "stored"], ["read_only", "only read"], ["data_loss", "lost"], ["disabled", "not stored"],
+  ["provisioning", "not stored yet"], ["read_write", "stored"], ["read_only", "read-only"], ["data_loss", "lost"], ["disabled", "not stored"],
 ]);
 
 /** @param {{ parts: string[] }} props */
@@ -35,10 +35,10 @@ export default function Node({ parts }) {
     ["Zone", node.zone],
     ["Host", node.host],
     ["Version", node.software ?? version?.server_version],
-    ["Log records", cluster.is_single_node ? "only here" : STORAGE.get(node.storage)],
-    ["Metadata", node.metadata === "voter" && "held here"],
+    ["Log records", cluster.is_single_node ? "only on this node" : STORAGE.get(node.storage)],
+    ["Metadata", node.metadata === "voter" && "voter"],
     ["Event loop lag", duration(node.loop_lag_ms)],
-    ["Clock", node.clock_error_ms !== undefined && (node.clock_error_ms ? `${duration(Math.abs(node.clock_error_ms))} ${node.clock_error_ms > 0 ? "ahead" : "behind"}` : "as the others")],
+    ["Clock", node.clock_error_ms !== undefined && (node.clock_error_ms ? `${duration(Math.abs(node.clock_error_ms))} ${node.clock_error_ms > 0 ? "ahead" : "behind"}` : "in sync")],
     ["Starts", grouped(node.generation)],
     ...Object.entries(node.addresses).map(([kind, at]) => /** @type {[string, any]} */ ([`Address: ${kind === "fabric" ? "cluster" : kind}`, html`<code>${at}</code>`])),
   ];
@@ -47,21 +47,21 @@ export default function Node({ parts }) {
       <p class="subject-line muted"><a href="cluster">Cluster</a>${node.is_controller && !cluster.is_single_node && html`<span class="tag">controller</span>`}</p>
       <${Heading} title=${`${name} ${node.state}`}>${name} ${verdict(node)}<//>
       ${!cluster.is_single_node && may("cluster") && html`<div class="actions">${isDrained
-        ? html`<${Act} title="Put back" look="main" method="PATCH" target=${path`perdure/nodes/${name}/undrain`} onDone=${data.reload} />`
+        ? html`<${Act} title="Undrain" look="main" method="PATCH" target=${path`perdure/nodes/${name}/undrain`} onDone=${data.reload} />`
         : html`<${Act} title="Drain" method="PATCH" target=${path`perdure/nodes/${name}/drain`} onDone=${data.reload}
-            question="Its partitions, tables and logs move to other nodes. Then it can be stopped. You can put it back at any time." />`}</div>`}
+            question="The node's partitions, tables and logs will move to other nodes, after which you can stop it. You can undrain it at any time." />`}</div>`}
     </header>
     <${Problems} of=${problems} />
     <div class="columns">
       <div class="column-main">
         <section aria-labelledby="held">
           <h2 id="held">Partitions</h2>
-          ${held.length === 0 && html`<${Empty} title="It has none." />`}
+          ${held.length === 0 && html`<${Empty} title="This node has no partitions." />`}
           ${held.length > 0 && html`<table class="rows" data-rows aria-label="Partitions">
-            <thead><tr><th>Partition</th><th>Here</th><th class="end">Behind</th></tr></thead>
+            <thead><tr><th>Partition</th><th>Role</th><th class="end">Lag</th></tr></thead>
             <tbody>${held.map((/** @type {any} */ part) => html`<tr key=${part.partition}>
               <td><a class="row-link" href=${address(["cluster", "partitions", part.partition])}>${part.partition}</a></td>
-              <td>${part.isLed ? "leads" : html`<span class="muted">${part.replica.is_coming ? "copies the tables" : "follows"}${part.leader && ` ${part.leader}`}</span>`}</td>
+              <td>${part.isLed ? "leads" : html`<span class="muted">${part.replica.is_coming ? "copying tables" : "follows"}${part.leader && ` ${part.leader}`}</span>`}</td>
               <td class="end number muted">${part.replica?.lag_records ? counted(part.replica.lag_records, "record") : "–"}</td>
             </tr>`)}</tbody>
           </table>`}
@@ -69,11 +69,11 @@ export default function Node({ parts }) {
         ${isDrained && html`<section aria-labelledby="removal">
           <h2 id="removal">Removal</h2>
           ${node.held_by.length > 0
-            ? html`<p>It can't be removed yet:</p><ul class="plain muted">${node.held_by.map((/** @type {string} */ reason) => html`<li>${capital(reason)}</li>`)}</ul>`
-            : html`<p>Nothing needs it. Stop it, then remove it for good with <code>perdure nodes remove ${name}</code>.</p>`}
+            ? html`<p>This node can't be removed yet:</p><ul class="plain muted">${node.held_by.map((/** @type {string} */ reason) => html`<li>${capital(reason)}</li>`)}</ul>`
+            : html`<p>This node is no longer needed. Stop it, then remove it permanently with <code>perdure nodes remove ${name}</code>.</p>`}
         </section>`}
       </div>
-      <aside class="facts" aria-label="Facts"><dl>${facts.filter(([, value]) => value).map(([title, value]) => html`<div><dt>${title}</dt><dd>${value}</dd></div>`)}</dl></aside>
+      <aside class="facts" aria-label="Details"><dl>${facts.filter(([, value]) => value).map(([title, value]) => html`<div><dt>${title}</dt><dd>${value}</dd></div>`)}</dl></aside>
     </div>
   `;
 }

@@ -25,17 +25,17 @@ export default function ObjectPage({ parts }) {
   }
   return html`
     <header class="subject">
-      <p class="subject-line muted"><a href="objects">Objects</a> / <a href=${address(["objects", service])}>${service}</a>${scope && html`<span>in the scope <a href=${address(["objects", service], { scope })}>${scope}</a></span>`}</p>
+      <p class="subject-line muted"><a href="objects">Objects</a> / <a href=${address(["objects", service])}>${service}</a>${scope && html`<span>in scope <a href=${address(["objects", service], { scope })}>${scope}</a></span>`}</p>
       <${Heading} title=${`${service}/${key}`}>${key || "“”"} <span class="count"><${Lock} of=${found} /></span><//>
     </header>
     ${found.queue.length > 0 && html`<section aria-labelledby="queue">
-      <h2 id="queue">Waiting for it</h2>
-      <${InvocationTable} rows=${found.queue} label="Waiting for it" />
+      <h2 id="queue">Queue</h2>
+      <${InvocationTable} rows=${found.queue} label="Queue" />
     </section>`}
     ${state.value
       ? html`<${StateEditor} service=${service} scope=${scope} of=${state.value} onSaved=${state.reload} />`
       : html`<section aria-labelledby="state"><h2 id="state">State</h2>
-          <p class="muted">${counted(found.state_count, "value")}, ${bytes(found.state_size)}, hidden from your role.</p></section>`}
+          <p class="muted">${counted(found.state_count, "value")}, ${bytes(found.state_size)}. You don't have permission to view the values.</p></section>`}
     ${found.promises.length > 0 && html`<section aria-labelledby="promises">
       <h2 id="promises">Promises</h2>
       <div class="values">${found.promises.map((/** @type {any} */ each) => html`<div key=${each.name}>
@@ -49,7 +49,7 @@ export default function ObjectPage({ parts }) {
       <h2 id="newest">Invocations</h2>
       ${found.invocations.length
         ? html`<${InvocationTable} rows=${found.invocations} label="Invocations" />`
-        : html`<${Empty} title="None is stored." />`}
+        : html`<${Empty} title="No invocations retained." />`}
     </section>
   `;
 }
@@ -58,8 +58,8 @@ export default function ObjectPage({ parts }) {
 function Lock({ of }) {
   if (!of.holder) {
     const active = of.invocations.find((/** @type {any} */ each) => each.status !== "completed");
-    return active ? html`<a href=${address(["invocations", active.id])}>${active.handler}</a> is under way` : "is free";
+    return active ? html`<a href=${address(["invocations", active.id])}>${active.handler}</a> is running` : "is unlocked";
   }
   const holder = of.invocations.find((/** @type {any} */ each) => each.id === of.holder);
-  return html`is held by <a href=${address(["invocations", of.holder])}>${holder?.handler ?? "an invocation"}</a> for <${Took} from=${of.held_since} />${of.waiting > 0 && `, ${counted(of.waiting, "waits", "wait")}`}`;
+  return html`is locked by <a href=${address(["invocations", of.holder])}>${holder?.handler ?? "an invocation"}</a> for <${Took} from=${of.held_since} />${of.waiting > 0 && `, ${counted(of.waiting, "waiting", "waiting")}`}`;
 }

@@ -17,9 +17,9 @@ export default function Objects() {
     <${Heading} title="Objects">Objects<//>
     <${Filter} count=${all.length} what="Service" />
     ${all.length > 0 && keyed.length === 0 && html`<${NoMatch} />`}
-    ${all.length === 0 && html`<${Empty} title="No registered service has keys." />`}
-    ${keyed.length > 0 && html`<${Long} rows=${keyed}>${(/** @type {any[]} */ drawn) => html`<table class="rows" data-rows aria-label="Services with keys">
-      <thead><tr><th>Service</th><th>Kind</th><th class="wide">Handlers</th></tr></thead>
+    ${all.length === 0 && html`<${Empty} title="No objects or workflows are registered." />`}
+    ${keyed.length > 0 && html`<${Long} rows=${keyed}>${(/** @type {any[]} */ drawn) => html`<table class="rows" data-rows aria-label="Objects and workflows">
+      <thead><tr><th>Service</th><th>Type</th><th class="wide">Handlers</th></tr></thead>
       <tbody>${drawn.map((/** @type {any} */ { name, ty, handlers }) => html`<tr key=${name}>
         <td><a class="row-link" href=${address(["objects", name])}>${name}</a></td>
         <td class="muted">${KINDS[/** @type {keyof typeof KINDS} */ (ty)]}</td>

@@ -34,7 +34,7 @@ const POINTS_MIN = 3;
 const NUMBERS = [
   { title: "Failing", view: "failing", icon: "failing", tone: "bad" },
   { title: "Paused", view: "paused", icon: "paused", tone: "warn" },
-  { title: "Waiting for a turn", view: "turn", icon: "queue", tone: "" },
+  { title: "Queued", view: "turn", icon: "queue", tone: "" },
   { title: "In flight", view: "flight", icon: "running", tone: "" },
 ];
 
@@ -61,7 +61,7 @@ export default function Overview() {
     ${deployments.all?.length === 0 && found.services.length === 0
       ? html`<${FirstService} onDone=${deployments.reload} />`
       : html`<${Services} of=${found.services} handlers=${history.value?.handlers ?? []} />`}
-    ${!found.is_complete && html`<p class="muted">Groups, keys and services are those of the newest ${grouped(found.looked_at)} unfinished invocations.</p>`}
+    ${!found.is_complete && html`<p class="muted">Failure groups, keys and services are based on the newest ${grouped(found.looked_at)} in-flight invocations.</p>`}
     <${NotShown} of=${found.missing} what="invocations" />
   `;
 }
@@ -107,15 +107,15 @@ function LastHour({ of, minute }) {
   const columns = steps(of.points, minute, MINUTE, count);
   const [ended, failed] = ["ended", "failed"].map((name) => columns.reduce((sum, each) => sum + /** @type {any} */ (each)[name], 0));
   const top = Math.max(...columns.map((each) => each.ended), 1);
-  const period = count < MINUTES ? `since ${time(of.since, minute)}` : "within the last hour";
-  const text = ended ? `${counted(ended, "invocation")} ended ${period}, ${failed ? percent(failed, ended) : "none"} of them failed` : `No invocation has ended ${period}`;
+  const period = count < MINUTES ? `since ${time(of.since, minute)}` : "in the last hour";
+  const text = ended ? `${counted(ended, "invocation")} finished ${period}, ${failed ? percent(failed, ended) : "none"} failed` : `No invocations finished ${period}`;
   return html`<figure class="last-hour">
     <figcaption>${text}</figcaption>
     <svg role="img" aria-label=${text} viewBox=${`0 0 ${count * STEP} ${HEIGHT}`} preserveAspectRatio="none">
       ${columns.map((each, index) => {
         const [all, bad] = [each.ended, each.failed].map((count) => (count ? Math.max((count / top) * HEIGHT, 2) : 0));
         const place = { x: index * STEP + 1, width: STEP - 2 };
-        return each.ended > 0 && html`<g key=${each.at}><title>${`${time(each.at, minute)}: ${each.ended} ended, ${each.failed} failed`}</title>
+        return each.ended > 0 && html`<g key=${each.at}><title>${`${time(each.at, minute)}: ${each.ended} finished, ${each.failed} failed`}</title>
           <rect class="ground" ...${place} y="0" height=${HEIGHT} />
           <rect class="ended" ...${place} y=${HEIGHT - all} height=${all} />${bad > 0 && html`<rect class="failed" ...${place} y=${HEIGHT - bad} height=${bad} />`}
         </g>`;
@@ -142,14 +142,14 @@ function Failures({ of, isComplete, deployments, onDone }) {
     !deployments.some(({ id, use }) => group.deployments.includes(id) && use.latest_of.includes(group.service));
   const [group, choose] = useState(/** @type {any} */ (null));
   return html`<section aria-labelledby="failures">
-    <h2 id="failures">What fails</h2>
-    <table class="rows stacked" data-rows aria-label="What fails">
+    <h2 id="failures">Failures</h2>
+    <table class="rows stacked" data-rows aria-label="Failures">
       <thead><tr><th>Error</th><th class="wide">Handler</th><th class="end">Invocations</th><th class="end wide">Since</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
       <tbody>${of.map((group) => html`<tr key=${`${group.service}/${group.handler}/${group.message}`}>
         <td class="message-cell"><a class="row-link" href=${group.count === 1
           ? address(["invocations", group.example])
           : address(["invocations"], { status: "backing-off,paused", service: group.service, handler: group.handler, error: group.message })}>${group.text}</a>
-          ${deployments.length > 0 && isFormer(group) && html` <span class="tag">former version</span>`}
+          ${deployments.length > 0 && isFormer(group) && html` <span class="tag">previous version</span>`}
           <span class="narrow muted">${group.service}/${group.handler}</span></td>
         <td class="wide name-cell">${group.service}<span class="slash">/</span>${group.handler}</td>
         <td class="end number">${grouped(group.count)}${isComplete ? "" : "+"}<span class="narrow"> ${group.count === 1 ? "invocation" : "invocations"}</span>${group.paused > 0 && html` <span class="muted">(${group.paused === group.count ? "" : `${grouped(group.paused)} `}paused)</span>`}</td>
@@ -168,7 +168,7 @@ function Failures({ of, isComplete, deployments, onDone }) {
  * @param {{ of: any[], handlers: any[] }} props */
 function Services({ of, handlers }) {
   const names = [...new Set([...of.map(({ service }) => service), ...handlers.map(({ service }) => service)])].filter(Boolean);
-  if (names.length === 0) return html`<${Empty} title="Nothing has been called yet."><a href="services">Call a handler of a service</a><//>`;
+  if (names.length === 0) return html`<${Empty} title="No invocations yet."><a href="services">Call a handler</a><//>`;
   const rows = names.map((service) => {
     const counts = of.find((each) => each.service === service)?.counts ?? {};
     const ended = total(handlers.filter((each) => each.service === service));
@@ -180,7 +180,7 @@ function Services({ of, handlers }) {
   return html`<section aria-labelledby="services">
     <h2 id="services">Services</h2>
     <${Long} rows=${rows}>${(/** @type {typeof rows} */ drawn) => html`<table class="rows" data-rows aria-label="Services">
-      <thead><tr><th>Service</th><th>Unfinished</th><th class="end wide">Last hour</th><th class="end wide">Failed</th><th class="end wide">p95</th></tr></thead>
+      <thead><tr><th>Service</th><th>In flight</th><th class="end wide">Last hour</th><th class="end wide">Failed</th><th class="end wide">p95</th></tr></thead>
       <tbody>${drawn.map(({ service, counts, ended }) => {
         const p95 = percentile(ended.durations, 0.95);
         const isOwn = service.startsWith("perdure."); // it has no page

@@ -26,26 +26,26 @@ export default function Partition({ parts }) {
     <header class="subject">
       <p class="subject-line muted"><a href="cluster">Cluster</a>${found.is_frozen && html`<span class="tag">frozen</span>`}</p>
       <${Heading} title=${title}>${title} ${found.leader ? html`is led by ${node(found.leader)}` : "has no leader"}<//>
-      ${found.waits_because && html`<p class="lead">${found.waits_because}${found.waits_for?.length > 0 && ` It waits for ${found.waits_for.join(", ")}.`}</p>`}
+      ${found.waits_because && html`<p class="lead">${found.waits_because}${found.waits_for?.length > 0 && ` Waiting for ${found.waits_for.join(", ")}.`}</p>`}
       ${found.broken_because && html`<p class="message bad" role="alert">${found.broken_because}</p>`}
       ${canChange && html`<div class="actions">${found.is_frozen
         ? html`<${Act} title="Unfreeze" method="PATCH" target=${`${target}/unfreeze`} onDone=${data.reload} />`
         : html`<${Act} title="Freeze" method="PATCH" target=${`${target}/freeze`} onDone=${data.reload} />`}
-        ${found.pinned && html`<${Act} title="Prefer no node" method="PATCH" target=${`${target}/unpin`} onDone=${data.reload} />`}
-        <span class="muted">${found.is_frozen ? "Its leader stays where it is." : "A frozen partition keeps its leader while others are balanced."}</span></div>`}
+        ${found.pinned && html`<${Act} title="Clear preferred leader" method="PATCH" target=${`${target}/unpin`} onDone=${data.reload} />`}
+        <span class="muted">${found.is_frozen ? "Rebalancing won't move this partition's leader." : "Freeze a partition to exclude it from leader rebalancing."}</span></div>`}
     </header>
     <section aria-labelledby="replicas">
       <h2 id="replicas">Replicas</h2>
       <table class="rows stacked" data-rows aria-label="Replicas">
-        <thead><tr><th>Node</th><th>Role</th><th class="end wide">Applied up to</th><th class="end">Behind</th>${canChange && html`<th class="end"><span class="hidden">Action</span></th>`}</tr></thead>
+        <thead><tr><th>Node</th><th>Role</th><th class="end wide">Applied up to</th><th class="end">Lag</th>${canChange && html`<th class="end"><span class="hidden">Action</span></th>`}</tr></thead>
         <tbody>${found.replicas.map((/** @type {any} */ each) => html`<tr key=${each.node}>
           <td>${node(each.node)}${found.pinned === each.node && html` <span class="tag">preferred</span>`}</td>
-          <td class="muted">${each.node === found.leader ? "leads" : each.is_coming ? "copies the tables" : "follows"}</td>
+          <td class="muted">${each.node === found.leader ? "leads" : each.is_coming ? "copying tables" : "follows"}</td>
           <td class="end number wide muted">${grouped(each.applied_lsn)}</td>
           <td class="end number">${each.lag_records ? counted(each.lag_records, "record") : html`<span class="muted">–</span>`}</td>
           ${canChange && html`<td class="end"><span class="inline">
-            ${each.node !== found.leader && !each.is_coming && html`<${Act} title="Let it lead" look="in-row" method="PATCH" target=${`${target}/lead?to=${encodeURIComponent(each.node)}`} onDone=${data.reload} />`}
-            ${each.node !== found.pinned && html`<${Act} title="Prefer it" look="in-row" method="PATCH" target=${`${target}/pin?to=${encodeURIComponent(each.node)}`} onDone=${data.reload} />`}
+            ${each.node !== found.leader && !each.is_coming && html`<${Act} title="Make leader" look="in-row" method="PATCH" target=${`${target}/lead?to=${encodeURIComponent(each.node)}`} onDone=${data.reload} />`}
+            ${each.node !== found.pinned && html`<${Act} title="Set as preferred" look="in-row" method="PATCH" target=${`${target}/pin?to=${encodeURIComponent(each.node)}`} onDone=${data.reload} />`}
           </span></td>`}
         </tr>`)}</tbody>
       </table>
@@ -58,8 +58,8 @@ export default function Partition({ parts }) {
 function Log({ of, canCompare }) {
   return html`<section aria-labelledby="log">
     <header class="section-head"><h2 id="log">Log</h2><span class="muted">records ${grouped(of.begins_at)} to ${of.ends_at === null ? "?" : grouped(of.ends_at)}</span></header>
-    ${of.is_under_replicated && html`<p class="message">Some records are on fewer nodes than they should be.</p>`}
-    <table class="rows" aria-label="Segments of the log">
+    ${of.is_under_replicated && html`<p class="message">Some records are under-replicated.</p>`}
+    <table class="rows" aria-label="Log segments">
       <thead><tr><th>From record</th><th>Stored on</th><th class="wide">Written by</th><th class="end">State</th></tr></thead>
       <tbody>${of.chain.toReversed().map((/** @type {any} */ each) => html`<tr key=${each.segment}>
         <td class="number">${grouped(each.base_lsn)}</td>
@@ -68,7 +68,7 @@ function Log({ of, canCompare }) {
         <td class="end muted">${each.is_open ? "open" : "closed"}</td>
       </tr>`)}</tbody>
     </table>
-    ${of.unsafe_closes.map((/** @type {any} */ each) => html`<p class="muted">Closed without a majority <${Ago} at=${each.at} />, by ${each.by}: records after ${grouped(each.tail_lsn)} may be lost.</p>`)}
+    ${of.unsafe_closes.map((/** @type {any} */ each) => html`<p class="muted">Closed without a quorum <${Ago} at=${each.at} />, by ${each.by}: records after ${grouped(each.tail_lsn)} may be lost.</p>`)}
     ${canCompare && html`<${Comparison} partition=${of.partition} />`}
   </section>`;
 }
@@ -83,9 +83,9 @@ function Comparison({ partition }) {
   const count = (/** @type {string} */ name) => found.segments.flatMap((/** @type {any} */ each) => each[name])
     .reduce((/** @type {number} */ sum, /** @type {any} */ range) => sum + range.upper_lsn - range.lower_lsn, 0);
   return html`<div class="actions">
-    <${Act} title=${isRunning ? "Comparing …" : "Compare the replicas"} target=${target} onDone=${() => (isAsked ? data.reload() : ask(true))} />
+    <${Act} title=${isRunning ? "Verifying …" : "Verify replicas"} target=${target} onDone=${() => (isAsked ? data.reload() : ask(true))} />
     ${found && !isRunning && html`<span class=${found.is_sound || found.is_passing ? "muted" : "bad"} role="status">${found.failure ??
-      (found.is_sound ? "All copies are equal" : `${counted(count("diverging"), "record")} differ, ${grouped(count("missing"))} are missing, ${grouped(count("under_replicated"))} are on too few nodes`)},
+      (found.is_sound ? "All replicas match" : `${counted(count("diverging"), "record")} differ, ${grouped(count("missing"))} are missing, ${grouped(count("under_replicated"))} are under-replicated`)},
       <${Ago} at=${found.ended_at} />.</span>`}
   </div>`;
 }

@@ -29,12 +29,12 @@ export default function Schedule({ parts }) {
   const { definition } = found;
   /** @type {[string, any][]} */
   const facts = [
-    ["Calls", html`<a href=${address(["services", service, rest[rest.length - 1]])}>${found.call}</a>`],
-    ["Plan", found.plan],
+    ["Target", html`<a href=${address(["services", service, rest[rest.length - 1]])}>${found.call}</a>`],
+    ["Timing", found.plan],
     ["Next runs", found.status === "active" && next.value?.next.length > 0 && html`<ol>${next.value.next.map((/** @type {string} */ at) => html`<li><${At} at=${at} /></li>`)}</ol>`],
-    ["If the run before hasn't ended", definition.overlap ?? "skip"],
-    ["Failures in a row", found.failures || ""],
-    ["Changed", html`<${Ago} at=${found.changed_at} />`],
+    ["Overlap policy", definition.overlap ?? "skip"],
+    ["Consecutive failures", found.failures || ""],
+    ["Updated", html`<${Ago} at=${found.changed_at} />`],
   ];
   return html`
     <header class="subject">
@@ -43,20 +43,20 @@ export default function Schedule({ parts }) {
       ${may("invocations") && html`<div class="actions">
         <${Act} title="Run now" look="main" target=${`${target}/trigger`} body=${{}} onDone=${reload} />
         ${found.status !== "done" && html`<${Act} key=${found.status} title=${found.status === "paused" ? "Resume" : "Pause"} target=${`${target}/${found.status === "paused" ? "resume" : "pause"}`} onDone=${reload} />`}
-        <button type="button" onClick=${() => open("backfill")}>Run for past days</button>
-        <button type="button" onClick=${() => open("change")}>Change</button>
-        <${Act} title="Remove" look="danger" method="DELETE" target=${target} question="Its history is deleted, too. What runs now goes on." onDone=${() => go("schedules")} />
+        <button type="button" onClick=${() => open("backfill")}>Backfill</button>
+        <button type="button" onClick=${() => open("change")}>Edit</button>
+        <${Act} title="Remove" look="danger" method="DELETE" target=${target} question="This also deletes the schedule's history. Runs in progress will continue." onDone=${() => go("schedules")} />
       </div>`}
     </header>
     <div class="columns">
       <section class="column-main" aria-label="Runs">
-        ${found.runs.length === 0 && html`<${Empty} title="It has not run yet." />`}
+        ${found.runs.length === 0 && html`<${Empty} title="No runs yet." />`}
         ${found.runs.length > 0 && html`<table class="rows" data-rows aria-label="Runs">
-          <thead><tr><th>Run</th><th>Planned for</th><th class="wide">Why</th><th class="end">Took</th></tr></thead>
+          <thead><tr><th>Run</th><th>Scheduled for</th><th class="wide">Details</th><th class="end">Duration</th></tr></thead>
           <tbody>${found.runs.map((/** @type {any} */ run) => html`<${Run} key=${run.planned_at} of=${run} />`)}</tbody>
         </table>`}
       </section>
-      <aside class="facts" aria-label="Facts"><dl>${facts.filter(([, value]) => value).map(([title, value]) => html`<div><dt>${title}</dt><dd>${value}</dd></div>`)}</dl></aside>
+      <aside class="facts" aria-label="Details"><dl>${facts.filter(([, value]) => value).map(([title, value]) => html`<div><dt>${title}</dt><dd>${value}</dd></div>`)}</dl></aside>
     </div>
     ${dialog === "change" && html`<${ScheduleForm} name=${name} definition=${definition} onClose=${() => open(null)} onDone=${reload} />`}
     ${dialog === "backfill" && html`<${Backfill} target=${target} onClose=${() => open(null)} onDone=${reload} />`}
@@ -66,7 +66,7 @@ export default function Schedule({ parts }) {
 /** @param {{ of: any }} props */
 function State({ of }) {
   if (of.status === "paused") return `is paused${of.pause_reason ? `: ${of.pause_reason}` : ""}`;
-  return of.next_at ? html`runs <${Ago} at=${of.next_at} />` : "has no run left";
+  return of.next_at ? html`runs <${Ago} at=${of.next_at} />` : "has no upcoming runs";
 }
 
 /** @param {{ of: any }} props */
@@ -86,8 +86,8 @@ function Backfill({ target, onClose, onDone }) {
   const [from, setFrom] = useState("");
   const [to, setTo] = useState("");
   const act = () => send("POST", `${target}/backfill`, { from, to }).then(onDone);
-  return html`<${FormDialog} title="Run for past days" button="Run" onSubmit=${act} onClose=${onClose}>
-    <p class="muted">All runs that were planned from the first day to the last one start now, one after the other.</p>
+  return html`<${FormDialog} title="Backfill" button="Run" onSubmit=${act} onClose=${onClose}>
+    <p class="muted">All runs that were scheduled in this date range will start now, one after another.</p>
     <div class="options"><${Field} title="From" type="date" required value=${from} set=${setFrom} /><${Field} title="To" type="date" required value=${to} set=${setTo} /></div>
   <//>`;
 }

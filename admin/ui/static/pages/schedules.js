@@ -23,7 +23,7 @@ export default function Schedules() {
       <${Heading} title="Schedules">Schedules <span class="count">${schedules.length}${next !== undefined ? "+" : ""}</span><//>
       ${may("invocations") && html`<button type="button" class="main" onClick=${() => open(true)}>New schedule</button>`}
     </header>
-    <${Filter} count=${schedules.length} what="Names that begin with" />
+    <${Filter} count=${schedules.length} what="Filter by prefix" />
     <${NotShown} of=${missing} what="schedules" />
     <${Paged} key=${target} first=${data.value} target=${target} rows="schedules" next="next_after" show=${Table} />
     ${isOpen && html`<${ScheduleForm} onClose=${() => open(false)} onDone=${(/** @type {string} */ name) => go(address(["schedules", name]))} />`}
@@ -33,9 +33,9 @@ export default function Schedules() {
 /** @param {{ rows: any[] }} props */
 function Table({ rows }) {
   if (rows.length === 0 && filterText()) return html`<${NoMatch} />`;
-  if (rows.length === 0) return html`<${Empty} title="Nothing is scheduled."><p>A schedule calls a handler again and again: each night, or every 15 minutes.</p><//>`;
+  if (rows.length === 0) return html`<${Empty} title="No schedules yet."><p>A schedule calls a handler at regular times, for example every night or every 15 minutes.</p><//>`;
   return html`<table class="rows" data-rows aria-label="Schedules">
-    <thead><tr><th>Schedule</th><th class="wide">Plan</th><th>Next run</th><th class="end">Latest runs</th></tr></thead>
+    <thead><tr><th>Schedule</th><th class="wide">Timing</th><th>Next run</th><th class="end">Recent runs</th></tr></thead>
     <tbody>${rows.map((row) => html`<tr key=${row.name}>
       <td class="message-cell"><a class="row-link" href=${address(["schedules", row.name])}>${row.name}</a>${row.name !== row.call && html`<p class="muted">${row.call}</p>`}</td>
       <td class="wide muted">${row.plan}</td>

@@ -14,11 +14,11 @@ import { Slowness } from "../parts/slowness.js";
 
 /** What a duration is for, its field, and what zero means. */
 const SETTINGS = [
-  ["Journals are kept", "journal_retention", "not at all"],
-  ["Results for idempotency keys are kept", "idempotency_retention", "not at all"],
-  ["Results of workflows are kept", "workflow_completion_retention", "not at all"],
-  ["Suspended after inactivity of", "inactivity_timeout", "at once"],
-  ["Aborted after another", "abort_timeout", "at once"],
+  ["Journal retention", "journal_retention", "none"],
+  ["Idempotency retention", "idempotency_retention", "none"],
+  ["Workflow retention", "workflow_completion_retention", "none"],
+  ["Inactivity timeout", "inactivity_timeout", "immediate"],
+  ["Abort timeout", "abort_timeout", "immediate"],
 ];
 
 /** @param {{ parts: string[] }} props */
@@ -49,7 +49,7 @@ export default function Service({ parts }) {
           <h2 id="handlers">Handlers</h2>
           ${handlers.length === 0 && html`<${Empty} title=${`${name} has no handler ${handlerName}.`} />`}
           ${handlers.length > 0 && html`<table class="rows" data-rows aria-label="Handlers">
-            <thead><tr><th>Name</th><th class="wide">Runs</th><th>Takes</th><th>Returns</th></tr></thead>
+            <thead><tr><th>Name</th><th class="wide">Runs</th><th>Accepts</th><th>Returns</th></tr></thead>
             <tbody>${handlers.map((/** @type {any} */ handler) => html`<tr key=${handler.name}>
               <td><a class="row-link" href=${address(["services", name, handler.name])}>${handler.name}</a>${handler.documentation && html`<p class="muted">${handler.documentation}</p>`}</td>
               <td class="muted wide">${handlerKind(handler.ty)}</td>
@@ -59,11 +59,11 @@ export default function Service({ parts }) {
         </section>`}
         <${Slowness} rows=${(history.value?.handlers ?? []).filter((/** @type {any} */ each) => !handlerName || each.handler === handlerName)} service=${name} />
         <section aria-labelledby="newest">
-          <header class="section-head"><h2 id="newest">Newest invocations</h2><span class="space"></span>
+          <header class="section-head"><h2 id="newest">Recent invocations</h2><span class="space"></span>
             <a href=${address(["invocations"], { service: name, handler: handlerName })}>All</a></header>
           ${newest.value?.invocations.length
-            ? html`<${InvocationTable} rows=${newest.value.invocations} label="Newest invocations" />`
-            : newest.value && html`<${Empty} title="Not called yet." />`}
+            ? html`<${InvocationTable} rows=${newest.value.invocations} label="Recent invocations" />`
+            : newest.value && html`<${Empty} title="No invocations yet." />`}
         </section>
       </div>
       <aside class="facts" aria-label="Settings"><dl>
@@ -80,7 +80,7 @@ export default function Service({ parts }) {
 
 /** @param {{ of: any }} props */
 function Signature({ of }) {
-  return html`<p class="lead">${of.documentation && html`${of.documentation}<br />`}Runs ${handlerKind(of.ty)}. Takes ${content(of.input_description)}, returns ${content(of.output_description)}.</p>`;
+  return html`<p class="lead">${of.documentation && html`${of.documentation}<br />`}Runs ${handlerKind(of.ty)}. Accepts ${content(of.input_description)} and returns ${content(of.output_description)}.</p>`;
 }
 
 /** @param {{ title: string, schema: unknown }} props */

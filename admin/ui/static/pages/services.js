@@ -32,7 +32,7 @@ export default function Services() {
     ${all.length > 0 && services.length === 0 && html`<${NoMatch} />`}
     ${all.length === 0 && html`<${FirstService} onDone=${data.reload} />`}
     ${services.length > 0 && html`<${Long} rows=${services}>${(/** @type {any[]} */ drawn) => html`<table class="rows" data-rows aria-label="Services">
-      <thead><tr><th>Service</th><th class="wide">Handlers</th><th class="end">In flight</th><th class="end">Calls a minute</th>
+      <thead><tr><th>Service</th><th class="wide">Handlers</th><th class="end">In flight</th><th class="end">Calls per minute</th>
         <th class="end wide">Failed</th><th class="end wide">p95</th></tr></thead>
       <tbody>${drawn.map((/** @type {any} */ { name, ty, handlers, ...service }) => {
         const ended = total((history?.handlers ?? []).filter((/** @type {any} */ each) => each.service === name));

@@ -8,7 +8,7 @@ import { Icon } from "../parts/icons.js";
 import { KeyList } from "../parts/key-list.js";
 import { choose, forgetAll, settings } from "../parts/settings.js";
 
-const THEMES = [["", "As the system"], ["light", "Light"], ["dark", "Dark"]];
+const THEMES = [["", "System"], ["light", "Light"], ["dark", "Dark"]];
 const DENSITIES = [["", "Comfortable"], ["compact", "Compact"]];
 const ZONES = ["UTC", ...Intl.supportedValuesOf("timeZone")];
 
@@ -18,22 +18,22 @@ export default function Settings() {
   const own = Intl.DateTimeFormat().resolvedOptions().timeZone;
   return html`
     <${Heading} title="Settings">Settings<//>
-    <nav class="more-pages" aria-label="Further pages">${PAGES.filter(({ isSecond }) => isSecond).map(
+    <nav class="more-pages" aria-label="More pages">${PAGES.filter(({ isSecond }) => isSecond).map(
       ({ path, name, icon }) => html`<a href=${path}><${Icon} name=${icon} />${name}</a>`,
     )}</nav>
-    <p class="lead">Settings belong to this browser, and so do earlier statements and inputs.</p>
+    <p class="lead">Settings, query history and recent inputs are stored in this browser.</p>
     <div class="form">
       <${Choice} name="theme" title="Theme" options=${THEMES} />
-      <${Choice} name="density" title="Rows" options=${DENSITIES} />
+      <${Choice} name="density" title="Density" options=${DENSITIES} />
       <label class="field">Time zone
         <select value=${chosen.zone} onChange=${(/** @type {any} */ event) => choose({ zone: event.target.value })}>
-          <option value="">As the system (${own})</option>
+          <option value="">System (${own})</option>
           ${ZONES.map((zone) => html`<option value=${zone}>${zone}</option>`)}
         </select>
       </label>
       <label class="check"><input type="checkbox" checked=${chosen.keys} onChange=${(/** @type {any} */ event) => choose({ keys: event.target.checked })} />Keyboard shortcuts</label>
       <${KeyList} />
-      <p><button type="button" onClick=${forgetAll}>Forget all</button></p>
+      <p><button type="button" onClick=${forgetAll}>Clear local data</button></p>
       <p class="muted">perdure ${version.value?.server_version ?? ""}</p>
     </div>
   `;

@@ -40,10 +40,10 @@ export default function Sources() {
       <header class="section-head"><h2 id="subscriptions">Subscriptions</h2><span class="space"></span>
         ${canChange && systems.length > 0 && html`<button type="button" onClick=${() => edit("subscription")}>New subscription</button>`}</header>
       <${NotShown} of=${data.value.missing} what="parts" />
-      ${all.length === 0 && html`<${Empty} title="Nothing is read."><p>A subscription calls a handler for each record of a Kafka topic, or for each row of an outbox in PostgreSQL, once and in order.</p><//>`}
+      ${all.length === 0 && html`<${Empty} title="No subscriptions yet."><p>A subscription calls a handler once for each record in a Kafka topic or each row in a PostgreSQL outbox, in order.</p><//>`}
       ${all.length > 0 && found.length === 0 && html`<${NoMatch} />`}
       ${found.length > 0 && html`<${Long} rows=${found}>${(/** @type {any[]} */ drawn) => html`<table class="rows stacked" aria-label="Subscriptions">
-        <thead><tr><th>Source and handler</th><th class="wide">Read</th><th class="wide">Waits because</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
+        <thead><tr><th>Source and handler</th><th class="wide">Progress</th><th class="wide">Blocked by</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
         <tbody>${drawn.map((/** @type {any} */ each) => html`<${Subscription} key=${each.id} of=${each} canChange=${canChange} onDone=${data.reload} />`)}</tbody>
       </table>`}<//>`}
     </section>
@@ -51,7 +51,7 @@ export default function Sources() {
       <header class="section-head"><h2 id="systems">Kafka clusters and databases</h2><span class="space"></span>
         ${canChange && html`<button type="button" onClick=${() => edit("cluster")}>New Kafka cluster</button>
           <button type="button" onClick=${() => edit("database")}>New database</button>`}</header>
-      ${systems.length === 0 && html`<${Empty} title="None is known."><p>Add a Kafka cluster by the addresses of its brokers, or a PostgreSQL database.</p><//>`}
+      ${systems.length === 0 && html`<${Empty} title="No Kafka clusters or databases yet."><p>Add a Kafka cluster or a PostgreSQL database to subscribe to it.</p><//>`}
       ${systems.length > 0 && shown.length === 0 && html`<${NoMatch} />`}
       ${shown.length > 0 && html`<${Long} rows=${shown}>${(/** @type {any[]} */ drawn) => html`<table class="rows stacked" aria-label="Kafka clusters and databases">
         <thead><tr><th>Name</th><th class="wide">Address</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
@@ -59,7 +59,7 @@ export default function Sources() {
           <td class="message-cell"><strong>${each.name}</strong> <span class="muted">${each.scheme === "kafka" ? "Kafka" : "PostgreSQL"}</span></td>
           <td class="wide message-cell">${each.where}</td>
           <td class="end">${canChange && html`<span class="inline"><${Act} title="Remove" look="in-row" method="DELETE" target=${each.target} onDone=${reload}
-            question="What still has subscriptions stays." /></span>`}</td>
+            question="You can only remove it if it has no subscriptions." /></span>`}</td>
         </tr>`)}</tbody>
       </table>`}<//>`}
     </section>
@@ -76,14 +76,14 @@ function Subscription({ of, canChange, onDone }) {
   const reasons = of.problem ? [of.problem] : of.waiting.map((/** @type {any} */ { part, waits_for }) => (isTable ? waits_for : `${part}: ${waits_for}`));
   return html`<tr>
     <td class="message-cell name-cell"><strong>${of.source.replace(/^\w+:\/\//, "")}</strong><p class="muted">${of.sink.replace("service://", "")}</p>${reasons[0] && html`<p class="narrow">${reasons[0]}</p>`}</td>
-    <td class="wide">${grouped(of.records)} records<p class="muted">${of.lag !== undefined && `${grouped(of.lag)} not yet`}${of.parked > 0 && ` ${grouped(of.parked)} parked`}</p></td>
+    <td class="wide">${grouped(of.records)} records<p class="muted">${of.lag !== undefined && `${grouped(of.lag)} behind`}${of.parked > 0 && ` ${grouped(of.parked)} parked`}</p></td>
     <td class="wide message-cell">${reasons.map((/** @type {string} */ each) => html`<p>${each}</p>`)}</td>
     <td class="end">${canChange && html`<span class="inline">
-      ${of.parked_part !== undefined && html`<${Act} title="Try parked again" look="in-row" target=${path`perdure/subscriptions/${of.id}/parts/${of.parked_part}/parked/retry`} onDone=${onDone} />`}
+      ${of.parked_part !== undefined && html`<${Act} title="Retry parked" look="in-row" target=${path`perdure/subscriptions/${of.id}/parts/${of.parked_part}/parked/retry`} onDone=${onDone} />`}
       ${of.is_paused || of.waiting.length > 0
         ? html`<${Act} title="Resume" look="in-row" target=${`${target}/resume`} onDone=${onDone} />`
         : html`<${Act} title="Pause" look="in-row" target=${`${target}/pause`} onDone=${onDone} />`}
-      <${Act} title="Remove" look="in-row" method="DELETE" target=${path`subscriptions/${of.id}`} onDone=${onDone} question="It is forgotten how far the source was read." />
+      <${Act} title="Remove" look="in-row" method="DELETE" target=${path`subscriptions/${of.id}`} onDone=${onDone} question="The subscription's read position will be lost." />
     </span>`}</td>
   </tr>`;
 }
@@ -92,7 +92,7 @@ function Subscription({ of, canChange, onDone }) {
 function settings(text) {
   const pairs = text.split("\n").map((line) => line.trim()).filter(Boolean).map((line) => {
     const at = line.indexOf("=");
-    if (at < 1) throw new Error(`${line}: write name=value`);
+    if (at < 1) throw new Error(`${line}: expected name=value`);
     return [line.slice(0, at).trim(), line.slice(at + 1).trim()];
   });
   return Object.fromEntries(pairs);
@@ -132,9 +132,9 @@ function SubscriptionForm({ systems, onClose, onDone }) {
   const isTable = system.startsWith("postgres:");
   const save = async () => send("POST", "subscriptions", { source: `${system}/${topic || OUTBOX}`, sink: `service://${handler}`, options: settings(options) }).then(onDone);
   return html`<${FormDialog} title="New subscription" button="Save" onSubmit=${save} onClose=${onClose}>
-    <${Field} title="From" value=${system} set=${setSystem} options=${names} />
+    <${Field} title="Source" value=${system} set=${setSystem} options=${names} />
     <${Field} title=${isTable ? "Table" : "Topic"} value=${topic} set=${setTopic} required=${!isTable} autofocus placeholder=${isTable ? OUTBOX : ""} />
-    <${Field} title="Calls" value=${handler} set=${setHandler} required placeholder="Service/handler" />
+    <${Field} title="Target" value=${handler} set=${setHandler} required placeholder="Service/handler" />
     <${Field} title="Options" value=${options} set=${setOptions} rows=${3} placeholder=${isTable ? "perdure.on.poison=pause" : "auto.offset.reset=earliest"} />
   <//>`;
 }

@@ -20,15 +20,15 @@ const COLUMNS = `select table_name as "table", column_name as "column" from info
 const REMEMBERED = 20;
 const NOT_INSTALLED = "SQL0003";
 const RECIPES = [
-  ["What is retried, and why", "select id, target, retry_count, next_retry_at, last_failure from sys_invocation where status = 'backing-off' limit 100"],
+  ["Retrying invocations and their errors", "select id, target, retry_count, next_retry_at, last_failure from sys_invocation where status = 'backing-off' limit 100"],
   ["Invocations by status", "select status, count(*) as count from sys_invocation group by 1 order by 2 desc"],
-  ["Calls a minute in the last hour", "select date_bin(interval '1 minute', created_at) as minute, count(*) as calls from sys_invocation where created_at > now() - interval '1 hour' group by 1 order by 1"],
-  ["The longest queues", "select service_name, service_key, count(*) as waiting from sys_inbox group by 1, 2 order by 3 desc limit 10"],
-  ["Size of the state by service", "select service_name, sum(value_length) as bytes from state group by 1 order by 2 desc"],
+  ["Calls per minute in the last hour", "select date_bin(interval '1 minute', created_at) as minute, count(*) as calls from sys_invocation where created_at > now() - interval '1 hour' group by 1 order by 1"],
+  ["Longest queues", "select service_name, service_key, count(*) as waiting from sys_inbox group by 1, 2 order by 3 desc limit 10"],
+  ["State size by service", "select service_name, sum(value_length) as bytes from state group by 1 order by 2 desc"],
 ];
 
 /** How a result that isn't complete ended. */
-const ENDS = { all: "", running: "so far", stopped: "until it was stopped", full: "the first ones: ask for fewer", broken: "the others are missing" };
+const ENDS = { all: "", running: "so far", stopped: "query stopped", full: "truncated: add a LIMIT", broken: "incomplete result" };
 
 /** @typedef {import("../lib/tables.js").Table & { began: number, ms: number, end: keyof typeof ENDS }} Result */
 
@@ -68,7 +68,7 @@ export default function Sql() {
         if (!isComplete && found.rows.length) show("running");
         if (!isComplete && table.rows.length >= ROWS_MAX) abort.abort(ROWS_MAX);
       });
-      if (!isComplete) throw new Error("The node has ended the result early. Ask for fewer rows, or run it again.");
+      if (!isComplete) throw new Error("The node ended the result early. Request fewer rows, or run the query again.");
       show("all");
       choose({ queries: [statement, ...settings.value.queries.filter((each) => each !== statement)].slice(0, REMEMBERED) });
     } catch (problem) {
@@ -105,19 +105,19 @@ export default function Sql() {
           <div class="actions">
             <button type="button" class="main" onClick=${() => (isRunning ? stop() : run())}>${isRunning ? "Stop" : "Run"}</button>
             <button type="button" disabled=${isRunning} onClick=${() => run(`explain ${query}`)}>Explain</button>
-            <span class="muted">Ctrl + Enter runs it</span>
+            <span class="muted">Ctrl + Enter to run</span>
           </div>
         </div>
         ${error instanceof ApiError && error.code === NOT_INSTALLED
-          ? html`<div class="message"><p>SQL needs further packages on this node. Everything else works without them:</p><pre>pip install "perdure[server,sql]"</pre></div>`
+          ? html`<div class="message"><p>SQL requires optional packages that aren't installed on this node. To install them, run:</p><pre>pip install "perdure[server,sql]"</pre></div>`
           : error && html`<p class="message bad" role="alert">${error.message}</p>`}
         ${result && html`<${Found} key=${result.began} of=${result} />`}
       </div>
-      <aside class="facts" aria-label="Statements">
-        <h2>Recipes</h2>
+      <aside class="facts" aria-label="Queries">
+        <h2>Examples</h2>
         <ul class="plain">${RECIPES.map(([name, statement]) => html`<li><button type="button" class="link" onClick=${() => take(statement)}>${name}</button></li>`)}</ul>
         <${SharedViews} kind="sql" content=${query} onTake=${take} />
-        ${earlier.length > 0 && html`<h2>Earlier</h2>
+        ${earlier.length > 0 && html`<h2>History</h2>
           <ul class="plain">${earlier.map((each) => html`<li><button type="button" class="link clip" title=${each} onClick=${() => take(each)}>${each}</button></li>`)}</ul>`}
       </aside>
     </div>
@@ -142,8 +142,8 @@ function Found({ of }) {
       <thead><tr>${columns.map((name) => html`<th>${name}</th>`)}</tr></thead>
       <tbody>${rows.slice(0, shown).map((row) => html`<tr>${columns.map((name) => html`<td><${Cell} row=${row} name=${name} /></td>`)}</tr>`)}</tbody>
     </table></div>
-    ${rows.length > shown && html`<p class="older"><button type="button" onClick=${() => show(shown + SHOWN)}>More</button>
-      <span class="muted">These are the first ${grouped(shown)} rows. CSV and JSON have all of them.</span></p>`}
+    ${rows.length > shown && html`<p class="older"><button type="button" onClick=${() => show(shown + SHOWN)}>Show more</button>
+      <span class="muted">Showing the first ${grouped(shown)} rows. CSV and JSON exports include all rows.</span></p>`}
   </section>`;
 }
 

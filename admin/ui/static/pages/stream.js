@@ -17,7 +17,7 @@ export default function StreamPage({ parts }) {
       <${Heading} title=${name}>${name}<//>
     </header>
     ${!data.value && html`<${Missing} data=${data} what="the stream" />`}
-    ${data.value && found?.name !== name && html`<${Empty} title="There is no such stream." />`}
+    ${data.value && found?.name !== name && html`<${Empty} title="Stream not found." />`}
     ${found?.name === name && html`<${Stream} of=${found} title="Content" />`}
   `;
 }

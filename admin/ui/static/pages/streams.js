@@ -23,7 +23,7 @@ export default function Streams() {
   const { missing } = subscriptions.value;
   return html`
     <${Heading} title="Streams">Streams<//>
-    <${Filter} count=${Math.max(streams.value.streams.length, subscriptions.value.subscriptions.length)} what="Names that begin with" />
+    <${Filter} count=${Math.max(streams.value.streams.length, subscriptions.value.subscriptions.length)} what="Filter by prefix" />
     <section aria-labelledby="subscriptions">
       <header class="section-head"><h2 id="subscriptions">Subscriptions</h2><span class="space"></span>
         ${may("cluster") && html`<button type="button" onClick=${() => open(true)}>New subscription</button>`}</header>
@@ -31,7 +31,7 @@ export default function Streams() {
       <${Paged} key=${target} first=${subscriptions.value} target=${target} rows="subscriptions" next="next_after" show=${Subscriptions} />
     </section>
     <section aria-labelledby="streams">
-      <header class="section-head"><h2 id="streams">Streams of your own</h2></header>
+      <header class="section-head"><h2 id="streams">Standalone streams</h2></header>
       <${Paged} key=${ownTarget} first=${streams.value} target=${ownTarget} rows="streams" next="next" show=${Table} />
     </section>
     ${isOpen && html`<${SubscriptionForm} onClose=${() => open(false)} />`}
@@ -41,9 +41,9 @@ export default function Streams() {
 /** @param {{ rows: any[] }} props */
 function Subscriptions({ rows }) {
   if (rows.length === 0 && filterText()) return html`<${NoMatch} />`;
-  if (rows.length === 0) return html`<${Empty} title="No worker is called."><p>A subscription calls a handler or another server when streams grow.</p><//>`;
+  if (rows.length === 0) return html`<${Empty} title="No subscriptions yet."><p>A subscription calls a handler or another server when data is appended to a stream.</p><//>`;
   return html`<table class="rows" data-rows aria-label="Subscriptions">
-    <thead><tr><th>Subscription</th><th class="wide">Calls</th><th>Worker</th><th class="end">Behind</th></tr></thead>
+    <thead><tr><th>Subscription</th><th class="wide">Target</th><th>Consumer</th><th class="end">Behind</th></tr></thead>
     <tbody>${rows.map((row) => html`<tr key=${row.name}>
       <td class="message-cell"><a class="row-link" href=${address(["streams", "subscriptions", row.name])}>${row.name}</a><p class="muted">${row.pattern ?? `${row.stream_count} streams`}</p></td>
       <td class="wide muted message-cell">${row.url ?? row.wake_stream}</td>
@@ -56,9 +56,9 @@ function Subscriptions({ rows }) {
 /** @param {{ rows: any[] }} props */
 function Table({ rows }) {
   if (rows.length === 0 && filterText()) return html`<${NoMatch} />`;
-  if (rows.length === 0) return html`<${Empty} title="There are none."><p>What an invocation publishes is on its own page.</p><//>`;
+  if (rows.length === 0) return html`<${Empty} title="No streams found."><p>Streams published by an invocation appear on that invocation's page.</p><//>`;
   return html`<table class="rows" data-rows aria-label="Streams">
-    <thead><tr><th>Stream</th><th class="wide">Type</th><th class="end">Size</th><th class="end">Written</th></tr></thead>
+    <thead><tr><th>Stream</th><th class="wide">Type</th><th class="end">Size</th><th class="end">Last write</th></tr></thead>
     <tbody>${rows.map((row) => html`<tr key=${row.name}>
       <td class="message-cell"><a class="row-link" href=${address(["streams", "of", row.name])}>${row.name}</a>${row.is_closed && html` <span class="tag">closed</span>`}</td>
       <td class="wide muted">${row.content_type}</td>
@@ -76,7 +76,7 @@ function SubscriptionForm({ onClose }) {
   async function save() {
     const names = words(streams);
     const patterns = names.filter((each) => each.includes("*"));
-    if (patterns.length > 1) throw new Error("A subscription has one pattern: make one for each.");
+    if (patterns.length > 1) throw new Error("A subscription can have only one pattern. Create a subscription for each pattern.");
     const body = { type: "webhook", pattern: patterns[0], streams: names.filter((each) => !each.includes("*")), webhook: { url } };
     await send("PUT", path`perdure/stream-subscriptions/${name}`, body);
     go(address(["streams", "subscriptions", name]));
@@ -84,6 +84,6 @@ function SubscriptionForm({ onClose }) {
   return html`<${FormDialog} title="New subscription" button="Save" onSubmit=${save} onClose=${onClose}>
     <${Field} title="Name" value=${name} set=${setName} required autofocus placeholder="archive" />
     <${Field} title="Streams" value=${streams} set=${setStreams} required placeholder="chat/*" />
-    <${Field} title="Calls" value=${url} set=${setUrl} required placeholder="service://Archive/take" />
+    <${Field} title="Target" value=${url} set=${setUrl} required placeholder="service://Archive/take" />
   <//>`;
 }

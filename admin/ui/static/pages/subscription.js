@@ -20,13 +20,13 @@ export default function Subscription({ parts }) {
   const canRetry = ["failing", "unclaimed"].includes(found.status);
   /** @type {[string, any][]} */
   const facts = [
-    ["Calls", found.url],
-    ["Wakes workers by", found.wake_stream && html`<a href=${address(["streams", "of", found.wake_stream])}>${found.wake_stream}</a>`],
+    ["Target", found.url],
+    ["Wakes consumers via", found.wake_stream && html`<a href=${address(["streams", "of", found.wake_stream])}>${found.wake_stream}</a>`],
     ["Streams", found.pattern ?? grouped(found.stream_count)],
     ["Behind", found.behind_count > 0 && `${grouped(found.behind_count)} of ${grouped(found.stream_count)}`],
-    ["Nothing confirmed since", found.behind_since && html`<${Ago} at=${found.behind_since} />`],
-    ["Worker", found.worker],
-    ["Has time until", found.lease_ends_at && html`<${At} at=${found.lease_ends_at} />`],
+    ["Unacknowledged since", found.behind_since && html`<${Ago} at=${found.behind_since} />`],
+    ["Consumer", found.worker],
+    ["Lease expires", found.lease_ends_at && html`<${At} at=${found.lease_ends_at} />`],
     ["Called", `${grouped(found.wake_count)} times`],
     ["Created", html`<${Ago} at=${found.created_at} />`],
   ];
@@ -39,22 +39,22 @@ export default function Subscription({ parts }) {
       ${found.advice && html`<p>${found.advice.split("`").map((/** @type {string} */ text, /** @type {number} */ index) => (index % 2 ? html`<code>${text}</code>` : html`<${Sentence} text=${text} />`))}</p>`}
       ${may("cluster") && html`<div class="actions">
         ${canRetry && html`<${Act} key=${found.status} title="Call now" look="main" target=${`${target}/retry`} onDone=${data.reload} />`}
-        <${Act} title="Remove" look="danger" method="DELETE" target=${target} question="It is forgotten how far the streams were read. The streams stay." onDone=${() => go("streams")} />
+        <${Act} title="Remove" look="danger" method="DELETE" target=${target} question="The subscription's read positions will be lost. The streams are not deleted." onDone=${() => go("streams")} />
       </div>`}
     </header>
     <div class="columns">
       <section class="column-main" aria-label="Streams">
-        ${found.streams.length === 0 && html`<${Empty} title="No stream fits yet." />`}
+        ${found.streams.length === 0 && html`<${Empty} title="No matching streams yet." />`}
         ${found.streams.length > 0 && html`<table class="rows" data-rows aria-label="Streams">
-          <thead><tr><th>Stream</th><th class="end">Not confirmed yet</th></tr></thead>
+          <thead><tr><th>Stream</th><th class="end">Unacknowledged</th></tr></thead>
           <tbody>${found.streams.map((/** @type {any} */ each) => html`<tr key=${each.name}>
             <td class="message-cell"><a class="row-link" href=${address(["streams", "of", each.name])}>${each.name}</a></td>
             <td class="end number">${each.lag === undefined ? html`<span class="muted">unknown</span>` : grouped(each.lag)}</td>
           </tr>`)}</tbody>
         </table>`}
-        ${found.stream_count > found.streams.length && html`<p class="muted">These are the first ${found.streams.length} of ${grouped(found.stream_count)}, beginning with those that wait.</p>`}
+        ${found.stream_count > found.streams.length && html`<p class="muted">Showing ${found.streams.length} of ${grouped(found.stream_count)} streams, starting with those that have unread data.</p>`}
       </section>
-      <aside class="facts" aria-label="Facts"><dl>${facts.filter(([, value]) => value).map(([title, value]) => html`<div><dt>${title}</dt><dd>${value}</dd></div>`)}</dl></aside>
+      <aside class="facts" aria-label="Details"><dl>${facts.filter(([, value]) => value).map(([title, value]) => html`<div><dt>${title}</dt><dd>${value}</dd></div>`)}</dl></aside>
     </div>
   `;
 }

@@ -27,7 +27,7 @@ export function Actions({ id, names, onDone, isSmall = false, from }) {
       const query = new URLSearchParams({ ...action.query, ...(from !== undefined && { from_entry: String(from) }) });
       const { value, isDone } = await patch(`${action.root ?? ""}${path`invocations/${id}/${action.verb}`}?${query}`);
       const link = value?.new_invocation_id && address(["invocations", value.new_invocation_id]);
-      setOutcome({ text: isDone ? action.done : `${action.title}: accepted, and done shortly`, tone: "good", link });
+      setOutcome({ text: isDone ? action.done : `${action.title}: request accepted`, tone: "good", link });
     } catch (error) {
       const { message, code } = /** @type {Error & { code?: string }} */ (error);
       setOutcome({ text: message, tone: "bad", code });
@@ -48,7 +48,7 @@ export function Actions({ id, names, onDone, isSmall = false, from }) {
     })}
     <span class=${`outcome ${outcome?.tone ?? ""}`} role="status">
       ${outcome && (outcome.link ? html`<a href=${outcome.link}>${outcome.text}: open</a>` : outcome.text)}
-      ${outcome?.code && html` <a href=${address(["docs", "errors", outcome.code])}>What to do</a>`}
+      ${outcome?.code && html` <a href=${address(["docs", "errors", outcome.code])}>Learn more</a>`}
     </span>
     ${asked && html`<${Dialog} title=${ACTIONS[asked].heading ?? `${ACTIONS[asked].title} this invocation?`} onClose=${() => ask(null)}>
       <p>${ACTIONS[asked].question}</p>

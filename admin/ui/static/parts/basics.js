@@ -120,7 +120,7 @@ export function Id({ id, what = "id" }) {
 /** An error of the admin API, with the page of the manual that says what to do.
  * @param {{ error: Error & { code?: string } }} props */
 export function Trouble({ error: { message, code } }) {
-  return html`<p class="message bad" role="alert">${message}${code && html` <a href=${address(["docs", "errors", code])}>What to do</a>`}</p>`;
+  return html`<p class="message bad" role="alert">${message}${code && html` <a href=${address(["docs", "errors", code])}>Learn more</a>`}</p>`;
 }
 
 /** What a page shows instead of data: that it loads, or why it can't.
@@ -133,7 +133,7 @@ export function Missing({ data, what }) {
 /** Says that rows are missing, because partitions have no leader. @param {{ of?: number[], what: string }} props */
 export function NotShown({ of = [], what }) {
   if (of.length === 0) return null;
-  return html`<p class="message bad" role="status">${of.length === 1 ? `Partition ${of[0]} has` : `${of.length} partitions have`} no leader: their ${what} are missing here.</p>`;
+  return html`<p class="message bad" role="status">${of.length === 1 ? `Partition ${of[0]} has` : `${of.length} partitions have`} no leader, so these ${what} are incomplete.</p>`;
 }
 
 /** A text for when there is nothing to list. @param {{ title: string, children?: Children }} props */

@@ -53,20 +53,20 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", onClose })
   const isTyped = preview?.count > 0 && (isDanger || preview.count > TYPED_FROM || preview.has_more);
   const number = String(preview?.count);
   const leftOut = Object.entries(preview?.left_out ?? {});
-  return html`<${Dialog} title="Change many invocations" onClose=${onClose}>
+  return html`<${Dialog} title="Bulk action" onClose=${onClose}>
     <form onSubmit=${submit}>
-      <label class="field">What to do
+      <label class="field">Action
         <select value=${verb} onChange=${(/** @type {any} */ event) => setVerb(event.target.value)}>
           ${VERBS.map((each) => html`<option value=${each}>${JOB_ACTIONS[each].title}</option>`)}
         </select>
       </label>
       ${question && html`<p class="muted">${question}</p>`}
-      ${verb === "resume" && html`<label class="check"><input type="checkbox" checked=${isLatest} onChange=${(/** @type {any} */ event) => setLatest(event.target.checked)} />On the latest version of their service</label>`}
+      ${verb === "resume" && html`<label class="check"><input type="checkbox" checked=${isLatest} onChange=${(/** @type {any} */ event) => setLatest(event.target.checked)} />Use the latest version of the service</label>`}
       ${!preview && !error && html`<p class="loading" role="status">Counting …</p>`}
       ${preview && html`<div class="preview">
         <p><strong>${counted(preview.count, "invocation")}${preview.has_more ? " or more" : ""}</strong></p>
         <ul class="plain">${preview.services.map((/** @type {any} */ each) => html`<li class="muted">${each.service} <span class="number">${grouped(each.count)}</span></li>`)}</ul>
-        ${leftOut.length > 0 && html`<p class="muted">Left out, because it doesn't apply to them: ${leftOut
+        ${leftOut.length > 0 && html`<p class="muted">Skipped because this action doesn't apply: ${leftOut
           .map(([status, count]) => `${grouped(/** @type {number} */ (count))} ${lookOf(status).word}`).join(", ")}.</p>`}
       </div>`}
       ${isTyped && html`<label class="field">Type ${number} to confirm

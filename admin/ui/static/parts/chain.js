@@ -24,9 +24,9 @@ export function Chain({ why, id, onDone }) {
   const names = Object.fromEntries(links.map((/** @type {any} */ link) => [link.id, link.target ?? link.id]));
   return html`<section class=${circle.size ? "chain deadlock" : "chain"} aria-labelledby="chain-title">
     <h2 id="chain-title">${
-      circle.size ? `Deadlock: ${(why.objects ?? []).join(", ")}` : "What it waits for"
+      circle.size ? `Deadlock: ${(why.objects ?? []).join(", ")}` : "Waiting for"
     }</h2>
-    ${circle.size > 0 && html`<p>None of them can go on by itself. Cancel one, and the others continue.</p>`}
+    ${circle.size > 0 && html`<p>These invocations are blocking each other. Cancel one to let the others continue.</p>`}
     <ol>
       ${links.map((/** @type {any} */ link) => html`<li key=${link.id} class=${circle.has(link.id) ? "in-circle" : ""}>
         <span class="link-head">
@@ -37,6 +37,6 @@ export function Chain({ why, id, onDone }) {
         ${link.id !== id && html`<${Actions} id=${link.id} names=${remedies(link, circle, links)} onDone=${onDone} isSmall=${true} />`}
       </li>`)}
     </ol>
-    ${why.is_cut && html`<p class="muted">The chain goes on: open the last one to follow it.</p>`}
+    ${why.is_cut && html`<p class="muted">The chain continues. Open the last invocation to see more.</p>`}
   </section>`;
 }

@@ -21,8 +21,8 @@ export function WidthHandle({ name, title }) {
 
   const widthOf = (/** @type {any} */ event) => event.currentTarget.parentElement.offsetWidth;
   return html`<span class="width-handle" role="separator" tabindex="0" aria-orientation="vertical" aria-label=${`Width of ${title}`}
-    aria-valuemin=${LEAST} aria-valuemax=${MOST} aria-valuenow=${width ?? LEAST} aria-valuetext=${width ? `${width} pixels` : "as usual"}
-    title="Drag to change the width; a double click resets it"
+    aria-valuemin=${LEAST} aria-valuemax=${MOST} aria-valuenow=${width ?? LEAST} aria-valuetext=${width ? `${width} pixels` : "default"}
+    title="Drag to resize, double-click to reset"
     onDblClick=${() => set(null)}
     onKeyDown=${(/** @type {KeyboardEvent} */ event) => {
       if (event.key !== "ArrowLeft" && event.key !== "ArrowRight") return;

@@ -14,9 +14,9 @@ export async function decode({ value, value_base64: base64 = "", is_cut: isCut }
   const body = isCut && href ? await (await fetch(new URL(href, document.baseURI))).arrayBuffer() : shown;
   const headers = { "content-type": "application/octet-stream" };
   const response = await fetch(session.value.decoder_url, { method: "POST", credentials: "include", headers, body }).catch(() => {
-    throw new Error("The decoder doesn't answer, or doesn't allow requests from this page.");
+    throw new Error("The decoder isn't responding, or doesn't allow requests from this origin.");
   });
-  if (!response.ok) throw new Error(`The decoder answers with status ${response.status}.`);
+  if (!response.ok) throw new Error(`The decoder returned status ${response.status}.`);
   const found = new Uint8Array(await response.arrayBuffer());
   try {
     return { size: found.length, value: new TextDecoder("utf-8", { fatal: true }).decode(found) };

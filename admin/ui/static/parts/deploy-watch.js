@@ -35,16 +35,16 @@ export function DeployWatch({ all, handlers, failures, onDone, isOnlyBad = false
   return html`${found.map((change) => html`<section key=${change.deployment.id + change.former.id} class=${change.isBad ? "deploy bad-deploy" : "deploy"} aria-label="New version">
       <${Icon} name=${change.isBad ? "failing" : "deployments"} class=${change.isBad ? "bad" : ""} />
       <div>
-        <h2>${change.isBad ? "The new version fails" : "New version"}: ${someOf(change.services)}</h2>
-        <p><${Side} of=${change.now} />, registered <${Ago} at=${change.deployment.created_at} />. Before: <${Side} of=${change.before} />.</p>
+        <h2>${change.isBad ? "New version is failing" : "New version"}: ${someOf(change.services)}</h2>
+        <p><${Side} of=${change.now} />, registered <${Ago} at=${change.deployment.created_at} />. Previous version: <${Side} of=${change.before} />.</p>
       </div>
-      ${may("deployments") && change.former.use.processes?.length !== 0 && html`<button type="button" class=${change.isBad ? "main" : ""} onClick=${() => takeBack(change)}>Take it back</button>`}
+      ${may("deployments") && change.former.use.processes?.length !== 0 && html`<button type="button" class=${change.isBad ? "main" : ""} onClick=${() => takeBack(change)}>Roll back</button>`}
     </section>`)}
     ${taken && html`<${TakeBack} of=${taken} onClose=${() => takeBack(null)} onDone=${onDone} />`}`;
 }
 
 /** @param {{ of: import("../lib/history.js").Side }} props */
 function Side({ of: { ended, failed, failing, p95 } }) {
-  if (ended + failing === 0) return "no calls within the last hour";
-  return `${percent(failed + failing, ended + failing)} of ${counted(ended + failing, "call")} fail${p95 === null ? "" : `, p95 ${duration(p95)}`}`;
+  if (ended + failing === 0) return "no calls in the last hour";
+  return `${percent(failed + failing, ended + failing)} of ${counted(ended + failing, "call")} failed${p95 === null ? "" : `, p95 ${duration(p95)}`}`;
 }

@@ -35,7 +35,7 @@ export function Export({ id, onClose }) {
   /** @param {Event} event */
   async function save(event) {
     event.preventDefault();
-    setProgress("Reading …");
+    setProgress("Loading …");
     try {
       const found = await read(id, hasValues, (count) => setProgress(`${count} entries`));
       const link = document.createElement("a");
@@ -49,12 +49,12 @@ export function Export({ id, onClose }) {
     }
   }
 
-  return html`<${Dialog} title="Save as a file" onClose=${onClose}>
+  return html`<${Dialog} title="Export invocation" onClose=${onClose}>
     <form onSubmit=${save}>
-      <p>The invocation, its steps and its failures as JSON, for a colleague or a ticket.</p>
-      <label class="check"><input type="checkbox" checked=${hasValues} onChange=${(/** @type {any} */ event) => setValues(event.target.checked)} />With inputs and results, which may be private</label>
+      <p>Download the invocation, its steps and its failures as JSON, for example to attach to a ticket.</p>
+      <label class="check"><input type="checkbox" checked=${hasValues} onChange=${(/** @type {any} */ event) => setValues(event.target.checked)} />Include inputs and results (may contain sensitive data)</label>
       <p class="muted" role="status">${progress}</p>
-      <div class="dialog-buttons"><button type="button" onClick=${onClose}>Back</button><button type="submit" class="main">Save</button></div>
+      <div class="dialog-buttons"><button type="button" onClick=${onClose}>Cancel</button><button type="submit" class="main">Export</button></div>
     </form>
   <//>`;
 }

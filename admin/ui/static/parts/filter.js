@@ -29,12 +29,12 @@ export function Filter({ count, what }) {
 }
 
 /** For a list of which the field leaves nothing. */
-export const NoMatch = () => html`<p class="muted">Nothing here has “${filterText()}”.</p>`;
+export const NoMatch = () => html`<p class="muted">No results for “${filterText()}”.</p>`;
 
 /** The first rows of a list, and a button for the others.
  * @param {{ rows: any[], children: (rows: any[]) => any }} props */
 export function Long({ rows, children }) {
   const [count, show] = useState(DRAWN);
   return html`${children(rows.slice(0, count))}
-    ${rows.length > count && html`<p class="older"><button type="button" onClick=${() => show(10 * count)}>More of ${rows.length}</button></p>`}`;
+    ${rows.length > count && html`<p class="older"><button type="button" onClick=${() => show(10 * count)}>Show more (${rows.length} in total)</button></p>`}`;
 }

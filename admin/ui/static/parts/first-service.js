@@ -11,10 +11,10 @@ const COMMANDS = "perdure run shop.py\nperdure deployments register http://local
 /** @param {{ onDone: () => void }} props */
 export function FirstService({ onDone }) {
   const [isOpen, open] = useState(false);
-  return html`<${Empty} title="No service is registered yet.">
-    <p>Start one, then register its address:</p>
+  return html`<${Empty} title="No services registered yet.">
+    <p>Start a service, then register its URL:</p>
     <div class="commands"><pre>${COMMANDS}</pre><${Copy} text=${COMMANDS} what="the commands" /></div>
-    ${may("deployments") && html`<p><button type="button" class="main" onClick=${() => open(true)}>Register here</button></p>`}
+    ${may("deployments") && html`<p><button type="button" class="main" onClick=${() => open(true)}>Register a deployment</button></p>`}
     ${isOpen && html`<${Register} onClose=${() => open(false)} onDone=${onDone} />`}
   <//>`;
 }

@@ -32,7 +32,7 @@ export function Act({ title, method = "POST", target, body, question = "", look 
     ${isAsked && html`<${Dialog} title=${`${title}?`} onClose=${() => ask(false)}>
       <p>${question}</p>${refusal}
       <div class="dialog-buttons">
-        <button type="button" onClick=${() => ask(false)}>Back</button>
+        <button type="button" onClick=${() => ask(false)}>Cancel</button>
         <button type="button" class="danger solid" disabled=${isBusy} onClick=${act}>${title}</button>
       </div>
     <//>`}`;
@@ -61,7 +61,7 @@ export function FormDialog({ title, button, onSubmit, onClose, children }) {
     <form onSubmit=${submit}>
       ${children}
       ${error && html`<${Trouble} error=${error} />`}
-      <div class="dialog-buttons"><button type="button" onClick=${onClose}>Back</button><button type="submit" class="main" disabled=${isBusy}>${button}</button></div>
+      <div class="dialog-buttons"><button type="button" onClick=${onClose}>Cancel</button><button type="submit" class="main" disabled=${isBusy}>${button}</button></div>
     </form>
   <//>`;
 }

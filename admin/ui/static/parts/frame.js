@@ -41,7 +41,7 @@ function Where() {
 function Warning() {
   const isElsewhere = !["localhost", "127.0.0.1", "[::1]"].includes(location.hostname) && !location.hostname.endsWith(".localhost");
   if (!session.value || session.value.is_local || session.value.is_closed || !isElsewhere || location.protocol === "https:") return null;
-  return html`<p class="bar open-port">Everybody who reaches this address can change everything here: the port has no authentication.</p>`;
+  return html`<p class="bar open-port">Authentication is disabled: anyone who can reach this address has full access.</p>`;
 }
 
 function Keys() {
@@ -51,21 +51,21 @@ function Keys() {
 
 function Live() {
   const { live } = settings.value;
-  return html`<button class="live" type="button" aria-pressed=${live} title="Update the page by itself (l)" onClick=${() => choose({ live: !live })}>
+  return html`<button class="live" type="button" aria-pressed=${live} title="Toggle live updates (l)" onClick=${() => choose({ live: !live })}>
     <${Icon} name=${live ? "live" : "paused"} /><span>${live ? "Live" : "Paused"}</span>
   </button>`;
 }
 
-/** The page of the manual that fits. */
+/** Links to the manual page for the current view. */
 function Help() {
   const { docs = "ui" } = PAGES.find(({ path }) => path === place.value.parts[0]) ?? {};
-  return html`<a class="help" href=${address(["docs", docs])} title="What the manual says of this page"><${Icon} name="docs" /><span>Help</span></a>`;
+  return html`<a class="help" href=${address(["docs", ...docs.split("/")])} title="Open the documentation for this page"><${Icon} name="docs" /><span>Help</span></a>`;
 }
 
 function Silence() {
   if (silentSince.value === null) return null;
   return html`<p class="bar bad" role="alert">
-    No answer from the node since ${clock(silentSince.value, now.value, zone())}. Trying again; what you see is from before.
+    The node hasn't responded since ${clock(silentSince.value, now.value, zone())}. Reconnecting; this page may be out of date.
   </p>`;
 }
 
@@ -73,7 +73,7 @@ function Silence() {
 function Problem() {
   const { problem } = session.value ?? {};
   if (!problem || ["", "cluster"].includes(place.value.parts[0])) return null;
-  return html`<p class="bar bad" role="alert"><a href="cluster">${headline(problem.what)}</a>. What it keeps from working is refused until then.</p>`;
+  return html`<p class="bar bad" role="alert"><a href="cluster">${headline(problem.what)}</a>. Affected requests are rejected until this is resolved.</p>`;
 }
 
 /** @param {{ children: import("./basics.js").Children }} props */
@@ -83,7 +83,7 @@ export function Frame({ children }) {
     if (data.value) session.value = data.value;
   }, [data.value]);
   return html`
-    <a class="skip" href="#main">Skip to the page</a>
+    <a class="skip" href="#main">Skip to content</a>
     <header class="side">
       <a class="brand" href="./"><${Logo} />perdure</a>
       <${Navigation} />

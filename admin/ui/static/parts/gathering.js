@@ -7,7 +7,7 @@ import { Field, FormDialog } from "./forms.js";
 import { html } from "./html.js";
 import { may } from "./session.js";
 
-const KINDS = { off: "Each call", last: "The last call only", batch: "All calls, as one array" };
+const KINDS = { off: "Off (run every call)", last: "Debounce (last call only)", batch: "Batch (all calls as an array)" };
 
 /** A fact about a handler of a plain service. @param {{ service: string, handler: string }} props */
 export function Gathering({ service, handler }) {
@@ -15,18 +15,18 @@ export function Gathering({ service, handler }) {
   const [isOpen, open] = useState(false);
   if (!data.value) return null;
   const found = data.value.gatherings.find((/** @type {any} */ each) => each.service === service && each.handler === handler) ?? {};
-  return html`<div><dt>What runs</dt><dd>${describe(found)}
+  return html`<div><dt>Debouncing and batching</dt><dd>${describe(found)}
     ${found.problem && html`<p class="bad">${found.problem}</p>`}
-    ${may("deployments") && html` <button type="button" class="in-row" onClick=${() => open(true)}>Change</button>`}
+    ${may("deployments") && html` <button type="button" class="in-row" onClick=${() => open(true)}>Edit</button>`}
     ${isOpen && html`<${GatheringForm} of=${found} target=${path`perdure/gatherings/${service}/${handler}`} onClose=${() => open(false)} onDone=${data.reload} />`}
   </dd></div>`;
 }
 
 /** @param {any} of  A gathering of the admin API, or an empty one. @returns {string} */
 function describe(of) {
-  const common = of.by ? `, of those with the same ${of.by}` : "";
-  if (of.quiet) return `The last call${common}, ${readable(of.quiet)} after it, at most ${readable(of.at_most)} after the first`;
-  if (of.within) return `Up to ${of.count} calls at once${common}, ${readable(of.within)} after the first`;
+  const common = of.by ? `, grouped by ${of.by}` : "";
+  if (of.quiet) return `Debounce${common}: run ${readable(of.quiet)} after the last call, at most ${readable(of.at_most)} after the first`;
+  if (of.within) return `Batch up to ${of.count} calls${common}: run ${readable(of.within)} after the first call`;
   return KINDS.off;
 }
 
@@ -43,12 +43,12 @@ function GatheringForm({ of, target, onClose, onDone }) {
     [KINDS.last]: { quiet, by, at_most: atMost },
     [KINDS.batch]: { within, by, count: Number(count), lists: of.lists ?? false },
   }[kind];
-  return html`<${FormDialog} title="What runs" button="Save" onSubmit=${() => send("PUT", target, settings).then(onDone)} onClose=${onClose}>
-    <${Field} title="Of several calls" value=${kind} set=${setKind} options=${Object.values(KINDS)} />
-    ${kind === KINDS.last && html`<${Field} title="So long after the last call" value=${quiet} set=${setQuiet} required />
-      <${Field} title="At most so long after the first" value=${atMost} set=${setAtMost} required />`}
-    ${kind === KINDS.batch && html`<${Field} title="So long after the first call" value=${within} set=${setWithin} required />
-      <${Field} title="At once with so many" type="number" min="2" max="1000" value=${count} set=${setCount} required />`}
-    ${kind !== KINDS.off && html`<${Field} title="Only calls that have this in common" value=${by} set=${setBy} placeholder="all calls, or {input:/customer/id}" />`}
+  return html`<${FormDialog} title="Debouncing and batching" button="Save" onSubmit=${() => send("PUT", target, settings).then(onDone)} onClose=${onClose}>
+    <${Field} title="Mode" value=${kind} set=${setKind} options=${Object.values(KINDS)} />
+    ${kind === KINDS.last && html`<${Field} title="Quiet period" value=${quiet} set=${setQuiet} required />
+      <${Field} title="Maximum delay" value=${atMost} set=${setAtMost} required />`}
+    ${kind === KINDS.batch && html`<${Field} title="Batch window" value=${within} set=${setWithin} required />
+      <${Field} title="Maximum batch size" type="number" min="2" max="1000" value=${count} set=${setCount} required />`}
+    ${kind !== KINDS.off && html`<${Field} title="Group by" value=${by} set=${setBy} placeholder="all calls, or {input:/customer/id}" />`}
   <//>`;
 }

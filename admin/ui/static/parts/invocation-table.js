@@ -15,7 +15,7 @@ export function Labels({ of }) {
 
 /** Columns that people can add: a name, a title, and what a row has there. */
 export const COLUMNS = [
-  { name: "id", title: "Id", show: (/** @type {any} */ row) => html`<code title=${row.id}>${row.id.slice(0, 10)}…${row.id.slice(-4)}</code>` },
+  { name: "id", title: "ID", show: (/** @type {any} */ row) => html`<code title=${row.id}>${row.id.slice(0, 10)}…${row.id.slice(-4)}</code>` },
   { name: "caller", title: "Called by", show: (/** @type {any} */ row) => (row.invoked_by_id === row.id ? "a rerun" : row.invoked_by_id
     ? html`<a href=${address(["invocations", row.invoked_by_id])}>${row.invoked_by_target ?? "an invocation"}</a>` : "a client") },
   { name: "deployment", title: "Deployment", show: (/** @type {any} */ row) => row.deployment && html`<a href=${address(["deployments", row.deployment])}><code>${row.deployment.slice(0, 11)}…</code></a>` },
@@ -26,7 +26,7 @@ export const COLUMNS = [
   { name: "deadline", title: "Deadline", show: (/** @type {any} */ row) => html`<${Ago} at=${row.deadline_at} />` },
   { name: "steps", title: "Steps", isNumber: true, show: (/** @type {any} */ row) => row.command_count },
   { name: "finished", title: "Finished", show: (/** @type {any} */ row) => html`<${Ago} at=${row.completed_at} />` },
-  { name: "expires", title: "Kept until", show: (/** @type {any} */ row) => html`<${Ago} at=${row.expires_at} />` },
+  { name: "expires", title: "Retained until", show: (/** @type {any} */ row) => html`<${Ago} at=${row.expires_at} />` },
 ];
 
 /** The short reason for the state of an invocation. @param {{ of: any }} props */
@@ -48,17 +48,17 @@ export function InvocationTable({ rows, label, columns = [], isAdjustable = fals
   const widths = isAdjustable ? settings.value.widths : {};
   return html`<table class=${`rows invocations${added.length ? " more-columns" : ""}`} data-rows aria-label=${label}>
     <thead><tr>
-      ${onChoose && html`<th class="choose"><span class="hidden">Choose</span></th>`}
+      ${onChoose && html`<th class="choose"><span class="hidden">Select</span></th>`}
       <${Head} name="status" title="Status" look="status-column" isAdjustable=${isAdjustable} />
       <${Head} name="target" title="Invocation" look="target-column" isAdjustable=${isAdjustable} />
-      <th class="why-column">Why</th>
+      <th class="why-column">Reason</th>
       ${added.map(({ name, title, isNumber }) => html`<${Head} key=${name} name=${name} title=${title} look=${isNumber ? "wide end" : "wide"} isAdjustable=${isAdjustable} />`)}
       <th class="end">Age</th>
     </tr></thead>
     <tbody>
       ${rows.map(
         (row) => html`<tr key=${row.id}>
-          ${onChoose && html`<td class="choose"><input type="checkbox" aria-label=${`Choose ${row.target}`} checked=${chosen?.has(row.id)}
+          ${onChoose && html`<td class="choose"><input type="checkbox" aria-label=${`Select ${row.target}`} checked=${chosen?.has(row.id)}
             onChange=${(/** @type {any} */ event) => onChoose(row.id, event.target.checked)} /></td>`}
           <td class="status-column"><${Status} of=${row} /></td>
           <td class="target-column"><${Target} of=${row} /></td>

@@ -5,19 +5,19 @@ import { html } from "./html.js";
 
 const KEYS = [
   ["/", "search"],
-  ["f", "filter the list"],
-  ["j k", "next and previous row"],
-  ["Enter", "open the row"],
-  ["[ ]", "previous and next failure"],
-  ["x", "choose the row"],
+  ["f", "Filter the list"],
+  ["j k", "Next or previous row"],
+  ["Enter", "Open the row"],
+  ["[ ]", "Previous or next failure"],
+  ["x", "Select the row"],
   [".", "actions"],
-  ["Esc", "back to the list"],
-  ["n", "show new rows"],
-  ["+ − ← → 0", "zoom and move the timeline above the steps"],
-  ["Alt + click", "leave out a service or a handler of a list"],
-  ["l", "live updates on or off"],
-  ["g, then o i b s l h k d c q", "go to a page"],
-  ["?", "these keys"],
+  ["Esc", "Back to the list"],
+  ["n", "Show new rows"],
+  ["+ − ← → 0", "Zoom or pan the timeline"],
+  ["Alt + click", "Exclude a service or handler from the list"],
+  ["l", "Toggle live updates"],
+  ["g, then o i b s l h k d c q", "Go to a page"],
+  ["?", "Show keyboard shortcuts"],
 ];
 
 export function KeyList() {

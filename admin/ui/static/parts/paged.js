@@ -11,5 +11,5 @@ export function Paged({ first, target, rows, next, show: Show }) {
   const { [next]: after } = more.at(-1) ?? first;
   const load = async () => setMore([...more, await get(`${target}&after=${encodeURIComponent(after)}`)]);
   return html`<${Show} rows=${[first, ...more].flatMap((page) => page[rows])} />
-    ${after && html`<p class="older"><button type="button" onClick=${load}>More</button></p>`}`;
+    ${after && html`<p class="older"><button type="button" onClick=${load}>Show more</button></p>`}`;
 }

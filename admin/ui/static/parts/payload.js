@@ -26,7 +26,7 @@ function Node({ node, depth }) {
   if ("text" in node) return html`<${Leaf} of=${node} />`;
   const [first, last] = node.kind === "object" ? "{}" : "[]";
   if (node.entries.length === 0) return html`<span class="json-mark">${first}${last}</span>`;
-  const toggle = html`<button type="button" class="fold" aria-expanded=${isOpen} aria-label=${isOpen ? "Fold" : "Unfold"}
+  const toggle = html`<button type="button" class="fold" aria-expanded=${isOpen} aria-label=${isOpen ? "Collapse" : "Expand"}
     onClick=${() => setOpen(!isOpen)}><${Icon} name=${isOpen ? "down" : "right"} /></button>`;
   if (!isOpen) return html`${toggle}<span class="json-mark">${visible(summary(node, 60))}</span>`;
   return html`${toggle}<span class="json-mark">${first}</span>
@@ -57,7 +57,7 @@ function Leaf({ of }) {
 /** Entries of a tree that contain a text, each with its path to copy. @param {{ tree: import("../lib/json-text.js").Node, text: string }} props */
 function Matches({ tree, text }) {
   const found = useMemo(() => find(tree, text, FOUND_MAX), [tree, text]);
-  if (found.length === 0) return html`<p class="muted">Neither a key nor a value contains this.</p>`;
+  if (found.length === 0) return html`<p class="muted">No matching keys or values.</p>`;
   return html`<ul class="json">${found.map(({ path, node }) => html`<li key=${path}><span class="json-mark">${visible(path)}</span><${Copy} text=${path} what="the path" /> ${
     "text" in node ? html`<${Leaf} of=${node} />` : visible(summary(node, 60))}</li>`)}</ul>`;
 }
@@ -66,8 +66,8 @@ function Matches({ tree, text }) {
 function Bytes({ base64 }) {
   const [isSeen, see] = useState(false);
   const [, type] = PICTURES.find(([beginning]) => base64.startsWith(beginning)) ?? [];
-  return html`${isSeen ? html`<img class="picture" alt="The value as a picture" src=${`data:${type};base64,${base64}`} />` : html`<pre>${hex(base64)}</pre>`}
-    ${type && html`<button type="button" class="link" onClick=${() => see(!isSeen)}>${isSeen ? "Show the bytes" : "Show the picture"}</button>`}`;
+  return html`${isSeen ? html`<img class="picture" alt="Image preview" src=${`data:${type};base64,${base64}`} />` : html`<pre>${hex(base64)}</pre>`}
+    ${type && html`<button type="button" class="link" onClick=${() => see(!isSeen)}>${isSeen ? "Show bytes" : "Show image"}</button>`}`;
 }
 
 /** A value as the admin API returns it. `href`: address of its bytes.
@@ -91,7 +91,7 @@ export function Payload({ payload: stored, title, href }) {
   const text = payload.value;
   const tree = useMemo(() => (text && !payload.is_cut ? parseTree(text) : null), [text]);
   const content = payload.is_hidden
-    ? html`<p class="muted">Hidden from your role.</p>`
+    ? html`<p class="muted">You don't have permission to view this.</p>`
     : payload.size === 0
     ? html`<p class="muted">empty</p>`
     : tree
@@ -103,11 +103,11 @@ export function Payload({ payload: stored, title, href }) {
       ${text && html`<${Copy} text=${text} what=${title.toLowerCase()} />`}
       ${tree && payload.size >= SEARCHED_BYTES_MIN && html`<input type="search" class="short" placeholder="Find" aria-label=${`Find in ${title}`} value=${wanted}
         onInput=${(/** @type {any} */ event) => want(event.target.value)} />`}
-      ${canDecode && html`<button type="button" class="link" aria-pressed=${isDecoding.value} onClick=${() => (isDecoding.value = !isDecoding.value)}>${isDecoding.value ? "As stored" : "Decode"}</button>`}
+      ${canDecode && html`<button type="button" class="link" aria-pressed=${isDecoding.value} onClick=${() => (isDecoding.value = !isDecoding.value)}>${isDecoding.value ? "Raw" : "Decode"}</button>`}
     </header>
     ${error && html`<p class="bad" role="alert">${error}</p>`}
     ${content}
-    ${payload.is_cut && html`<p class="muted">Only the beginning. ${href && html`<a href=${href} download>Save all of it</a>`}</p>`}
+    ${payload.is_cut && html`<p class="muted">Truncated. ${href && html`<a href=${href} download>Download the full value</a>`}</p>`}
   </section>`;
 }
 

@@ -85,11 +85,11 @@ export function Playground({ service, handler, onCalled }) {
   const url = `${version.value?.ingress_endpoint ?? "http://localhost:8080/"}${target}`;
   const codes = Object.entries({ curl: curl(url, body && compact(body), headers), ...programs(url, body && compact(body), headers) });
   return html`<section class="playground" aria-labelledby="playground">
-    <h2 id="playground">Call it</h2>
+    <h2 id="playground">Call handler</h2>
     <form onSubmit=${submit}>
       ${isKeyed && html`<label class="field">Key<input type="text" name="key" value=${key} onInput=${field(setKey)} /></label>`}
       <label class="field">Input<textarea name="input" rows=${Math.min(Math.max(body.split("\n").length, 3), 16)} spellcheck=${false} value=${body} onInput=${field(setBody)}></textarea></label>
-      ${sample && body !== sample && html`<p><button type="button" class="link" onClick=${() => setBody(sample)}>Begin with the example</button></p>`}
+      ${sample && body !== sample && html`<p><button type="button" class="link" onClick=${() => setBody(sample)}>Use example</button></p>`}
       <details><summary>Options</summary><div class="options">
         ${!isWorkflowRun && html`<label class="field">Idempotency key<input type="text" value=${idempotency} onInput=${field(setIdempotency)} /></label>`}
         <label class="field">Delay<input type="text" placeholder="10m" value=${delay} onInput=${field(setDelay)} /></label>
@@ -104,7 +104,7 @@ export function Playground({ service, handler, onCalled }) {
     ${error && html`<p class="message bad" role="alert">${error}</p>`}
     ${answer && html`<div class="answer" role="status">
       <p><span class=${answer.status < 300 ? "tag good" : "tag bad"}>${answer.status}</span> after ${duration(answer.ms)}
-        ${answer.invocation && html` <a href=${address(["invocations", answer.invocation])}>Open the invocation</a>`}</p>
+        ${answer.invocation && html` <a href=${address(["invocations", answer.invocation])}>View invocation</a>`}</p>
       <${Payload} payload=${{ size: new Blob([answer.text]).size, value: answer.text }} title="Response" />
     </div>`}
   </section>`;

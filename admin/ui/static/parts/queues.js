@@ -9,9 +9,9 @@ import { Sentence } from "./sentence.js";
 /** @param {{ of: any[] }} props */
 export function Queues({ of }) {
   return html`<section aria-labelledby="queues">
-    <h2 id="queues">Who waits</h2>
-    <table class="rows" data-rows aria-label="Who waits">
-      <thead><tr><th>Key</th><th class="end">Waiting</th><th class="wide">Held by</th><th class="wide">Why</th><th class="end">For</th></tr></thead>
+    <h2 id="queues">Queues</h2>
+    <table class="rows" data-rows aria-label="Queues">
+      <thead><tr><th>Key</th><th class="end">Waiting</th><th class="wide">Locked by</th><th class="wide">Reason</th><th class="end">Duration</th></tr></thead>
       <tbody>${of.map(({ service, key, waiting, holder, held_by: target, why, held_since: since }) => html`<tr key=${`${service}/${key}`}>
         <td class="message-cell"><a class="row-link" href=${address(["objects", service, key])}>${service}/<strong>${key || "“”"}</strong></a></td>
         <td class="end number">${grouped(waiting)}</td>

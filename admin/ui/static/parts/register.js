@@ -49,7 +49,7 @@ export function Register({ onClose, onDone }) {
 
   return html`<${Dialog} title="Register a deployment" onClose=${onClose}>
     <form onSubmit=${submit}>
-      <label class="field">Address of the services
+      <label class="field">Endpoint URL
         <input type="text" inputmode="url" required autofocus value=${uri} onInput=${(/** @type {any} */ event) => {
           setUri(event.target.value);
           setTrial(null);
@@ -57,13 +57,13 @@ export function Register({ onClose, onDone }) {
       </label>
       ${error && html`<p class="message bad" role="alert">${error}</p>`}
       ${trial && html`<ul class="plain">${trial.map(({ name, isNew, handlers, added, missing }) => html`<li>
-        <strong>${name}</strong> <span class="muted">${isNew ? `new: ${handlers.join(", ")}` : added.length + missing.length ? "" : "the same handlers"}</span>
+        <strong>${name}</strong> <span class="muted">${isNew ? `new: ${handlers.join(", ")}` : added.length + missing.length ? "" : "same handlers"}</span>
         ${added.length > 0 && html` <span class="good">adds ${added.join(", ")}</span>`}
-        ${missing.length > 0 && html` <span class="bad">lacks ${missing.join(", ")}</span>`}
+        ${missing.length > 0 && html` <span class="bad">removes ${missing.join(", ")}</span>`}
       </li>`)}</ul>`}
       <div class="dialog-buttons">
-        <button type="button" onClick=${onClose}>Back</button>
-        <button type="submit" class="main" disabled=${isBusy}>${trial ? "Register" : "Look at it first"}</button>
+        <button type="button" onClick=${onClose}>Cancel</button>
+        <button type="submit" class="main" disabled=${isBusy}>${trial ? "Register" : "Preview"}</button>
       </div>
     </form>
   <//>`;

@@ -33,18 +33,18 @@ export function Resolve({ target, what, onDone }) {
   }
 
   if (!may("invocations")) return null;
-  return html`<button type="button" class="in-row" onClick=${() => open(true)}>Complete by hand</button>
+  return html`<button type="button" class="in-row" onClick=${() => open(true)}>Complete manually</button>
     ${isOpen && html`<${Dialog} title=${`Complete ${what}`} onClose=${() => open(false)}>
       <form onSubmit=${(/** @type {Event} */ event) => {
         event.preventDefault();
         complete("resolve");
       }}>
-        <label class="field">Value, or the message of a rejection<textarea rows="5" spellcheck=${false} value=${text}
+        <label class="field">Value or rejection message<textarea rows="5" spellcheck=${false} value=${text}
           onInput=${(/** @type {any} */ event) => setText(event.target.value)}></textarea></label>
-        ${text && parseTree(text) === null && html`<p class="muted">This isn't JSON. Most SDKs expect JSON: texts need quotes.</p>`}
+        ${text && parseTree(text) === null && html`<p class="muted">This isn't valid JSON, which most SDKs expect. Strings must be quoted.</p>`}
         ${error && html`<p class="message bad" role="alert">${error}</p>`}
         <div class="dialog-buttons">
-          <button type="button" onClick=${() => open(false)}>Back</button>
+          <button type="button" onClick=${() => open(false)}>Cancel</button>
           <button type="button" onClick=${() => complete("reject")}>Reject</button>
           <button type="submit" class="main">Resolve</button>
         </div>

@@ -45,22 +45,22 @@ export function ScheduleForm({ name: known = "", definition, onClose, onDone }) 
   }, [draft.plan, draft.when, draft.zone]);
 
   async function save() {
-    if (!isLoaded) throw new Error("The present input isn't loaded yet: try again.");
-    if (isBroken) throw new Error("The input isn't JSON: texts need quotes.");
+    if (!isLoaded) throw new Error("The current input hasn't loaded yet. Try again.");
+    if (isBroken) throw new Error("The input isn't valid JSON. Strings must be quoted.");
     await sendText("PUT", path`perdure/schedules/${name}`, bodyOf(draft, definition));
     onDone(name);
   }
 
-  return html`<${FormDialog} title=${known ? `Change ${known}` : "New schedule"} button=${known ? "Save" : "Create"} onSubmit=${save} onClose=${onClose}>
+  return html`<${FormDialog} title=${known ? `Edit ${known}` : "New schedule"} button=${known ? "Save" : "Create"} onSubmit=${save} onClose=${onClose}>
     ${!known && html`<${Field} title="Name" value=${name} set=${setName} required autofocus placeholder="nightly-report" />`}
-    <${Field} title="Calls" value=${draft.call} set=${set("call")} required placeholder="Service/handler" />
-    <${Field} title="Input as JSON" disabled=${!isLoaded} value=${draft.input} set=${set("input")} rows=${3} />
+    <${Field} title="Target" value=${draft.call} set=${set("call")} required placeholder="Service/handler" />
+    <${Field} title="Input (JSON)" disabled=${!isLoaded} value=${draft.input} set=${set("input")} rows=${3} />
     <div class="options">
-      <${Field} title="Plan" value=${draft.plan} set=${(/** @type {string} */ plan) => setDraft({ ...draft, plan, when: EXAMPLES.get(plan) ?? "" })} options=${PLANS} />
+      <${Field} title="Timing" value=${draft.plan} set=${(/** @type {string} */ plan) => setDraft({ ...draft, plan, when: EXAMPLES.get(plan) ?? "" })} options=${PLANS} />
       <${Field} title="Time zone" value=${draft.zone} set=${set("zone")} />
     </div>
-    <${Field} title="Times, one a line" value=${draft.when} set=${set("when")} rows=${2} required />
-    <${Field} title="If the run before hasn't ended" value=${draft.overlap} set=${set("overlap")} options=${OVERLAPS} />
+    <${Field} title="Times (one per line)" value=${draft.when} set=${set("when")} rows=${2} required />
+    <${Field} title="Overlap policy" value=${draft.overlap} set=${set("overlap")} options=${OVERLAPS} />
     <div class="next-runs" role="status">${preview.error
       ? html`<p class="bad">${preview.error}</p>`
       : html`<h3>Next runs</h3><ol>${preview.next.map((at) => html`<li class="number">${moment(Date.parse(at), preview.zone).slice(0, -3)}</li>`)}</ol>`}</div>

@@ -56,8 +56,8 @@ export function Search() {
   }, [wanted]);
   return html`<div class="search">
     <${Icon} name="search" />
-    <${Combobox} field=${{ id: "search", type: "search", placeholder: "Order, key, id, service …", "aria-label": "Search" }}
-      text=${text} onText=${setText} choices=${hits} list="Found" none="Nothing has this id, key or name." prefers=${true}
+    <${Combobox} field=${{ id: "search", type: "search", placeholder: "Search IDs, keys, services …", "aria-label": "Search" }}
+      text=${text} onText=${setText} choices=${hits} list="Search results" none="No matching IDs, keys or names." prefers=${true}
       onChoose=${(/** @type {Hit} */ hit) => go(addressOf(hit))}>
       ${(/** @type {Hit} */ hit) => html`<${Icon} name=${hit.kind === "page" ? "right" : placeOf(hit).icon} />
         <span class="choice-text">${hit.invocation?.target ?? (hit.kind === "object" ? `${hit.service}/${hit.key}` : hit.name)}</span>

@@ -32,15 +32,15 @@ export function SharedViews({ kind, content, onTake }) {
       <button type="button" class="link muted" aria-label=${`Remove ${view.name.slice(prefix.length)}`}
         onClick=${() => change(send("DELETE", path`perdure/views/${view.name}`))}>Remove</button>
     </li>`)}
-    <li><button type="button" class="link" onClick=${() => setName("")}>Share this one</button></li></ul>
-    ${name !== null && html`<${Dialog} title="Share with everybody" onClose=${() => setName(null)}>
+    <li><button type="button" class="link" onClick=${() => setName("")}>Share current view</button></li></ul>
+    ${name !== null && html`<${Dialog} title="Share with all users" onClose=${() => setName(null)}>
       <form onSubmit=${(/** @type {Event} */ event) => {
         event.preventDefault();
         change(send("PUT", path`perdure/views/${prefix + name}`, { content }));
       }}>
         <label class="field">Name<input type="text" required autofocus value=${name} onInput=${(/** @type {any} */ event) => setName(event.target.value)} /></label>
         ${error && html`<p class="message bad" role="alert">${error}</p>`}
-        <div class="dialog-buttons"><button type="button" onClick=${() => setName(null)}>Back</button><button type="submit" class="main">Share</button></div>
+        <div class="dialog-buttons"><button type="button" onClick=${() => setName(null)}>Cancel</button><button type="submit" class="main">Share</button></div>
       </form>
     <//>`}
   </section>`;

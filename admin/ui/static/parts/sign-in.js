@@ -60,7 +60,7 @@ export function SignIn() {
       ${error && html`<p class="message bad" role="alert">${error}</p>`}
       <button type="submit" class="main">Sign in</button>
       ${issuers.map((/** @type {string} */ issuer) => html`<button type="button" onClick=${() => leave(issuer)}>Sign in with ${issuer}</button>`)}
-      <p class="muted">On the machine of the node, <code>perdure auth create NAME --role operator</code> makes a key.</p>
+      <p class="muted">To create a key, run <code>perdure auth create NAME --role operator</code> on the node's machine.</p>
     </form>`;
 }
 

@@ -18,8 +18,8 @@ export function Slowness({ rows, service }) {
   const { slowest, steps } = total(rows);
   return html`
     <section aria-labelledby="slow">
-      <h2 id="slow">How long it takes</h2>
-      <table class="rows percentiles" aria-label="How long it takes">
+      <h2 id="slow">Latency</h2>
+      <table class="rows percentiles" aria-label="Latency">
         <thead><tr><th>Last hour</th><th></th><th class="end">Total</th>${KINDS.map(({ title, kind }) => html`<th class="end wide"><span class=${`phase-mark phase-${kind}`}></span>${title}</th>`)}</tr></thead>
         ${names.map((name) => html`<${Handler} key=${name} name=${name} service=${service} of=${total(rows.filter(({ handler }) => handler === name))} />`)}
       </table>
@@ -35,7 +35,7 @@ function Handler({ name, service, of }) {
     const spent = spentAt(of, Number(share));
     return html`<tr key=${title}>
       ${index === 0 && html`<th scope="rowgroup" rowspan=${SHARES.length}><a href=${address(["services", service, name])}>${name}</a>
-        <p class="muted">${grouped(of.ended)} ended${of.failed > 0 && html`, <span class="bad">${percent(of.failed, of.ended)} failed</span>`}</p></th>`}
+        <p class="muted">${grouped(of.ended)} finished${of.failed > 0 && html`, <span class="bad">${percent(of.failed, of.ended)} failed</span>`}</p></th>`}
       <td class="muted">${title}</td>
       <td class="end number">${ms === null ? "–" : duration(ms)}</td>
       ${KINDS.map(({ name: field }) => html`<td class="end number wide muted">${spent && spent[field] >= 1 ? duration(spent[field]) : "–"}</td>`)}
@@ -48,7 +48,7 @@ function Steps({ of }) {
   return html`<section aria-labelledby="slow-steps">
     <h2 id="slow-steps">Slowest steps</h2>
     <table class="rows" aria-label="Slowest steps">
-      <thead><tr><th>Step</th><th class="end wide">Looked at</th><th class="end">Mean</th><th class="end">Longest</th></tr></thead>
+      <thead><tr><th>Step</th><th class="end wide">Samples</th><th class="end">Mean</th><th class="end">Max</th></tr></thead>
       <tbody>${of.map(({ name, count, meanMs, slowest_ms: slowestMs, slowest }) => html`<tr key=${name}>
         <td class="message-cell">${name}</td><td class="end number wide muted">${grouped(count)}</td>
         <td class="end number">${duration(meanMs)}</td>
@@ -63,7 +63,7 @@ function Invocations({ of }) {
   return html`<section aria-labelledby="slowest">
     <h2 id="slowest">Slowest invocations</h2>
     <table class="rows slowest" aria-label="Slowest invocations">
-      <thead><tr><th>Took</th><th>Spent on</th><th class="end">Ended</th></tr></thead>
+      <thead><tr><th>Duration</th><th>Breakdown</th><th class="end">Finished</th></tr></thead>
       <tbody>${of.map((each) => html`<tr key=${each.id}>
         <td class="number"><a href=${address(["invocations", each.id])}>${duration(each.duration_ms)}</a></td>
         <td>${each.spent && html`<div style=${{ width: `${(each.duration_ms / of[0].duration_ms) * 100}%` }}><${SpentBar} of=${each.spent} /></div>`}</td>

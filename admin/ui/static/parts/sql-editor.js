@@ -34,7 +34,7 @@ export function SqlEditor({ text, onText, columns, onKeyDown }) {
 
   return html`<div class="sql-editor">
       <pre aria-hidden="true">${pieces(text).map(({ kind, text: piece }) => (kind ? html`<span class=${`sql-${kind}`}>${piece}</span>` : piece))}${"\n"}</pre>
-      <textarea ref=${field} rows="6" aria-label="Statement" spellcheck=${false} value=${text} onKeyDown=${onKey} onBlur=${() => setTimeout(() => setCaret(-1), 200)}
+      <textarea ref=${field} rows="6" aria-label="Query" spellcheck=${false} value=${text} onKeyDown=${onKey} onBlur=${() => setTimeout(() => setCaret(-1), 200)}
         onInput=${(/** @type {any} */ event) => {
           onText(event.target.value);
           setCaret(event.target.selectionStart);

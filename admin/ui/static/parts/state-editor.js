@@ -46,10 +46,10 @@ export function StateEditor({ service, scope, of, onSaved }) {
       <span class=${outcome.tone} role="status">${outcome.text}</span>
       ${former && outcome.tone === "good" && html`<button type="button" class="link" onClick=${() => save(of, former, true)}>Undo</button>`}
       <span class="space"></span>
-      ${canEdit && html`<button type="button" onClick=${() => edit({ name: "", size: 0, value: "" })}>Add a value</button>`}
+      ${canEdit && html`<button type="button" onClick=${() => edit({ name: "", size: 0, value: "" })}>Add value</button>`}
     </header>
-    ${of.is_partial && html`<p class="muted">Some values are too large to show here. The state can't be edited, because an edit replaces all of it.</p>`}
-    ${of.entries.length === 0 && html`<${Empty} title="It has no state." />`}
+    ${of.is_partial && html`<p class="muted">Some values are too large to display. Editing is disabled, because saving replaces the entire state.</p>`}
+    ${of.entries.length === 0 && html`<${Empty} title="No state." />`}
     <div class="values">${of.entries.map((/** @type {Entry} */ entry) => html`<div key=${entry.name}>
       <${Payload} payload=${entry} title=${entry.name} />
       ${canEdit && html`<button type="button" class="link" aria-label=${`Edit ${entry.name}`} onClick=${() => edit(entry)}>Edit</button>`}
@@ -64,10 +64,10 @@ async function result(target, before, state) {
   for (let look = 0; look < LOOKS; look += 1) {
     const found = await get(target);
     if (isSame(found.entries, state)) return { text: "Saved", tone: "good" };
-    if (found.version !== before.version) return { text: "Not saved: it was changed meanwhile. Look again.", tone: "bad" };
+    if (found.version !== before.version) return { text: "Not saved: the state has changed since you loaded it. Review it and try again.", tone: "bad" };
     await new Promise((resolve) => setTimeout(resolve, LOOK_MS));
   }
-  return { text: "Accepted: it is saved as soon as the running call has ended.", tone: "muted" };
+  return { text: "Accepted. The change will be applied when the running call finishes.", tone: "muted" };
 }
 
 /** @param {{ entry: Entry, entries: Entry[], onClose: () => void, onSave: (state: NewState) => void }} props */
@@ -87,20 +87,20 @@ function Edit({ entry, entries, onClose, onSave }) {
     else compare(true);
   }
 
-  return html`<${Dialog} title=${isNew ? "Add a value" : `Edit ${entry.name}`} onClose=${onClose}>
+  return html`<${Dialog} title=${isNew ? "Add value" : `Edit ${entry.name}`} onClose=${onClose}>
     <form onSubmit=${submit}>
       ${isCompared
-        ? html`<div class="comparison"><h3>Now</h3><pre>${isNew ? "" : visible(entry.value ?? "")}</pre><h3>New</h3><pre>${visible(text)}</pre></div>`
+        ? html`<div class="comparison"><h3>Current</h3><pre>${isNew ? "" : visible(entry.value ?? "")}</pre><h3>New</h3><pre>${visible(text)}</pre></div>`
         : html`
           ${isNew && html`<label class="field">Name<input type="text" required autofocus value=${name} onInput=${(/** @type {any} */ event) => setName(event.target.value)} /></label>`}
           ${isText && html`<label class="field">Value<textarea rows="8" spellcheck=${false} autofocus=${!isNew} value=${text}
             onInput=${(/** @type {any} */ event) => setText(event.target.value)}></textarea></label>`}
-          ${!isText && html`<p>These bytes aren't text. They can only be removed.</p>`}
-          ${isBroken && html`<p class="muted">This isn't JSON. Most SDKs store JSON: texts need quotes.</p>`}`}
+          ${!isText && html`<p>This value is binary, so you can remove it but not edit it.</p>`}
+          ${isBroken && html`<p class="muted">This isn't valid JSON, which most SDKs expect. Strings must be quoted.</p>`}`}
       <div class="dialog-buttons">
         ${!isNew && !isCompared && html`<button type="button" class="danger" onClick=${() => onSave(withValue(entries, entry.name, null))}>Remove</button><span class="space"></span>`}
-        <button type="button" onClick=${() => (isCompared ? compare(false) : onClose())}>Back</button>
-        ${isText && html`<button type="submit" class="main">${isCompared ? "Save" : "Compare"}</button>`}
+        <button type="button" onClick=${() => (isCompared ? compare(false) : onClose())}>Cancel</button>
+        ${isText && html`<button type="submit" class="main">${isCompared ? "Save" : "Review changes"}</button>`}
       </div>
     </form>
   <//>`;

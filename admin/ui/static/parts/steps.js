@@ -113,13 +113,13 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
       <${Choice} name="To scale" count=${isToScale ? 1 : scale.filter(({ isSqueezed }) => isSqueezed).length} isOn=${isToScale} set=${setToScale} />
     </header>
     ${first > 0 && !invocation.saved_at && html`<p class="older-steps">
-      <span class="muted" role="status">The newest ${grouped(journal.length)} of ${grouped(first + journal.length)} entries${isLoading ? ", loading more" : ""}.</span>
+      <span class="muted" role="status">Showing the latest ${grouped(journal.length)} of ${grouped(first + journal.length)} entries${isLoading ? ", loading more" : ""}.</span>
       <button type="button" class="link" disabled=${isLoading} onClick=${() => loadFrom(Math.max(first - OLDER, 0))}>Show older</button>
       ${first > OLDER && html`<button type="button" class="link" disabled=${isLoading} onClick=${() => loadFrom(0)}>Show all</button>`}
       ${error && html`<span class="bad" role="alert">${error}</span>`}
     </p>`}
     <table class="rows timeline" ref=${area}>
-      <thead><tr><th>Step</th><th class="bars"><${Strip} phases=${phases} scale=${scale} view=${view} show=${show} /></th><th class="end">Began</th><th class="end">Took</th></tr></thead>
+      <thead><tr><th>Step</th><th class="bars"><${Strip} phases=${phases} scale=${scale} view=${view} show=${show} /></th><th class="end">Started</th><th class="end">Duration</th></tr></thead>
       ${phases.length > 0 && html`<tbody><${Attempts} timeline=${timeline} /></tbody>`}
       ${chunks.map(([number, rows]) => html`<${Chunk} key=${number} rows=${rows} columns=${4} isShort=${count < SHORT} input=${timeline}>
         ${(/** @type {Step} */ step) => html`<${Row} key=${step.index} step=${step} timeline=${timeline} />`}
@@ -150,7 +150,7 @@ function Attempts({ timeline }) {
       ${phases.map(({ kind, began, ended, failure }, index) => html`<li>
         <${At} at=${new Date(began).toISOString()} /><span class=${`phase-mark phase-${kind}`}></span>
         <span>${PHASES.get(kind)}${ended > began && html` <span class="muted">${duration(ended - began)}</span>`}${failure && (phases.findLast((each, place) => place < index && each.failure)?.failure === failure
-            ? html`<span class="muted">, for the same reason</span>` : html`<${Failure} of=${failure} />`)}</span>
+            ? html`<span class="muted">, all with the same error</span>` : html`<${Failure} of=${failure} />`)}</span>
       </li>`)}
     </ol></td></tr>`}`;
 }
@@ -213,7 +213,7 @@ function SavedValues({ step, journal }) {
     ${input && html`<${Payload} payload=${input} title=${inputOf(step)} />`}
     ${result && html`<${Payload} payload=${result} title="Result" />`}
     ${step.child && html`<p>Called invocation: <${Id} id=${step.child} /></p>`}
-    ${!journal.some(({ payload }) => payload) && html`<p class="muted">The file was saved without inputs and results.</p>`}
+    ${!journal.some(({ payload }) => payload) && html`<p class="muted">This file was exported without inputs and results.</p>`}
   `;
 }
 
@@ -231,14 +231,14 @@ function Called({ id, within }) {
   const times = useTimes(data.value);
   if (data.value) return html`<${Steps} key=${runKey(data.value)} invocation=${data.value} times=${times} within=${within} />`;
   const isGone = data.error instanceof ApiError && data.error.status === 404;
-  return isGone ? html`<p class="muted">The called invocation is not stored any more.</p>` : html`<${Missing} data=${data} what="the called invocation" />`;
+  return isGone ? html`<p class="muted">The called invocation is no longer retained.</p>` : html`<${Missing} data=${data} what="the called invocation" />`;
 }
 
 /** An error with its stack trace. @param {{ of: any }} props */
 export function Failure({ of }) {
   return html`<div class="failure">
     <p><strong>${of.message || "no message"}</strong> <span class="muted">code ${of.code}</span>${
-      of.error_code && html` <a href=${address(["docs", "errors", of.error_code])}>${of.error_code}: what to do</a>`}</p>
+      of.error_code && html` <a href=${address(["docs", "errors", of.error_code])}>Learn more about ${of.error_code}</a>`}</p>
     ${of.stacktrace && html`<details><summary>Stack trace</summary><${Copy} text=${of.stacktrace} what="the stack trace" /><pre>${of.stacktrace}</pre></details>`}
   </div>`;
 }

@@ -55,6 +55,6 @@ export function Stream({ of, title }) {
   const text = content && textOf(content);
   return html`<section aria-label=${title}>
     <header class="section-head"><h2>${title}</h2><span class="muted">${isLive ? "live" : bytes(of.bytes)}</span></header>
-    ${text ? html`<pre class="stream">${visible(text)}</pre>` : html`<p class="muted">${canRead ? "Nothing was published yet." : may("payloads") ? type : "Hidden from your role."}</p>`}
+    ${text ? html`<pre class="stream">${visible(text)}</pre>` : html`<p class="muted">${canRead ? "Nothing has been published yet." : may("payloads") ? type : "You don't have permission to view this."}</p>`}
   </section>`;
 }

@@ -19,9 +19,9 @@ export function TakeBack({ of: { services, former }, onClose, onDone }) {
     }
     onDone();
   }
-  return html`<${Dialog} title="Take the new version back?" onClose=${onClose}>
-    <p>New calls of ${someOf(services)} go to <strong>${placeOf(former)}</strong> again. What has begun on the new version stays there.</p>
+  return html`<${Dialog} title="Roll back to the previous version?" onClose=${onClose}>
+    <p>New calls to ${someOf(services)} will go to <strong>${placeOf(former)}</strong> again. Invocations that started on the new version will stay on it.</p>
     ${error && html`<p class="message bad" role="alert">${error}</p>`}
-    <div class="dialog-buttons"><button type="button" onClick=${onClose}>Back</button><button type="button" class="main" onClick=${act}>Take it back</button></div>
+    <div class="dialog-buttons"><button type="button" onClick=${onClose}>Cancel</button><button type="button" class="main" onClick=${act}>Roll back</button></div>
   <//>`;
 }

@@ -11,8 +11,8 @@ import { now, zone } from "./settings.js";
  * @typedef {import("../lib/timeline.js").View} View */
 
 export const PHASES = new Map([
-  ["turn", "waited for its turn"], ["work", "worked"], ["failed", "failed"],
-  ["waiting", "waited"], ["back_off", "backed off"], ["paused", "paused"],
+  ["turn", "queued"], ["work", "worked"], ["failed", "failed"],
+  ["waiting", "waited"], ["back_off", "backing off"], ["paused", "paused"],
 ]);
 const STEP = 1.5;
 const WHEEL = 0.002;
@@ -106,9 +106,9 @@ export function Strip({ phases, scale, view, show }) {
   };
   const window = drag ? { from: Math.min(drag.from, drag.to), to: Math.max(drag.from, drag.to) } : view;
   const shown = seen(WHOLE, window.from, window.to);
-  return html`<div class="strip" tabindex="0" role="slider" aria-label="Shown time" aria-valuemin="0" aria-valuemax="100"
-      aria-valuenow=${Math.round(view.from * 100)} aria-valuetext=${isWhole ? "all of it" : `${time(view.from)} to ${time(view.to)}`}
-      title="Drag to choose a part; + and − zoom, arrows move, 0 shows all"
+  return html`<div class="strip" tabindex="0" role="slider" aria-label="Visible time range" aria-valuemin="0" aria-valuemax="100"
+      aria-valuenow=${Math.round(view.from * 100)} aria-valuetext=${isWhole ? "full range" : `${time(view.from)} to ${time(view.to)}`}
+      title="Drag to select a range. Use + and − to zoom, the arrow keys to pan, and 0 to reset."
       onKeyDown=${onKey} onDblClick=${() => show(WHOLE)}
       onPointerDown=${(/** @type {any} */ event) => {
         if (event.pointerType === "touch") return;
