@@ -32,9 +32,11 @@ class Event(NamedTuple):
 
 def logged_events() -> Iterator[tuple[str, Event]]:
     """Yields the events of all calls ``log.<level>("event", …)``, with file and line."""
-    for room in sorted(set(ROOMS) - {"sdk"}):  # the SDK uses the standard library's logging
+    for room in ROOMS:
         for path in sorted((ROOT / room).rglob("*.py")):
             place = path.relative_to(ROOT).as_posix()
+            if place == "sdk/own_log.py":  # its logger is the standard library's
+                continue
             for item in nodes(path):
                 match item:
                     case ast.Call(func=ast.Attribute(value=ast.Name(id="log"), attr=level)) if (
@@ -87,7 +89,7 @@ def test_events_are_sorted() -> None:
 
 def test_loggers_are_named_log() -> None:
     """The other tests find events by this name."""
-    for room in sorted(set(ROOMS) - {"sdk"}):  # the SDK uses the standard library's logging
+    for room in ROOMS:
         for path in sorted((ROOT / room).rglob("*.py")):
             for item in nodes(path):
                 if isinstance(item, ast.Assign) and isinstance(item.value, ast.Call):
