@@ -77,6 +77,6 @@ def test_handler_needs_a_step_for_them(durable: Durable, handler: object) -> Non
         durable.run(handler).result  # noqa: B018
     name = handler.name.removeprefix("use_")
     expected = (
-        rf"OutsideStep: test_resources.py:\d+ in use_{name} uses the resource {name}: .*@step"
+        rf"OutsideStep: test_resources.py:\d+ in use_{name} uses the resource {name} .*@step"
     )
     assert re.search(expected, str(stuck.value))
