@@ -100,7 +100,9 @@ class AdminClient:
         status, content = self._exchange(method, target, body, timeout_s)
         if len(content) > _RESPONSE_BYTES_MAX:
             self.close()  # the connection still has the rest of the response
-            what = f"the response is larger than {_RESPONSE_BYTES_MAX} bytes: request less data"
+            what = (
+                f"the response exceeds the limit of {_RESPONSE_BYTES_MAX} bytes: request less data"
+            )
             raise AdminApiError(request, status, None, what)
         document = _decode(content)
         if status >= 400 and document is not None and document.get("source") == _INGRESS:
@@ -108,9 +110,13 @@ class AdminClient:
         if status >= 400:
             raise _error_of(request, status, document, content)
         if status >= 300:
-            raise UnexpectedAnswer(f"{request} returned {status}, a redirect: this isn't a node")
+            raise UnexpectedAnswer(
+                f"{request} returned a redirect ({status}): this isn't a node's admin API"
+            )
         if document is None and (content or method == "GET"):
-            raise UnexpectedAnswer(f"{request} returned {status} without JSON: this isn't a node")
+            raise UnexpectedAnswer(
+                f"{request} returned {status} without JSON: this isn't a node's admin API"
+            )
         return AdminResponse(status, document or {})
 
     def events(self, path: str, *, is_live: bool) -> Iterator[tuple[str, str]]:
@@ -146,7 +152,7 @@ class AdminClient:
             except (OSError, http.client.HTTPException) as error:
                 if not is_live or not last_id:
                     raise NodeUnreachable(
-                        f"nothing answers at {self.url} ({_reason(error)})"
+                        f"can't connect to {self.url} ({_reason(error)})"
                     ) from error
                 threading.Event().wait(_RECONNECT_S)
             else:
@@ -183,18 +189,19 @@ class AdminClient:
             data = response.read(_RESPONSE_BYTES_MAX + 1)
         except TimeoutError as error:
             self.close()
-            raise NodeUnreachable(f"{self.url} doesn't answer within {timeout_s:g} s") from error
+            raise NodeUnreachable(f"{self.url} didn't respond within {timeout_s:g} s") from error
         except http.client.IncompleteRead as error:
             self.close()
             raise NodeUnreachable(
-                f"{self.url} closed the connection in the middle of its response: see its log"
+                f"{self.url} closed the connection in the middle of a response: check the "
+                "node's log"
             ) from error
         except ssl.SSLError as error:
             self.close()
-            raise NodeUnreachable(f"{self.url} can't be used: {explain_tls(error)}") from error
+            raise NodeUnreachable(f"can't connect to {self.url}: {explain_tls(error)}") from error
         except (OSError, http.client.HTTPException) as error:
             self.close()
-            raise NodeUnreachable(f"nothing answers at {self.url} ({_reason(error)})") from error
+            raise NodeUnreachable(f"can't connect to {self.url} ({_reason(error)})") from error
         for header in response.headers.get_all("warning", []):
             if (found := _WARNING.fullmatch(header)) and found[1] not in self._warned:
                 self._warned.add(found[1])

@@ -1,4 +1,4 @@
-"""``perdure audit``: shows the audit log of a node, and checks that it is whole."""
+"""``perdure audit``: shows a node's audit log and verifies its integrity."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,18 +19,25 @@ _HIDDEN = {"seq", "of", "chain"}
 
 @click.group(cls=CommandGroup)
 def audit() -> None:
-    """Show the audit log, and check that it is whole."""
+    """Search and verify the audit log."""
 
 
 @audit.command()
 @click.argument("text", default="")
-@click.option("--limit", type=click.IntRange(1, 1000), default=50, show_default=True)
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 1000),
+    default=50,
+    show_default=True,
+    help="Maximum number of entries to show.",
+)
 @admin_options
 def show(context: CliContext, text: str, limit: int) -> None:
-    """Show the latest lines of all nodes, or those that contain TEXT.
+    """Show the most recent audit log entries from all nodes, oldest first.
 
-    TEXT can be a caller, an address, an operation, or an id. The newest line is the last one. A
-    change has two lines in the log, which are shown as one. With --json, both are shown.
+    Pass TEXT to search for a caller, an address, an operation or an id. Each change is logged
+    twice, when it starts and when it finishes. The table merges the two entries, while --json shows
+    both.
     """
     query = {"limit": str(limit), **({"text": text} if text else {})}
     document = context.client.get("/perdure/audit", query)
@@ -49,7 +56,7 @@ def show(context: CliContext, text: str, limit: int) -> None:
             ),
         )
         if not document.get("is_complete", True):
-            print_message("Some nodes don't respond: their lines are missing.")
+            print_message("Some nodes didn't respond, so their entries are missing.")
 
     context.emit(document, show_table)
 
@@ -63,10 +70,10 @@ def show(context: CliContext, text: str, limit: int) -> None:
 )
 @admin_options
 def verify(context: CliContext, files: tuple[Path, ...]) -> None:
-    """Check that no line of the audit log was changed, removed or added.
+    """Verify that the audit log hasn't been tampered with.
 
-    Without FILES, this checks the log of the node. With FILES, it checks copies of them, in the
-    order of their names. The exit code is 1 if something is wrong.
+    Checks the node's own log by default. To check copies instead, pass them as FILES, which are
+    read in order of their names. Exits with code 1 if a line was changed, removed or inserted.
     """
     if files:
         verifier = Verifier()
@@ -86,7 +93,7 @@ def verify(context: CliContext, files: tuple[Path, ...]) -> None:
     def show_result() -> None:
         emit_facts((name, value) for name, value in document.items() if name != "faults")
         for fault in faults:
-            print_message(f"{style('fault:', 'red', bold=True)} {fault}")
+            print_message(f"{style('problem:', 'red', bold=True)} {fault}")
         if not faults:
             print_message("No line was changed, removed or added.")
 

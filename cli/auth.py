@@ -1,4 +1,4 @@
-"""``perdure auth``: API keys, the doors of the ports, and tokens."""
+"""``perdure auth``: manages API keys and tokens, and which ports require authentication."""
 
 import sys
 from collections.abc import Iterable
@@ -43,19 +43,23 @@ _BROWSER_KEY_NAME_BITS = 32
 
 @click.group(cls=CommandGroup)
 def auth() -> None:
-    """Manage API keys, and close ports for callers without one."""
+    """Manage API keys, tokens and permissions."""
 
 
 @auth.command()
 @admin_options
 def status(context: CliContext) -> None:
-    """Show open ports, callers without a valid key, issuers, and keys that expire soon."""
+    """Show which ports require authentication.
+
+    Also lists recent callers that sent no key or an invalid key, the trusted token issuers, and API
+    keys that expire soon.
+    """
     doors, keys = context.client.get(_DOORS_AT), context.client.get(_KEYS_AT)
     soon = [key for key in rows_of(keys, "keys") if _expires_soon(key)]
 
     def show() -> None:
         _show_doors(doors)
-        for title, field in (("CAME WITHOUT A KEY", "strangers"), ("SENT A WRONG KEY", "refused")):
+        for title, field in (("UNAUTHENTICATED", "strangers"), ("INVALID KEY", "refused")):
             if callers := _callers(doors, _PORTS, field):
                 click.echo()
                 emit_table([title, "FROM", "PROGRAM", "REQUESTS", "LAST"], callers)
@@ -76,11 +80,17 @@ def status(context: CliContext) -> None:
 @auth.command()
 @click.argument("name", type=identifier)
 @rights_options
-@click.option("--expires", metavar="DURATION", callback=duration, help="Such as 90d.")
+@click.option(
+    "--expires",
+    metavar="DURATION",
+    callback=duration,
+    help="Expire the key after this long, such as 90d.  [default: never]",
+)
 @click.option(
     "--offline",
     is_flag=True,
-    help="Ask no node: print an entry for the access file, and the key to stderr.",
+    help="Don't contact a node. Print an entry for the access file to stdout and the key to "
+    "stderr.",
 )
 @admin_options
 def create(
@@ -94,15 +104,19 @@ def create(
     expires: int | None,
     offline: bool,
 ) -> None:
-    """Make the API key NAME, and print it. It can't be shown again.
+    """Create an API key called NAME and print it.
+
+    The key is shown only once. Give it a role with --role, or individual permissions with --right.
+    The roles are:
 
     \b
-    caller     calls services, and completes awakeables
-    completer  completes awakeables
-    viewer     sees everything but payloads and state
-    deployer   registers services
-    operator   calls services, ends invocations, edits state, operates nodes
-    admin      does everything
+    caller     Call services and complete awakeables
+    completer  Complete awakeables
+    viewer     View everything except payloads and state
+    service    Connect as a worker
+    deployer   Register deployments and connect as a worker
+    operator   Call services, manage invocations, edit state and operate nodes
+    admin      Do everything
     """
     body: Document = {"name": name, **rights_document(role, rights, services, handlers, keys)}
     if offline:
@@ -110,7 +124,7 @@ def create(
 
         entry, key = make_entry(name, make_grant(role, rights, services, handlers, keys), expires)
         click.echo(entry)
-        print_message(f"The key, which can't be shown again: {key.reveal()}")
+        print_message(f"Save this key now, because it can't be shown again: {key.reveal()}")
         return
     if expires is not None:
         body["expires_in_ms"] = expires
@@ -120,17 +134,20 @@ def create(
 @auth.command("list")
 @admin_options
 def list_(context: CliContext) -> None:
-    """List API keys with their rights. The keys themselves aren't stored."""
+    """List API keys and their permissions.
+
+    The keys themselves are never stored or shown.
+    """
     document = context.client.get(_KEYS_AT)
     context.emit_rows(
         document,
         "keys",
         {
             "NAME": "name",
-            "BEGINS": lambda key: _newest(key).get("start"),
-            "MAY": rights_of,
-            "ONLY": limits_of,
-            "MADE BY": "made_by",
+            "PREFIX": lambda key: _newest(key).get("start"),
+            "PERMISSIONS": rights_of,
+            "RESTRICTED TO": limits_of,
+            "CREATED BY": "made_by",
             "EXPIRES": _expiry,
             "LAST USED": lambda key: last_use(key) or "never",
         },
@@ -141,21 +158,24 @@ def list_(context: CliContext) -> None:
 @click.argument("name", type=identifier)
 @admin_options
 def show(context: CliContext, name: str) -> None:
-    """Show an API key: its rights, and its secrets while it is rolled."""
+    """Show an API key's permissions, expiry and last use.
+
+    While the key NAME is being rotated, both the old and the new secret are listed.
+    """
     document = context.client.get(path_to(_KEYS_AT, name))
 
     def show_key() -> None:
         emit_facts(
             [
                 ("name", document.get("name")),
-                ("may", rights_of(document)),
-                ("only", limits_of(document)),
-                ("made by", document.get("made_by")),
+                ("permissions", rights_of(document)),
+                ("restricted to", limits_of(document)),
+                ("created by", document.get("made_by")),
             ]
         )
         click.echo()
         emit_table(
-            ["BEGINS", "MADE", "EXPIRES", "LAST USED"],
+            ["PREFIX", "CREATED", "EXPIRES", "LAST USED"],
             (
                 [each.get(name) for name in ("start", "made_at", "expires_at", "last_used_at")]
                 for each in rows_of(document, "secrets")
@@ -173,11 +193,14 @@ def show(context: CliContext, name: str) -> None:
     default="24h",
     show_default=True,
     callback=duration,
-    help="How long the former key stays valid.",
+    help="How long the old key remains valid.",
 )
 @admin_options
 def roll(context: CliContext, name: str, overlap: int) -> None:
-    """Replace an API key, and print the new one. The former key stays valid for a while."""
+    """Rotate an API key and print the new key.
+
+    The old key of NAME remains valid for the --overlap period, so that callers have time to switch.
+    """
     body: Document = {"overlap_ms": overlap}
     _emit_key(
         context, context.client.request("POST", path_to(_KEYS_AT, name, "roll"), body).document
@@ -187,9 +210,12 @@ def roll(context: CliContext, name: str, overlap: int) -> None:
 @auth.command()
 @click.argument("name", type=identifier)
 @admin_options
-@confirmed("Refuse all callers that use the key {name} from now on?")
+@confirmed("Revoke the API key {name}? Callers that use it will be rejected.")
 def remove(context: CliContext, name: str) -> None:
-    """Remove an API key. Its callers are refused from now on."""
+    """Revoke an API key.
+
+    Requests that use the key NAME are rejected from then on.
+    """
     context.remove(name, path_to(_KEYS_AT, name))
 
 
@@ -197,9 +223,9 @@ def remove(context: CliContext, name: str) -> None:
 @click.argument("caller", type=identifier)
 @admin_options
 def sign_out(context: CliContext, caller: str) -> None:
-    """Sign a caller out of the web UI in all browsers: key/NAME, or oidc/ISSUER/USER.
+    """Sign a caller out of the web UI in all browsers.
 
-    A name without a slash is that of an API key.
+    CALLER is `key/NAME` or `oidc/ISSUER/USER`. A name without a slash refers to an API key.
     """
     caller = caller if "/" in caller else f"key/{caller}"
     context.client.request("DELETE", path_to("/perdure/sessions", caller))
@@ -220,9 +246,10 @@ _ports_argument = click.argument(
 @confirm_option
 @admin_options
 def close(context: CliContext, ports: tuple[str, ...], yes: bool) -> None:
-    """Close ports for callers without an API key, on all nodes.
+    """Require authentication on the ingress port, the admin port or both.
 
-    Before it asks, this shows the callers that came without one.
+    The change applies to all nodes. Before asking for confirmation, the command lists recent
+    callers that sent no key, because they will be rejected.
     """
     if not yes:
         found = _callers(context.client.get(_DOORS_AT), ports, "strangers")
@@ -231,7 +258,7 @@ def close(context: CliContext, ports: tuple[str, ...], yes: bool) -> None:
         if len(found) > _STRANGERS_SHOWN:
             print_message(f"  and {len(found) - _STRANGERS_SHOWN} more: see `perdure auth status`")
         refused = f"these {len(found)} callers" if found else "callers without an API key"
-        confirm(f"Close {' and '.join(ports)}, and refuse {refused}?", yes)
+        confirm(f"Require authentication on {' and '.join(ports)}, and reject {refused}?", yes)
     _change_doors(context, ports, "closed")
 
 
@@ -240,8 +267,11 @@ def close(context: CliContext, ports: tuple[str, ...], yes: bool) -> None:
 @confirm_option
 @admin_options
 def open_(context: CliContext, ports: tuple[str, ...], yes: bool) -> None:
-    """Open ports for callers without an API key, on all nodes."""
-    confirm(f"Open {' and '.join(ports)} to every caller that reaches a node?", yes)
+    """Allow unauthenticated access to the ingress port, the admin port or both.
+
+    The change applies to all nodes.
+    """
+    confirm(f"Allow anyone who can reach a node to use {' and '.join(ports)} without a key?", yes)
     _change_doors(context, ports, "open")
 
 
@@ -252,11 +282,11 @@ for command in (trust, allow, rules, disallow, distrust):
 @auth.command()
 @admin_options
 def explain(context: CliContext) -> None:
-    """Show what the API key or token on standard input may do, or why it is refused.
+    """Show the permissions of an API key or token, or why it is rejected.
 
-    On a terminal, this asks for it and doesn't show it. For a token of another issuer, this lists
-    the rules, and the claims that differ. The exit code is 1 if the node refuses the key or the
-    token.
+    Reads the key or token from standard input, or prompts for it on a terminal without echoing it.
+    For a token, the output lists each of the issuer's rules and the claims that don't match it.
+    Exits with code 1 if the node rejects the key or token.
     """
     secret = check_token(_read_secret(), "the key or token")
     if secret.startswith(PREFIX):
@@ -277,15 +307,15 @@ def explain(context: CliContext) -> None:
     type=click.Choice([*Role], case_sensitive=False),
     default=Role.ADMIN.value,
     show_default=True,
-    help="What the browser may do.",
+    help="Role of the browser session.",
 )
 @click.option("--open", "is_opened", is_flag=True, help="Open the link in a browser.")
 @admin_options
 def login(context: CliContext, role: str, is_opened: bool) -> None:
-    """Print a link that signs a browser in to the web UI.
+    """Print a link that signs you in to the web UI.
 
-    The link is good for a minute, and the session for 12 hours. The session has a key of its own,
-    which `perdure auth list` shows. To end the session, remove that key.
+    The link is valid for one minute, and the session lasts 12 hours. Each session has its own API
+    key, which appears in `perdure auth list`. Remove that key to end the session early.
     """
     client = context.client
     page = ui_url(str(client.get("/perdure/session")["admin_url"]))
@@ -299,7 +329,9 @@ def login(context: CliContext, role: str, is_opened: bool) -> None:
 
     def show() -> None:
         click.echo(link)
-        print_message(f"Open it within a minute. `perdure auth remove {name}` ends the session.")
+        print_message(
+            f"The link expires in one minute. To end the session, run `perdure auth remove {name}`."
+        )
 
     context.emit({"url": link, "name": name}, show)
     if is_opened:
@@ -316,7 +348,7 @@ def _show_doors(document: Document) -> None:
         rows_of(document, "doors"),
         {
             "PORT": "port",
-            "DOOR": lambda door: "closed" if door.get("is_closed") else "open",
+            "ACCESS": lambda door: "closed" if door.get("is_closed") else "open",
             "THIS NODE": "setting",
             "CLUSTER": "cluster",
             "LISTENS ON": lambda door: "loopback" if door.get("is_local") else "a network",
@@ -340,7 +372,8 @@ def _emit_key(context: CliContext, document: Document) -> None:
     def show_key() -> None:
         click.echo(document.get("key"))
         print_message(
-            "This key can't be shown again. Callers send it as `authorization: Bearer …`."
+            "Save this key now, because it can't be shown again. Send it as `Authorization: "
+            "Bearer …`."
         )
 
     context.emit(document, show_key)
@@ -383,17 +416,21 @@ def _read_secret() -> str:
         except ValueError as error:
             raise click.UsageError(f"standard input {error}") from error
     if not text.strip():
-        raise click.UsageError("standard input is empty: perdure auth explain < FILE")
+        raise click.UsageError(
+            "standard input is empty: pass the key or token with `perdure auth explain < FILE`"
+        )
     return text.strip()
 
 
 def _show_caller(document: Document) -> None:
     emit_facts(
-        [("name", document.get("name")), ("rights", ", ".join(texts_of(document, "rights")))]
+        [("name", document.get("name")), ("permissions", ", ".join(texts_of(document, "rights")))]
     )
     click.echo()
     grants = rows_of(document, "grants")
-    emit_table(["MAY", "ONLY"], ([rights_of(each), limits_of(each)] for each in grants))
+    emit_table(
+        ["PERMISSIONS", "RESTRICTED TO"], ([rights_of(each), limits_of(each)] for each in grants)
+    )
 
 
 def _show_token(document: Document) -> None:
@@ -407,7 +444,7 @@ def _show_token(document: Document) -> None:
     )
     click.echo()
     emit_table(
-        ["FITS", "RULE", "MAY", "ONLY", "DIFFERENT CLAIMS"],
+        ["MATCHES", "RULE", "PERMISSIONS", "RESTRICTED TO", "MISMATCHED CLAIMS"],
         (
             [
                 rule["fits"],

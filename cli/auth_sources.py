@@ -25,26 +25,36 @@ def _claims(
                 found.update(json.loads(text))
             except ValueError as error:
                 raise click.BadParameter(
-                    f"{text!r} isn't JSON: {error}", context, parameter
+                    f"{text!r} is not valid JSON: {error}", context, parameter
                 ) from error
             continue
         name, equals, content = text.partition("=")
         if not equals or not name or not content:
-            raise click.BadParameter(f"{text!r}: write claim=value", context, parameter)
+            raise click.BadParameter(f"expected CLAIM=VALUE, not {text!r}", context, parameter)
         found[name] = content
     return found
 
 
 @click.command()
 @click.argument("issuer", type=identifier)
-@click.option("--url", required=True, help="Address of the issuer, as its tokens have it in `iss`.")
-@click.option("--audience", required=True, help="What its tokens have in `aud`, such as perdure.")
-@click.option("--jwks-url", help="Address of its public keys, if it has no discovery document.")
-@click.option("--client-id", help="Client of the web UI at the issuer: lets users sign in there.")
-@click.option("--scope", help="What the web UI asks the issuer for.")
+@click.option(
+    "--url", required=True, help="URL of the issuer, exactly as it appears in the `iss` claim."
+)
+@click.option(
+    "--audience", required=True, help="Required value of the `aud` claim, such as perdure."
+)
+@click.option(
+    "--jwks-url", help="URL of the issuer's public keys, if it has no discovery document."
+)
+@click.option("--client-id", help="OAuth client id for the web UI. Enables single sign-on.")
+@click.option("--scope", help="OAuth scopes that the web UI requests at sign-in.")
 @admin_options
 def trust(context: CliContext, issuer: str, **settings: str | None) -> None:
-    """Accept tokens of an ISSUER, on all nodes. Its callers have no rights until `auth allow`."""
+    """Trust tokens from an OpenID Connect issuer.
+
+    ISSUER is a name that you choose. The change applies to all nodes. Callers have no permissions
+    until you add a rule with `perdure auth allow`.
+    """
     body: Document = {name: value for name, value in settings.items() if value is not None}
     document = context.client.request("PUT", path_to(_AT, issuer), body).document
     context.emit(document, lambda: print_message(_describe(document)))
@@ -58,7 +68,7 @@ def trust(context: CliContext, issuer: str, **settings: str | None) -> None:
     multiple=True,
     required=True,
     callback=_claims,
-    help="What a caller needs to have. May be repeated, and may be JSON.",
+    help="Claim that a caller must have, or a JSON object of claims. May be repeated.",
 )
 @rights_options
 @admin_options
@@ -72,9 +82,10 @@ def allow(
     handlers: list[str],
     keys: list[str],
 ) -> None:
-    """Give rights to callers from a SOURCE: an issuer, `certificates` or `proxy`.
+    """Grant permissions to callers whose claims match a rule.
 
-    Rights of all rules that fit add up.
+    SOURCE is the name of a trusted issuer, `certificates` for client certificates, or `proxy` for
+    an authenticating proxy. A caller gets the combined permissions of all matching rules.
     """
     body = {"when": when, **rights_document(role, rights, services, handlers, keys)}
     document = context.client.request("POST", path_to(_AT, source, "rules"), body).document
@@ -85,9 +96,12 @@ def allow(
 @click.argument("source", type=identifier)
 @click.argument("rule", type=identifier)
 @admin_options
-@confirmed("Take the rights of rule {rule} from callers of {source}?")
+@confirmed("Remove rule {rule}? Callers from {source} will lose the permissions that it grants.")
 def disallow(context: CliContext, source: str, rule: str) -> None:
-    """Remove a RULE of a SOURCE. `perdure auth rules` shows both."""
+    """Remove a rule that grants permissions.
+
+    Use `perdure auth rules` to look up SOURCE and RULE.
+    """
     context.client.request("DELETE", path_to(_AT, source, "rules", rule))
     context.emit({"removed": rule}, lambda: print_message(f"Removed rule {rule}."))
 
@@ -95,9 +109,12 @@ def disallow(context: CliContext, source: str, rule: str) -> None:
 @click.command()
 @click.argument("source", type=identifier)
 @admin_options
-@confirmed("Remove {source} with its rules, and refuse its callers from now on?")
+@confirmed("Remove {source} and its rules? Its callers will be rejected.")
 def distrust(context: CliContext, source: str) -> None:
-    """Refuse all callers from a SOURCE: an issuer, `certificates` or `proxy`."""
+    """Stop trusting a source of callers and remove its rules.
+
+    SOURCE is the name of an issuer, `certificates` or `proxy`.
+    """
     context.client.request("DELETE", path_to(_AT, source))
     context.emit({"removed": source}, lambda: print_message(f"Removed {source}."))
 
@@ -105,13 +122,13 @@ def distrust(context: CliContext, source: str) -> None:
 @click.command()
 @admin_options
 def rules(context: CliContext) -> None:
-    """List issuers, certificates and proxies, with the rules for their callers."""
+    """List the rules for tokens, client certificates and proxies."""
     document = context.client.get(_AT)
     sources = rows_of(document, "sources")
 
     def show() -> None:
         emit_table(
-            ["SOURCE", "RULE", "WHEN", "MAY", "ONLY", "MADE IN"],
+            ["SOURCE", "RULE", "WHEN", "PERMISSIONS", "RESTRICTED TO", "DEFINED IN"],
             (
                 [
                     source.get("name"),
@@ -133,8 +150,8 @@ def _describe(source: Document) -> str:
     count = len(rows_of(source, "rules"))
     name = source["name"]
     if count:
-        return f"Tokens of {name} are accepted, with {count} rules."
+        return f"Tokens from {name} are accepted, with {count} rules."
     return (
-        f"Tokens of {name} are known, and have no rights yet: perdure auth allow {name} "
-        "--when groups=TEAM --role ROLE"
+        f"Tokens from {name} are trusted but have no permissions yet. Grant some with: "
+        f"perdure auth allow {name} --when groups=TEAM --role ROLE"
     )

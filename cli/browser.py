@@ -21,5 +21,5 @@ def open_page(url: str) -> None:
     has_desktop = sys.platform != "linux" or any(map(os.environ.get, _DESKTOP_VARIABLES))
     if not has_desktop or not webbrowser.open(url):
         print_message(
-            f"There is no browser here. Open {url} elsewhere, for example through ssh -L."
+            f"No browser is available. Open {url} on another machine, for example through ssh -L."
         )

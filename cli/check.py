@@ -1,4 +1,4 @@
-"""``perdure check``: finds out before a deployment whether new code fits what is in flight."""
+"""``perdure check``: checks that new code is compatible with in-flight invocations."""
 
 import asyncio
 import logging
@@ -10,9 +10,15 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from perdure.cli.admin_client import DEFAULT_ADMIN_URL, DEPLOYMENTS
+from perdure.cli.admin_client import DEPLOYMENTS
 from perdure.cli.completion import complete_file
-from perdure.cli.options import ADMIN_VARIABLES, ca_file_option, check_url, open_client_of
+from perdure.cli.options import (
+    ADMIN_URL_HELP,
+    ADMIN_VARIABLES,
+    ca_file_option,
+    check_url,
+    open_client_of,
+)
 from perdure.cli.output import emit_json, print_message, style
 
 if TYPE_CHECKING:  # loaded when it runs: other commands start sooner without it
@@ -25,7 +31,7 @@ _TRACES_OFF = "OTEL_SDK_DISABLED"
 
 @contextmanager
 def _without_traces() -> Iterator[None]:
-    """Lets programs export no traces: nothing of a check belongs into production's traces."""
+    """Disables trace export, so that replays don't show up in production traces."""
     before = os.environ.get(_TRACES_OFF)
     os.environ[_TRACES_OFF] = "true"
     try:
@@ -54,21 +60,21 @@ def _without_output() -> Iterator[None]:
 @click.option(
     "--server",
     "--admin-url",
+    metavar="URL",
     envvar=ADMIN_VARIABLES,
-    show_default=f"the node of this directory, or {DEFAULT_ADMIN_URL}",
     callback=check_url,
-    help="Address of the server's admin API; also PERDURE_ADMIN_URL.",
+    help=ADMIN_URL_HELP,
 )
 @ca_file_option
 @click.option(
     "--save",
     type=click.Path(path_type=Path, file_okay=False),
-    help="Folder in which to keep the journals, for `durable.replay` in tests.",
+    help="Save the journals to this directory, for use with `durable.replay` in tests.",
 )
 @click.option(
-    "--allow-skipped", is_flag=True, help="Don't fail because of journals that can't be fetched."
+    "--allow-skipped", is_flag=True, help="Succeed even if some journals can't be fetched."
 )
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @_without_traces()
 def check(
     program: str,
@@ -78,12 +84,14 @@ def check(
     allow_skipped: bool,
     as_json: bool,
 ) -> int:
-    """Check whether new code fits the invocations in flight.
+    """Check that new code is compatible with in-flight invocations.
 
-    Their journals are replayed here, without running a step. PROGRAM is a file (shop.py) or a
-    module (shop), and may name an App in it (shop:app). The exit code is 1 if an invocation could
-    not continue or could not be checked, or if callers could no longer do something that they can
-    do today.
+    Fetches the journals of in-flight invocations and replays them locally against your program,
+    without running any steps. Pass a file (`shop.py`), a module (`shop`) or an App in a module
+    (`shop:app`).
+
+    Exits with code 1 if an invocation couldn't continue or couldn't be checked, or if the new code
+    would break existing callers.
     """
     from perdure.cli.journals import JournalClient
     from perdure.embed.check.interfaces import find_changes, find_refusal
@@ -121,7 +129,7 @@ def check(
     else:
         _show(count, differences, changes, skipped)
     if skipped and not allow_skipped:
-        print_message("The check is incomplete. To accept that, pass --allow-skipped.")
+        print_message("Some invocations couldn't be checked. Pass --allow-skipped to ignore them.")
         return 1
     return int(bool(changes) or not all(each.is_harmless for each in differences))
 
@@ -144,9 +152,9 @@ async def _compare(
                     journals.save(save, invocation, recording)
                 await comparison.add(invocation, recording)
     except TerminalError as error:
-        raise click.ClickException(f"{admin.url} doesn't send its journals: {error}") from error
+        raise click.ClickException(f"can't fetch journals from {admin.url}: {error}") from error
     except OSError as error:
-        raise click.ClickException(f"{save} can't be written: {error.strerror}") from error
+        raise click.ClickException(f"can't write to {save}: {error.strerror}") from error
     return [each for each in skipped if each.service in services]
 
 
@@ -158,25 +166,25 @@ def _show(
     for difference in differences:
         click.echo(f"{describe(difference)}\n")
     if changes:
-        click.echo("Callers could no longer do what they can do today:")
+        click.echo("These changes would break existing callers:")
         for change in changes:
             click.echo(f"  {change}")
         click.echo("")
     if any(not each.is_harmless for each in differences):
         print_message(
-            'Keep the old steps, or branch with perdure.changed("..."). Invocations in flight also '
-            "end well if the old deployment goes on serving them."
+            'Keep the old steps, or branch with perdure.changed("..."). Alternatively, keep '
+            "the old deployment running until these invocations finish."
         )
     for each in skipped:
         text = f"{each.service}/{each.handler}: {each.invocation} was not checked: {each.reason}"
         print_message(style(text, "yellow"))
     total = count + len(skipped)
     if total == 0:
-        print_message("No invocation of these services is in flight.")
+        print_message("These services have no in-flight invocations.")
         return
     noun = "invocation" if total == 1 else "invocations"
     broken = sum(each.count for each in differences if not each.is_harmless)
-    text = f"{count - broken} of {total} {noun} in flight can continue with this code."
+    text = f"{count - broken} of {total} in-flight {noun} can continue with this code."
     if skipped:
         text += f" {len(skipped)} could not be checked."
     print_message(style(text, "red" if broken else "yellow" if skipped else "green"))

@@ -23,16 +23,17 @@ _COLOURS = {"critical": "red", "warning": "yellow"}
 
 @click.group(cls=CommandGroup)
 def cluster() -> None:
-    """Show the status of a cluster, or create one."""
+    """Inspect and configure a cluster."""
 
 
 @cluster.command()
 @admin_options
 def status(context: CliContext) -> None:
-    """Show problems with their next steps, then all nodes and partitions.
+    """Show the health of the cluster, its nodes and its partitions.
 
-    This is the view of one node. If something looks odd, ask another node too (--admin-url). The
-    exit code is 1 while a problem is critical.
+    Problems are listed first, each with a suggested fix. The output is the view of a single node,
+    so if something looks wrong, use --admin-url to compare it with another node's. Exits with code
+    1 if any problem is critical.
     """
     document = context.client.get("/perdure/cluster")
 
@@ -64,14 +65,15 @@ def status(context: CliContext) -> None:
 
 
 @cluster.command()
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @settings_options
 def provision(loaded: Loaded, as_json: bool) -> None:
-    """Create the cluster in etcd before any node starts.
+    """Create a cluster in etcd before starting any nodes.
 
-    This is optional, because the first node does the same. The number of partitions and copies
-    comes from the settings. An existing cluster isn't changed. Without etcd, the nodes of
-    cluster.members create the cluster at their first start.
+    This step is optional, because the first node to start also creates the cluster. The number of
+    partitions and the replication factors come from the settings. An existing cluster is left
+    unchanged. Without etcd, the nodes in `cluster.members` create the cluster when they first
+    start.
     """
     from perdure.core.clock import SystemClock
     from perdure.core.entropy import SystemEntropy
@@ -79,8 +81,8 @@ def provision(loaded: Loaded, as_json: bool) -> None:
     config = loaded.config
     if not config.etcd.endpoints:
         raise InvalidConfiguration(
-            "etcd.endpoints is not set, so there is nothing to provision: the first node of "
-            "cluster.members creates the cluster when all of them are started"
+            "etcd.endpoints is not set, so there is nothing to provision: the first node in "
+            "cluster.members creates the cluster once all members have started"
         )
     from perdure.node.bootstrap.etcd_metadata import provision_cluster
 
@@ -103,15 +105,15 @@ def provision(loaded: Loaded, as_json: bool) -> None:
     "--out",
     required=True,
     type=click.Path(file_okay=False, path_type=Path),
-    help="Directory for the three files. They must not exist yet.",
+    help="Directory for key.pem, certificate.pem and authority.pem, which must not exist yet.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @settings_options
 def certificate(loaded: Loaded, out: Path, as_json: bool) -> None:
-    """Make a certificate with which other gRPC clients can call the nodes.
+    """Create a client certificate for the nodes' gRPC API.
 
-    It is made from cluster.secret-file, like those of the nodes, and never expires. A program that
-    has it is as trusted as a node.
+    Like the nodes' own certificates, it is derived from `cluster.secret-file` and never expires.
+    Keep it secret, because any program that presents it is trusted as a node.
     """
     from perdure.cluster.transport.authentication import NODE_NAME, read_secret
     from perdure.cluster.transport.certificates import make_certificates
@@ -119,8 +121,8 @@ def certificate(loaded: Loaded, out: Path, as_json: bool) -> None:
     config = loaded.config
     if config.cluster.secret_file is None:
         raise InvalidConfiguration(
-            "cluster.secret-file is not set: with certificates of your own authority, let that one "
-            "issue the certificate"
+            "cluster.secret-file is not set: if the cluster uses your own certificate "
+            "authority, issue the certificate from that authority"
         )
     secret = read_secret(config.cluster.secret_file)
     made = make_certificates(config.cluster_name, secret.value.reveal(), verbatim=secret.verbatim)
@@ -138,15 +140,17 @@ def certificate(loaded: Loaded, out: Path, as_json: bool) -> None:
 
 
 @cluster.command()
-@click.option("--undo", is_flag=True, help="Undo the promotion, if the node was not started since.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@click.option(
+    "--undo", is_flag=True, help="Undo the promotion, if the node hasn't been started since."
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @settings_options
 def promote(loaded: Loaded, undo: bool, as_json: bool) -> None:
-    """Turn a stopped single node into the first node of a cluster.
+    """Convert a stopped single node into the first node of a cluster.
 
-    Use the settings that the node will have from now on: it comes first in cluster.members.
-    Then start this node and the other members, those with empty data directories. The cluster takes
-    over all data of the single node.
+    Run this command with the settings that the node will use in the cluster, where it must be
+    listed first in `cluster.members`. Then start it, and start the other members with empty data
+    directories. The cluster inherits all of the single node's data.
     """
     from perdure.core.entropy import SystemEntropy
     from perdure.node.bootstrap import promotion
@@ -164,22 +168,25 @@ def promote(loaded: Loaded, undo: bool, as_json: bool) -> None:
         emit_json(row)
     members = ", ".join(name for name, _ in config.cluster.members)
     print_message(
-        f"{config.node_name} will be the first node of a cluster. Now start {members}: the cluster "
-        "begins when all of them are up. Until then you can cancel this with --undo."
+        f"{config.node_name} will be the first node of a cluster. Now start {members}. The "
+        "cluster forms once all of them are running; until then, you can cancel with --undo."
     )
 
 
 @cluster.command()
 @click.argument("names", metavar="[NODE]...", type=identifier, nargs=-1)
-@click.option("--auto", is_flag=True, help="Let the cluster replace failed or crowded voters.")
+@click.option(
+    "--auto", is_flag=True, help="Let the cluster replace voters that fail or share a zone or host."
+)
 @admin_options
 def voters(context: CliContext, names: tuple[str, ...], auto: bool) -> None:
-    """Show which nodes hold the metadata, or move it to one, three or five NODEs.
+    """Show or change the nodes that store the cluster's metadata.
 
-    A majority of the present ones must be up, because the new ones copy the metadata from them.
-    This takes two or three seconds. Calls continue, but no node can become leader meanwhile.
+    To change the voters, list one, three or five nodes. A majority of the current voters must be
+    running, because the new voters copy the metadata from them. The change takes two or three
+    seconds, during which calls continue but no new leaders can be elected.
 
-    By default, the cluster replaces voters that have failed or share a zone or host. Naming NODEs
+    By default, the cluster replaces voters that have failed or share a zone or host. Listing nodes
     turns that off, unless you add --auto. On its own, --auto turns it back on.
     """
     if not names and not auto:
@@ -274,7 +281,7 @@ def _leader(row: Document) -> str:
 def _replica(row: Document) -> str:
     name, role = str(row.get("node")), row.get("role")
     if row.get("is_coming"):
-        return f"{name} (coming)"
+        return f"{name} (joining)"
     return name if role in ("leader", "follower") else f"{name} ({role})"
 
 

@@ -26,17 +26,17 @@ from perdure.node.config.resolution import Loaded
 
 @click.group("zone-quorum", cls=CommandGroup)
 def zone_quorum() -> None:
-    """Choose whether a record must be in two zones before it is acknowledged."""
+    """Control whether writes must be replicated to two zones."""
 
 
 @zone_quorum.command()
 @admin_options
 def enable(context: CliContext) -> None:
-    """Acknowledge a record only when it is on disk in two zones.
+    """Acknowledge records only once they are on disk in two zones.
 
-    A cluster turns this on by itself if it still survives the loss of any single node. Use this
-    command if it doesn't, for example with two nodes in one zone and one in another. Writes then
-    wait while that one node is down.
+    A cluster enables the zone quorum automatically if it can still survive the loss of any single
+    node. Use this command if it can't, for example with two nodes in one zone and one in another.
+    Writes then block whenever the lone node is down.
     """
     document = context.client.request("PATCH", "/perdure/cluster/zone-quorum/enable").document
     message = "The zone quorum is on. Partitions switch to it within seconds."
@@ -45,11 +45,12 @@ def enable(context: CliContext) -> None:
 
 @zone_quorum.command()
 @admin_options
-@confirmed("Acknowledge records that are in one zone only? Losing that zone would lose them.")
+@confirmed("Disable the zone quorum? Losing a zone could then lose acknowledged records.")
 def disable(context: CliContext) -> None:
-    """Acknowledge a record as soon as it has enough copies, in any zone.
+    """Acknowledge records once they have enough copies, regardless of zone.
 
-    Use this before you move all nodes into one zone. The zone quorum stays off until you enable it.
+    Run this command before you move all nodes into one zone. The zone quorum stays off until you
+    enable it again.
     """
     document = context.client.request("PATCH", "/perdure/cluster/zone-quorum/disable").document
     context.emit(document, lambda: print_message("The zone quorum is off."))
@@ -60,7 +61,7 @@ def disable(context: CliContext) -> None:
 @click.option(
     "--offline",
     is_flag=True,
-    help="Also restore the metadata, from the data directory of this stopped node.",
+    help="Also recover the metadata from the data directory of this stopped node.",
 )
 @client_options
 @settings_options
@@ -75,14 +76,15 @@ def continue_in_zone(
     as_json: bool,
     yes: bool,
 ) -> None:
-    """Continue in ZONE alone, after the other of two zones was lost.
+    """Recover a two-zone cluster after losing one of its zones.
 
-    No acknowledged call is lost. All nodes outside ZONE are removed permanently: if they return,
-    they are refused until you wipe their data directories. Never run this in both zones.
+    ZONE is the surviving zone. No acknowledged calls are lost, but all nodes outside ZONE are
+    removed permanently, and can't rejoin until you wipe their data directories. Never run this
+    command in both zones.
 
-    If the lost zone held the majority of the metadata, stop all nodes of ZONE and run the command
-    with --offline and the settings of a node that holds metadata. Then start that node, and the
-    others after it.
+    If the lost zone had a majority of the metadata voters, stop all nodes in ZONE and run the
+    command with --offline and the settings of a surviving voter. Then start that node, followed by
+    the others.
     """
     confirm(f"Permanently remove all nodes outside zone {zone}?", yes)
     if offline:
@@ -99,7 +101,10 @@ def continue_in_zone(
         print_message("Records have only one copy until you add a node.")
     if offline:
         name = loaded.config.node_name
-        print_message(f"{name} alone holds the metadata. Start it, then the other nodes of {zone}.")
+        print_message(
+            f"{name} is now the only metadata voter. Start it first, then the other nodes in "
+            f"{zone}."
+        )
 
 
 def _continue_offline(config: Config, zone: str) -> Document:

@@ -9,13 +9,13 @@ from perdure.node.config.resolution import Loaded, SourceKind
 
 
 @click.command()
-@click.option("--changed", is_flag=True, help="Leave out settings with their default.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@click.option("--changed", is_flag=True, help="Show only settings that differ from their defaults.")
+@click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @settings_options
 def config(loaded: Loaded, changed: bool, as_json: bool) -> None:
-    """Show all settings, and where their values come from.
+    """Show the effective settings and where they come from.
 
-    It has the options of `perdure server`, and reads the same file and environment variables.
+    Reads the same options, configuration file and environment variables as `perdure server`.
     """
     rows = [
         (setting, value, source)
@@ -34,7 +34,7 @@ def config(loaded: Loaded, changed: bool, as_json: bool) -> None:
             ),
         )
     else:
-        print_message("All settings have their defaults.")
+        print_message("All settings have their default values.")
     ignored = find_ignored(loaded, server_mode(loaded.config))
     for notice in (*loaded.notices, *(each.notice for each in ignored)):
         print_message(f"note: {notice}")

@@ -43,13 +43,20 @@ _DEV_FLAGS = {
     "--log-format": (),
 }
 
+# Help notes for flags whose default or environment variable isn't simply the setting's.
+_NOTES = {"--log-level": "env var: PERDURE_LOG_LEVEL; default: info, or warning for `perdure up`"}
+_DEV_NOTES = {
+    "--base-dir": "default: .perdure",
+    "--log-level": "env var: PERDURE_LOG_LEVEL; default: warning",
+}
+
 Command = Callable[..., int | None]
 Flags = Mapping[KeyPath, tuple[str, str]]
 
 
 def settings_options(command: Command) -> Command:
     """Adds the options. The command gets the ``Loaded`` configuration as first argument."""
-    return _add_options(command, dict.fromkeys(FLAGS, ()), load)
+    return _add_options(command, dict.fromkeys(FLAGS, ()), load, _NOTES)
 
 
 def dev_settings_options(command: Command) -> Command:
@@ -63,7 +70,7 @@ def dev_settings_options(command: Command) -> Command:
         environment = {name: text for name, text in os.environ.items() if name != PLATFORM_PORT}
         return load(file, flags, environment, is_lenient=True)
 
-    return _add_options(command, _DEV_FLAGS, load_for_dev)
+    return _add_options(command, _DEV_FLAGS, load_for_dev, _DEV_NOTES)
 
 
 def engine_processes_option(command: Command) -> Command:
@@ -89,9 +96,10 @@ def engine_processes_option(command: Command) -> Command:
         "--workers",
         "engine_processes",
         type=click.IntRange(1, WORKERS_MAX),
-        help="Number of server processes on this machine, each of which uses one CPU core. "
-        "--workers is the former name; --processes sets the number of workers for a program.  "
-        "[default: 1]",
+        help="Number of engine processes to run on this machine. Each uses one CPU core. To "
+        "set the number of workers, use --processes (--workers is a former name of this "
+        "option).  "
+        "[env var: PERDURE_ENGINE_PROCESSES; default: 1]",
     )(wrapped)
 
 
@@ -104,6 +112,7 @@ def _add_options(
     command: Command,
     names: Mapping[str, tuple[str, ...]],
     load_with: Callable[[Path | None, Flags], Loaded],
+    notes: Mapping[str, str],
 ) -> Command:
     """Adds ``--config-file``, ``--set``, and the flags in ``names`` with their former names."""
 
@@ -117,7 +126,7 @@ def _add_options(
         for text in assignments:
             key, equals, raw = map(str.strip, text.partition("="))
             if not equals:
-                raise click.UsageError(f"--set {text}: write --set key=value")
+                raise click.UsageError(f"--set expects KEY=VALUE, not {text!r}")
             path = _path(key)
             if path in flags and flags[path][0] != raw:
                 notices.append(_overridden(flags[path][1], f"a later --set {key}"))
@@ -130,19 +139,31 @@ def _add_options(
         "assignments",
         multiple=True,
         metavar="KEY=VALUE",
-        help="Sets any setting, such as invoker.abort-timeout=5m. May be repeated.",
+        help="Override any setting, such as invoker.abort-timeout=5m. May be repeated.",
     )(wrapped)
     for name, former in reversed([*names.items()]):
         setting = SETTINGS[FLAGS[name]]
         decorated = click.option(
-            name, *former, _parameter(name), metavar=setting.kind.name.upper(), help=setting.meaning
+            name,
+            *former,
+            _parameter(name),
+            metavar=setting.kind.name.upper(),
+            help=_help(name, notes),
         )(decorated)
     return click.option(
         "--config-file",
         type=click.Path(path_type=Path),
         metavar="FILE",
-        help="TOML file with settings. Also PERDURE_CONFIG.",
+        help="Read settings from this TOML file.  [env var: PERDURE_CONFIG]",
     )(decorated)
+
+
+def _help(flag: str, notes: Mapping[str, str]) -> str:
+    setting = SETTINGS[FLAGS[flag]]
+    note = f"env var: {setting.variable}"
+    if setting.default is not None:
+        note += f"; default: {setting.kind.show(setting.default)}"
+    return f"{setting.meaning}  [{notes.get(flag, note)}]"
 
 
 def _overridden(loser: str, winner: str) -> str:
@@ -161,6 +182,10 @@ def _path(key: str) -> KeyPath:
         close = get_close_matches(key, [setting.key for setting in SETTINGS.values()], n=1)
         raise click.UsageError(
             f"--set {key}: no such setting"
-            + (f"; did you mean {close[0]}?" if close else "; `perdure config` lists all")
+            + (
+                f"; did you mean {close[0]}?"
+                if close
+                else "; run `perdure config` to list all settings"
+            )
         )
     return path

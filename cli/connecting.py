@@ -43,7 +43,7 @@ def connect(address: tuple[str, int], timeout: float, source: None = None) -> so
                     continue
             ready = running.select(CONNECT_NEXT_ADDRESS_MS / 1000 if left else timeout)
             if not ready and not left:
-                raise TimeoutError("no address answers")
+                raise TimeoutError("connection timed out")
             for key, _ in ready:
                 sock = cast(socket.socket, key.fileobj)
                 running.unregister(sock)
@@ -71,7 +71,7 @@ def connect_unix(path: Path, timeout: float) -> socket.socket:
         connected.settimeout(timeout)
         connected.connect(str(path.readlink() if is_link else path))
         if is_link and peer_user(connected) != path.lstat().st_uid:
-            raise PermissionError(errno.EPERM, "another user listens there", str(path))
+            raise PermissionError(errno.EPERM, "the socket belongs to another user", str(path))
     except OSError:
         connected.close()
         raise

@@ -18,7 +18,7 @@ _PATH = "/perdure/databases"
 
 @click.group(cls=CommandGroup)
 def databases() -> None:
-    """Add PostgreSQL databases, whose outboxes can call handlers."""
+    """Manage PostgreSQL databases for outbox subscriptions."""
 
 
 @databases.command()
@@ -26,10 +26,12 @@ def databases() -> None:
 @click.argument("properties", nargs=-1, required=True, callback=pairs, metavar="KEY=VALUE…")
 @admin_options
 def put(context: CliContext, name: str, properties: dict[str, str]) -> None:
-    """Add a PostgreSQL database, or replace its properties.
+    """Add a PostgreSQL database, or replace its connection properties.
 
-    They are those of libpq, such as host=db dbname=shop user=perdure password=env:PGPASSWORD. The
-    password may be a place on each node, env:NAME or file:/path.
+    NAME identifies the database in subscriptions. The properties are libpq connection parameters,
+    such as `host=db dbname=shop user=perdure
+    password=env:PGPASSWORD`. Give the password as `env:NAME` or `file:/path` to have each node read
+    it locally.
     """
     body: Document = {"properties": dict(properties)}
     document = context.client.request("PUT", path_to(_PATH, name), body).document
@@ -42,18 +44,25 @@ def put(context: CliContext, name: str, properties: dict[str, str]) -> None:
 @databases.command("list")
 @admin_options
 def list_(context: CliContext) -> None:
-    """List all PostgreSQL databases."""
+    """List PostgreSQL databases."""
     rows = rows_of(context.client.get(_PATH), "databases")
     context.emit({"databases": rows}, lambda: _emit(rows))
 
 
 @databases.command()
 @click.argument("name", type=identifier)
-@click.option("--force", is_flag=True, help="Also if it has subscriptions. They wait for another.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Remove it even if it has subscriptions, which then wait until you add it again.",
+)
 @admin_options
 @confirmed("Remove the database {name}?")
 def remove(context: CliContext, name: str, force: bool) -> None:
-    """Remove a PostgreSQL database without subscriptions."""
+    """Remove a PostgreSQL database.
+
+    Fails if the database NAME has subscriptions, unless you pass --force.
+    """
     context.remove(name, path_to(_PATH, name), {"force": str(force).lower()})
 
 

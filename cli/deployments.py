@@ -23,30 +23,41 @@ _PROGRAM = "perdure.program"
 
 @click.group(cls=CommandGroup)
 def deployments() -> None:
-    """Register services, and manage their deployments."""
+    """Register and manage deployments."""
 
 
 @deployments.command()
 @click.argument("address", metavar="URL|ARN")
-@click.option("--force", is_flag=True, help="Discover the services again, if the address is known.")
-@click.option("--breaking", is_flag=True, help="Allow services to change their type.")
-@click.option("--dry-run", is_flag=True, help="Only show the services, without registering them.")
-@click.option("--use-http1.1", "use_http_11", is_flag=True, help="Call the services over HTTP/1.1.")
-@click.option("--assume-role-arn", metavar="ARN", help="Role for calls of an AWS Lambda function.")
+@click.option(
+    "--force", is_flag=True, help="Rediscover the services if the address is already registered."
+)
+@click.option(
+    "--breaking", is_flag=True, help="Allow breaking changes, such as changing a service's type."
+)
+@click.option("--dry-run", is_flag=True, help="Show the services without registering them.")
+@click.option(
+    "--use-http1.1",
+    "use_http_11",
+    is_flag=True,
+    help="Use HTTP/1.1 instead of HTTP/2 to call the services.",
+)
+@click.option(
+    "--assume-role-arn", metavar="ARN", help="IAM role to assume when invoking the Lambda function."
+)
 @click.option(
     "--extra-header",
     "headers",
     multiple=True,
     metavar="NAME=VALUE",
     callback=pairs,
-    help="Header for each request to the services. May be repeated.",
+    help="Header to send with every request to the deployment. May be repeated.",
 )
 @click.option(
     "--metadata",
     multiple=True,
     metavar="NAME=VALUE",
     callback=pairs,
-    help="Note that is stored with the deployment. May be repeated.",
+    help="Metadata to store with the deployment. May be repeated.",
 )
 @admin_options
 def register(
@@ -60,10 +71,11 @@ def register(
     headers: dict[str, str],
     metadata: dict[str, str],
 ) -> None:
-    """Discover and register the services at URL, or in the AWS Lambda function ARN.
+    """Register the services at a URL or in an AWS Lambda function.
 
-    The node must be able to reach URL; http:// may be left out. ARN must include a version or an
-    alias of the function.
+    The node must be able to reach URL, whose scheme defaults to `http://`. An ARN must include a
+    version or an alias. If the address is already registered, nothing changes unless you pass
+    --force.
     """
     body: Document = {"force": force, "breaking": breaking, "dry_run": dry_run}
     body.update(_address(address, use_http_11, assume_role_arn))
@@ -91,7 +103,7 @@ def register(
 @deployments.command("list")
 @admin_options
 def list_(context: CliContext) -> None:
-    """List deployments with their services, and the processes that have connected."""
+    """List deployments with their services and connected workers."""
     document = context.client.get(DEPLOYMENTS)
     _add_programs(context, rows_of(document, "deployments"))
 
@@ -116,7 +128,7 @@ def list_(context: CliContext) -> None:
 @click.argument("deployment_id", metavar="ID", type=identifier)
 @admin_options
 def describe(context: CliContext, deployment_id: str) -> None:
-    """Show a deployment and its services."""
+    """Show a deployment, its services and the number of invocations pinned to it."""
     uses = context.client.get(path_to("/perdure/deployments", deployment_id))
     document = {**context.client.get(path_to(DEPLOYMENTS, deployment_id)), **uses}
     _add_programs(context, [document])
@@ -146,15 +158,15 @@ def describe(context: CliContext, deployment_id: str) -> None:
 
 @deployments.command()
 @click.argument("deployment_id", metavar="ID", type=identifier)
-@click.option("--force", is_flag=True, help="Remove it even if services or invocations need it.")
+@click.option("--force", is_flag=True, help="Remove the deployment even if it is still in use.")
 @confirm_option
 @admin_options
 def remove(context: CliContext, deployment_id: str, force: bool, yes: bool) -> None:
-    """Remove the deployment ID.
+    """Remove a deployment.
 
-    The node rejects this while the deployment receives new calls, or while invocations are pinned
-    to it. With --force these invocations can't continue: pause them and resume them on another
-    deployment, or cancel them.
+    Fails if the deployment still receives new calls or has invocations pinned to it. If you pass
+    --force, pinned invocations can't continue: either cancel them, or pause them and resume them on
+    another deployment.
     """
     path = path_to(DEPLOYMENTS, deployment_id)
     document = context.client.get(path)
@@ -200,11 +212,11 @@ def _processes(row: Document) -> str:
 def _address(address: str, use_http_11: bool, assume_role_arn: str | None) -> Document:
     if address.startswith("arn:"):
         if use_http_11:
-            raise click.UsageError("--use-http1.1 is only for services at a URL")
+            raise click.UsageError("--use-http1.1 can only be used with a URL")
         role: Document = {"assume_role_arn": assume_role_arn} if assume_role_arn else {}
         return {"arn": address, **role}
     if assume_role_arn is not None:
-        raise click.UsageError("--assume-role-arn is only for AWS Lambda functions")
+        raise click.UsageError("--assume-role-arn can only be used with an AWS Lambda ARN")
     try:
         return {"uri": complete_http_url(address), "use_http_11": use_http_11}
     except ValueError as error:
@@ -236,4 +248,4 @@ def _outcome(status: int, document: Document, force: bool, dry_run: bool) -> str
         return f"Registered as {deployment}."
     if force:
         return f"Registered again as {deployment}."
-    return f"Already registered as {deployment}. Use --force to discover it again."
+    return f"Already registered as {deployment}. Use --force to rediscover its services."

@@ -1,4 +1,4 @@
-"""``perdure dev``: runs a Python program with an engine of its own, and reloads it."""
+"""``perdure dev``: runs a Python program with an embedded engine and reloads it on save."""
 
 import os
 from contextlib import nullcontext
@@ -30,9 +30,15 @@ _MEMORY = "/dev/shm"
 @click.argument("program", metavar="FILE|MODULE[:APP]", shell_complete=complete_file)
 @click.option("--open", "is_opened", is_flag=True, help="Open the web UI in a browser.")
 @concurrency_option
-@click.option("--memory", is_flag=True, help="Keep the data only until this stops.")
-@click.option("--no-reload", is_flag=True, help="Run in one process, as debuggers need it.")
-@click.option("--json", "as_json", is_flag=True, help="Print a line of JSON for each version.")
+@click.option("--memory", is_flag=True, help="Keep the data in memory and discard it on exit.")
+@click.option(
+    "--no-reload",
+    is_flag=True,
+    help="Disable reloading and run in a single process, for use with debuggers.",
+)
+@click.option(
+    "--json", "as_json", is_flag=True, help="Print a line of JSON each time the program is loaded."
+)
 @dev_settings_options
 def dev(
     loaded: resolution.Loaded,
@@ -43,14 +49,14 @@ def dev(
     no_reload: bool,
     as_json: bool,
 ) -> int:
-    """Run a Python program with its own engine, and reload it.
+    """Run a Python program for development, reloading it on save.
 
-    PROGRAM is a file (shop.py) or a module (shop), and may name an App in it (shop:app). After each
-    change of its files the new code continues what was running. Before that, it is tried with what
-    is in flight, and you see what doesn't fit.
+    Pass a file (`shop.py`), a module (`shop`) or an App in a module (`shop:app`). No separate
+    server is needed. When a file changes, the new code is checked against in-flight invocations,
+    any journal mismatches are reported, and the invocations continue on the new code.
 
-    It has the settings of `perdure up`, except those for clusters, snapshots and metrics. The data
-    is stored in ./.perdure unless you pass --base-dir.
+    Accepts the same settings as `perdure up`, except those for clusters, snapshots and metrics.
+    Data is stored in `./.perdure` unless you pass --base-dir.
     """
     from perdure.embed.dev import Reloader
     from perdure.embed.dev_process import Options, run_here
@@ -75,7 +81,7 @@ def dev(
             else:
                 Reloader(options, printer.tell).run()
         except KeyboardInterrupt:
-            again = "starts anew" if memory else "continues with the same data"
+            again = "starts with no data" if memory else "continues with the same data"
             print_message(f"Stopped. `perdure dev {program}` {again}.")
             return 0
     return 1
@@ -109,35 +115,38 @@ class _Printer:
                 print_message(self._welcome(report))
             case Loaded(_, differences):
                 print_message("\n" + "\n\n".join(differences))
-                print_message("They wait until the code fits again.\n")
+                print_message(
+                    "These invocations will wait until the code is compatible with their "
+                    "journals.\n"
+                )
             case Blocked(place, module):
                 print_message(
-                    f"{place} takes long, so {module} isn't imported yet. If this starts a server, "
-                    'put it below `if __name__ == "__main__":`. After a change of its files the '
-                    "program is loaded anew."
+                    f"Importing {module} is blocked at {place}. If that line starts a server, "
+                    'move it under `if __name__ == "__main__":`. The program will reload '
+                    "when you save."
                 )
             case Failed(reason, files):
                 print_message(style(reason, "red"))
                 if files:  # it could not be loaded
                     print_message(
-                        "The previous version continues."
+                        "The previous version is still running."
                         if self._is_running
-                        else "Correct the program: it is loaded again after each change."
+                        else "Fix the error and save to reload the program."
                     )
 
     def _welcome(self, report: "Started") -> str:
         took_ms = round((self._clock.monotonic() - self._began) * 1000)
         title = style(f"{', '.join(report.services)} can be called", "green", bold=True)
-        kept = "kept when this stops" if self._place.endswith("/") else "gone when this stops"
-        changes = ["  Changes of the code are applied at once.", ""] if self._is_reloading else []
-        pages = f"  Web UI   {ui_url(report.admin_url):<32} why something waits or fails"
+        kept = "kept after exit" if self._place.endswith("/") else "discarded on exit"
+        changes = ["  Watching for code changes.", ""] if self._is_reloading else []
+        pages = f"  Web UI   {ui_url(report.admin_url):<32} inspect and debug invocations"
         return "\n".join(
             [
                 "",
                 f"  {title} ({took_ms} ms)",
                 "",
                 f"  Ingress  {report.ingress_url:<32} call services here",
-                f"  Admin    {report.admin_url:<32} `perdure invocations list` and others use it",
+                f"  Admin    {report.admin_url:<32} used by `perdure` commands",
                 *([pages] if self.has_pages else []),
                 f"  Data     {self._place:<32} {kept}",
                 "",

@@ -16,16 +16,16 @@ _POLL_SECONDS = 0.2
 
 @click.group(cls=CommandGroup)
 def disk() -> None:
-    """Show the disk space of a node, and compact its tables.
+    """Show disk usage and compact tables.
 
-    In a cluster, choose the node with --admin-url.
+    These commands apply to a single node. In a cluster, select the node with --admin-url.
     """
 
 
 @disk.command()
 @admin_options
 def status(context: CliContext) -> None:
-    """Show the free space, the reserve, and the size of each partition's tables."""
+    """Show the node's free space, its reserve and the size of each partition's tables."""
     document = context.client.get(_PATH)
     context.emit(document, lambda: _show(document))
 
@@ -33,10 +33,10 @@ def status(context: CliContext) -> None:
 @disk.command()
 @admin_options
 def compact(context: CliContext) -> None:
-    """Compact all tables now, and wait until that is done.
+    """Compact the node's tables now and wait for the result.
 
-    The node keeps serving, and also compacts by itself. The exit code is 1 if a partition can't be
-    compacted.
+    Nodes also compact automatically, and keep serving requests while they do. Exits with code 1 if
+    a partition can't be compacted.
     """
     document = context.client.request("POST", f"{_PATH}/compact").document
     shown = ""
@@ -63,9 +63,7 @@ def read_disk(client: AdminClient) -> Document | None:
 def summarize(document: Document) -> str:
     """Returns a line about the free space and the reserve."""
     free, reserve = _mib(document["free_bytes"]), _mib(document["reserve_bytes"])
-    return f"{free} free, {reserve} reserved" + (
-        "; new work is refused" * bool(document["is_full"])
-    )
+    return f"{free} free, {reserve} reserved" + ("; rejecting new work" * bool(document["is_full"]))
 
 
 def _show(document: Document) -> None:

@@ -41,19 +41,20 @@ _COLOURS = {Level.CRITICAL: "red", Level.WARNING: "yellow", Level.OK: "green"}
 @click.command()
 @click.option(
     "--admin-url",
+    metavar="URL",
     envvar=ADMIN_VARIABLES,
     callback=check_url,
-    help="Address of the node's admin API. By default it comes from the settings.",
+    help="URL of the node's admin API.  [env var: PERDURE_ADMIN_URL; default: from the settings]",
 )
 @ca_file_option
-@click.option("--all", "shows_all", is_flag=True, help="Also show what is fine.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@click.option("--all", "shows_all", is_flag=True, help="Also show checks that passed.")
+@click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @click.option(
     "--engine-processes",
     "--workers",
     "workers",
     type=click.IntRange(1, WORKERS_MAX),
-    help="As for `perdure up`. By default the number that the data directory was made for.",
+    help="Number of engine processes that the node runs with.  [default: from the data directory]",
 )
 @settings_options
 def doctor(
@@ -64,12 +65,15 @@ def doctor(
     as_json: bool,
     workers: int | None,
 ) -> int:
-    """Check a node, and everything that it depends on.
+    """Diagnose problems with a node and its dependencies.
 
-    The checks cover settings, data directory, disk, ports, certificates, clocks, other members,
-    etcd and the object store. If the node runs, the problems of its cluster are included. Run this
-    on the node's machine, with the settings of the node. Each problem is shown with its place and
-    the next step. The exit code is 1 if there is a warning or a critical problem.
+    Checks the settings, data directory, disk space and sync time, ports, open file limit,
+    certificates, clocks, other cluster members, etcd and the object store. If the node is running,
+    the problems from `perdure cluster status` are included too.
+
+    Run this command on the node's machine, with the node's settings. It changes nothing, and
+    reports each problem with its location and a suggested fix. Exits with code 1 if it finds a
+    warning or a critical problem.
     """
     processes = _processes(loaded.config, workers)
     # Workers share some ports, which gives the same findings.
@@ -141,10 +145,10 @@ def _examine(
         yield _unanswered(error, url, is_running=is_running or admin_url is not None)
         return
     except AdminApiError as error:
-        what = f"it rejects the request for the cluster's status: {error.message}"
-        yield Finding(Level.CRITICAL, "node", what, url, "see the node's log")
+        what = f"the node rejected the request for the cluster's status: {error.message}"
+        yield Finding(Level.CRITICAL, "node", what, url, "check the node's log")
         return
-    yield ok("node", "it answers", url)
+    yield ok("node", "the node is responding", url)
     yield from cluster.check_cluster(document)
     yield from cluster.check_disk_reserve(client, url)
     yield from api_keys.check_api_keys(client, clock)
@@ -173,11 +177,12 @@ def _read_cluster(client: AdminClient, local: Path | None) -> tuple[AdminClient,
 def _unanswered(error: PerdureError, url: str, *, is_running: bool) -> Finding:
     if is_running:
         advice = (
-            "if the node has another admin.bind-address, use --admin-url; otherwise see its log"
+            "if the node uses a different admin.bind-address, pass --admin-url; otherwise "
+            "check its log"
         )
         return Finding(Level.CRITICAL, "node", error.message, url, advice)
-    advice = "start it, and run this again: a running node also reports the state of its cluster"
-    return Finding(Level.NOTE, "node", "no node runs here", url, advice)
+    advice = "start the node and run this command again to check its cluster too"
+    return Finding(Level.NOTE, "node", "no node is running here", url, advice)
 
 
 def _show(found: list[Finding], shows_all: bool) -> None:
@@ -192,4 +197,4 @@ def _show(found: list[Finding], shows_all: bool) -> None:
         if each.advice:
             click.echo(f"{'next:':>{max(width, 6)}}  {plain(each.advice)}")
     well = sum(each.level is Level.OK for each in found)
-    click.echo(f"{len(found)} checks, {well} of them without problems.")
+    click.echo(f"{well} of {len(found)} checks passed.")

@@ -15,47 +15,55 @@ _PATH = "/perdure/erasure"
 _POLL_SECONDS = 0.5
 _SNAPSHOT_WARNING = (
     "--compact replaces all snapshots with new ones. You won't be able to restore an earlier "
-    "state, for any customer."
+    "state for any customer."
 )
 
 
 @click.command()
-@click.option("--label", metavar="NAME=VALUE", multiple=True, help="Invocations with this label.")
+@click.option(
+    "--label", metavar="NAME=VALUE", multiple=True, help="Erase invocations with this label."
+)
 @click.option(
     "--object",
     "objects",
     metavar="SERVICE/KEY",
     multiple=True,
-    help="An object or workflow, with its state and invocations. May be repeated.",
+    help="Erase this object or workflow, including its state and invocations. May be repeated.",
 )
-@click.option("--scope", default="", help="The scope of the objects.")
+@click.option("--scope", default="", help="Scope that the objects belong to.")
 @click.option(
     "--compact",
     is_flag=True,
-    help="Remove the bytes from all files now, and wait. This deletes all earlier snapshots.",
+    help="Also remove the data from all files now, and wait. Deletes all earlier snapshots.",
 )
 @click.option(
     "--timeout",
+    metavar="DURATION",
     default="15m",
     callback=duration,
     show_default=True,
-    help="How long --compact waits. The nodes continue afterwards.",
+    help="How long to wait for --compact. The nodes keep working after the timeout.",
 )
-@click.option("--dry-run", is_flag=True, help="Only show what matches.")
-@click.option("--status", is_flag=True, help="Only show whether erased data has left the files.")
+@click.option("--dry-run", is_flag=True, help="Show what matches without erasing it.")
+@click.option(
+    "--status", is_flag=True, help="Show whether erased data is still present in any files."
+)
 @confirm_option
 @admin_options
 def erase(context: CliContext, /, **options: Any) -> None:
-    """Erase everything with a label value or an object key.
+    """Permanently erase data by label or object key.
 
-    Running invocations are killed. It is safe to repeat the command. The exit code is 1 if the
-    erasure is incomplete, or if data is still in the files after --compact or --status.
+    Matching invocations that are still running are killed. It is safe to run the command again.
+    Exits with code 1 if the erasure is incomplete, or if --compact or --status finds that the data
+    is still present in files.
     """
     labels, objects, client = options["label"], options["objects"], context.client
     if options["status"] == bool(labels or objects):
-        raise click.UsageError("pass --label or --object, or only --status")
+        raise click.UsageError("pass --label or --object to erase data, or --status on its own")
     if len(labels) > 1 or not all("/" in each for each in objects):
-        raise click.UsageError("pass at most one --label, and objects as SERVICE/KEY")
+        raise click.UsageError(
+            "--label can be given only once, and --object must have the form SERVICE/KEY"
+        )
     check_release(context, "erase")
     if options["status"]:
         files = client.get(_PATH)
@@ -77,7 +85,7 @@ def erase(context: CliContext, /, **options: Any) -> None:
     confirm(question, options["yes"] or options["dry_run"])
     report: Any = client.request("POST", _PATH, body, timeout_s=ERASURE_RESPONSE_MS / 1000).document
     if waits and not report["failures"]:
-        print_message("Waiting until the data has left the files...")
+        print_message("Waiting for the data to be removed from all files...")
         clock = SystemClock()
         deadline = clock.monotonic() + options["timeout"] / 1000
         while report["files"]["pending"] and clock.monotonic() < deadline:

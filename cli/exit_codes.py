@@ -20,14 +20,14 @@ BUG: Final = 70
 INTERRUPTED: Final = 130
 
 MEANINGS: Final = {
-    0: "done",
-    FAILED: "the node rejected the request, or stopped after a failure",
-    USAGE: "the command line is wrong",
-    CONFIGURATION: "the configuration is wrong",
-    START: "the node can't start: its address is in use, or its data directory can't be used",
-    UNREACHABLE: "no node answers at the admin address",
-    BUG: "a bug in perdure",
-    INTERRUPTED: "interrupted, or a question was not answered with yes",
+    0: "Success",
+    FAILED: "The node rejected the request, a check failed, or the node stopped after a failure",
+    USAGE: "Invalid command line",
+    CONFIGURATION: "Invalid configuration",
+    START: "The node can't start: its address is in use or its data directory is unusable",
+    UNREACHABLE: "No node responded at the admin URL",
+    BUG: "Internal error (a bug in perdure)",
+    INTERRUPTED: "Interrupted, or a confirmation prompt was declined",
 }
 
 

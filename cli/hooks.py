@@ -12,7 +12,7 @@ _AT = "/perdure/hooks"
 
 @click.group(cls=CommandGroup)
 def hooks() -> None:
-    """Call a handler or a URL when invocations fail, end or are paused."""
+    """Send notifications when invocations fail, finish or pause."""
 
 
 def _words(context: click.Context, parameter: click.Parameter, value: tuple[str, ...]) -> list[str]:
@@ -20,20 +20,26 @@ def _words(context: click.Context, parameter: click.Parameter, value: tuple[str,
     words = [word.strip() for text in value for word in text.split(",")]
     found = [word for word in words if word]
     if value and not found:
-        raise click.BadParameter("it is empty: a shell variable may be unset")
+        raise click.BadParameter("the value is empty (is a shell variable unset?)")
     return found
 
 
 @hooks.command()
 @click.argument("name", type=identifier)
-@click.option("--to", required=True, metavar="URL", help="https://… or service://Service/handler.")
+@click.option(
+    "--to",
+    required=True,
+    metavar="URL",
+    help="Where to send events: an HTTP URL or service://Service/handler.",
+)
 @click.option(
     "--on",
     "events",
     multiple=True,
     callback=_words,
     metavar="EVENTS",
-    help="completed, failed, canceled, killed, paused or retrying.  [default: failed,paused]",
+    help="Comma-separated events to send: completed, failed, canceled, killed, paused or "
+    "retrying.  [default: failed,paused]",
 )
 @click.option(
     "--for",
@@ -41,23 +47,24 @@ def _words(context: click.Context, parameter: click.Parameter, value: tuple[str,
     multiple=True,
     callback=_words,
     metavar="PATTERN",
-    help="Such as 'Billing/*'.  [default: all handlers]",
+    help="Send events only for matching handlers, such as 'Billing/*'.  [default: all handlers]",
 )
 @click.option(
     "--include",
     multiple=True,
     callback=_words,
     metavar="PAYLOADS",
-    help="Add the input or the result to events, up to 64 KiB.",
+    help="Payloads to include in events, up to 64 KiB each: input, result or both.",
 )
 @click.option(
     "--secret",
     "secrets",
     multiple=True,
-    metavar="PLACE",
-    help="Sign requests: env:NAME or file:/path, on each node.",
+    metavar="REFERENCE",
+    help="Sign requests with the secret in env:NAME or file:/path, which is read on each "
+    "node. Repeat the option while rotating the secret.",
 )
-@click.option("--disabled", is_flag=True, help="Send nothing yet.")
+@click.option("--disabled", is_flag=True, help="Create the hook without sending events.")
 @admin_options
 def create(
     context: CliContext,
@@ -69,20 +76,20 @@ def create(
     secrets: tuple[str, ...],
     disabled: bool,
 ) -> None:
-    """Create a hook, or replace the one with this NAME."""
+    """Create or replace the hook NAME."""
     body: Document = {"to": to, "handlers": handlers, "include": include, "disabled": disabled}
     body["secrets"] = list(secrets)
     if events:
         body["events"] = events
     document = context.client.request("PUT", path_to(_AT, name), body).document
     context.emit(document, lambda: _show(document))
-    print_message(f"{name} gets events from now on. Try it: `perdure hooks test {name}`.")
+    print_message(f"Saved hook {name}. To send a test event, run `perdure hooks test {name}`.")
 
 
 @hooks.command("list")
 @admin_options
 def list_(context: CliContext) -> None:
-    """List all hooks, with their events and where these go."""
+    """List hooks with their events and destinations."""
     document = context.client.get(_AT)
     context.emit_rows(
         document,
@@ -101,7 +108,7 @@ def list_(context: CliContext) -> None:
 @click.argument("name", type=identifier)
 @admin_options
 def describe(context: CliContext, name: str) -> None:
-    """Show a hook and its last deliveries."""
+    """Show a hook and its recent deliveries."""
     document = context.client.get(path_to(_AT, name))
     calls = document.get("calls")
     assert isinstance(calls, dict)
@@ -126,7 +133,7 @@ def describe(context: CliContext, name: str) -> None:
 @admin_options
 @confirmed("Remove the hook {name}?")
 def remove(context: CliContext, name: str) -> None:
-    """Remove a hook. Deliveries that are still repeated end, too."""
+    """Remove a hook and stop retrying its pending deliveries."""
     context.remove(name, path_to(_AT, name))
 
 
@@ -134,9 +141,9 @@ def remove(context: CliContext, name: str) -> None:
 @click.argument("name", type=identifier)
 @admin_options
 def test(context: CliContext, name: str) -> None:
-    """Send a test event once, and show the answer.
+    """Send a test event to a hook and show the response.
 
-    The exit code is 1 if the receiver hasn't accepted it.
+    The event is not retried. Exits with code 1 if the receiver doesn't accept it.
     """
     document = context.client.request("POST", path_to(_AT, name, "test")).document
     context.emit(document, lambda: None)

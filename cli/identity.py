@@ -11,7 +11,7 @@ from perdure.cli.private_file import write_private
 
 @click.group(cls=CommandGroup)
 def identity() -> None:
-    """Create and show the key that signs requests to services."""
+    """Manage the key that signs requests to services."""
 
 
 @identity.command()
@@ -19,27 +19,27 @@ def identity() -> None:
     "--out",
     required=True,
     type=click.Path(dir_okay=False, path_type=Path),
-    help="File for the private key. It must not exist yet.",
+    help="File to write the private key to. It must not exist yet.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 def create(out: Path, as_json: bool) -> None:
-    """Create a key pair. The private key goes to a file, the public key is printed."""
+    """Create a signing key and print its public key."""
     from perdure.node.invoker.request_identity import create_signing_key
 
     key, pem = create_signing_key()
     write_private(out, pem)
     _show(out, key.public_form, as_json)
     print_message(
-        "Set the public key in your services (identity_keys), and the path of the file in the "
-        "node's settings (invoker.request-identity-private-key-pem-file)."
+        "Add the public key to your services (identity_keys), and set "
+        "invoker.request-identity-private-key-pem-file on the node to the path of the file."
     )
 
 
 @identity.command()
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 def show(file: Path, as_json: bool) -> None:
-    """Print the public key for the private key in FILE, in the format of the SDKs."""
+    """Print the public key for the private key in FILE, in the format that SDKs expect."""
     from perdure.node.invoker.request_identity import read_signing_key
 
     _show(file, read_signing_key(file).public_form, as_json)

@@ -22,14 +22,15 @@ _PROGRAM = re.compile(r"`(\w+\.py)`.*?^```python\n(.*?)^```", re.MULTILINE | re.
     default=Path(".agents/skills"),
     show_default=True,
     type=click.Path(path_type=Path, file_okay=False),
-    help="Where coding agents look for skills, such as .claude/skills.",
+    help="Directory in which coding agents look for skills, such as .claude/skills.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 def init(folder: Path, skills: Path, as_json: bool) -> int:
-    """Write a first service, its test, and a skill for coding agents.
+    """Create a starter project.
 
-    The skill says how to write, test, change and deploy durable functions. Files that exist stay as
-    they are, so this also works in an existing project.
+    Writes an example service and its test to FOLDER (the current directory by default), along with
+    a skill that teaches coding agents how to write, test, change and deploy durable functions.
+    Existing files are never overwritten, so you can also run this command in an existing project.
     """
     skill = files("perdure.admin.ui").joinpath(_SKILL).read_text()
     wanted = {folder / skills / "perdure/SKILL.md": skill}
@@ -43,9 +44,9 @@ def init(folder: Path, skills: Path, as_json: bool) -> int:
         emit_json({"written": [*map(str, written)], "kept": [*map(str, kept)]})
         return 0
     for path in written:
-        print_message(f"{path} is new.")
+        print_message(f"Created {path}.")
     for path in kept:
-        print_message(f"{path} exists, and stays as it is.")
+        print_message(f"Skipped {path}, which already exists.")
     place = "" if folder == Path() else f"cd {folder} && "
     print_message(f"Next: {place}perdure dev signup.py, or pytest")
     return 0

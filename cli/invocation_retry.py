@@ -19,14 +19,18 @@ from perdure.node.config.durations import parse_duration
 @click.argument("ids", metavar="[ID...]", type=identifier, nargs=-1)
 @click.option("--service", metavar="NAME", help="Select invocations of this service.")
 @click.option("--handler", metavar="NAME", help="Select invocations of this handler.")
-@click.option("--key", metavar="KEY", help="Select invocations of the object with this key.")
+@click.option("--key", metavar="KEY", help="Select invocations with this object or workflow key.")
 @click.option(
     "--status",
     type=click.Choice(("failed", "cancelled", "killed"), case_sensitive=False),
     multiple=True,
-    help="Select invocations that ended like this. May be repeated. The default is failed.",
+    help="Select invocations with this outcome. May be repeated.  [default: failed]",
 )
-@click.option("--since", metavar="DURATION", help="Select those that ended in the last 1d, 2h….")
+@click.option(
+    "--since",
+    metavar="DURATION",
+    help="Select invocations that finished within this period, such as 2h or 1d.",
+)
 @label_option
 @confirm_option
 @admin_options
@@ -39,12 +43,16 @@ def retry(
     yes: bool,
     **target: str | None,
 ) -> None:
-    """Start failed invocations again on the latest code. None is retried twice."""
+    """Retry failed invocations from the start, on the latest code.
+
+    Pass invocation ids, or select invocations with the filter options. Each invocation is retried
+    at most once, so it is safe to run the command again.
+    """
     query = filters(target["service"], target["handler"], target["key"], status, label)
     if since is not None:
         query["completed_after"] = _time_before(since)
     if bool(ids) == bool(query):
-        raise click.UsageError("select invocations either by id or with options such as --since")
+        raise click.UsageError("pass either invocation ids or filters such as --since")
     check_release(context, "retry")
     chosen = [*ids]
     if not ids:

@@ -41,8 +41,8 @@ ELIGIBLE = {
 }
 # The node accepts these commands before their effect is complete.
 PENDING = {
-    "cancel": "A cancelled invocation ends when its handler has reacted, which may take long. "
-    "`perdure invocations kill` ends it at once, without clean-up.",
+    "cancel": "A cancelled invocation finishes once its handler has cleaned up, which can "
+    "take a while. To stop it immediately without cleanup, use `perdure invocations kill`.",
     "pause": "A running invocation pauses after its current step.",
 }
 _PAGE = 500
@@ -119,10 +119,10 @@ def selection_options(command: Callable[..., None]) -> Callable[..., None]:
             "--status",
             type=click.Choice(STATUSES, case_sensitive=False),
             multiple=True,
-            help="Select invocations with this status.",
+            help="Select invocations with this status. May be repeated.",
         ),
         click.option(
-            "--key", metavar="KEY", help="Select invocations of the object with this key."
+            "--key", metavar="KEY", help="Select invocations with this object or workflow key."
         ),
         click.option("--handler", metavar="NAME", help="Select invocations of this handler."),
         click.option("--service", metavar="NAME", help="Select invocations of this service."),
@@ -169,9 +169,11 @@ def make_selection(
     """
     query = filters(service, handler, key, status, label)
     if ids and query:
-        raise click.UsageError("use either ids or options to select invocations, not both")
+        raise click.UsageError("pass either invocation ids or filters, not both")
     if not ids and not query:
-        raise click.UsageError("select invocations by id, or with options such as --service")
+        raise click.UsageError(
+            "pass invocation ids, or select invocations with a filter such as --service"
+        )
     return Selection(ids=ids, query=query)
 
 
@@ -192,7 +194,7 @@ def act_on_matching(
     if not ids:
         context.emit(
             {"operation": verb, "succeeded": [], "failed": []},
-            lambda: print_message("No invocation matches."),
+            lambda: print_message("No matching invocations."),
         )
         return
     what = ids[0] if len(ids) == 1 else f"{len(ids)} invocations"

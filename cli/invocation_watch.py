@@ -48,13 +48,13 @@ _SHOWN_ELSEWHERE = (
     type=click.FloatRange(0.05, 60),
     default=_INTERVAL_SECONDS,
     show_default=True,
-    help="Seconds between two updates.",
+    help="Seconds between updates.",
 )
 @admin_options
 def watch(context: CliContext, invocation_id: str, interval: float) -> None:
-    """Show steps, attempts and errors of an invocation until it ends.
+    """Follow an invocation's steps, attempts and errors until it finishes.
 
-    With --json, or if the output goes to a pipe, it prints one line for each change.
+    With --json, or when the output is piped, prints one line per change.
     """
     timeline = Timeline()
     if context.as_json or not sys.stdout.isatty():
@@ -218,7 +218,7 @@ def _facts(state: Document) -> list[str]:
     if state.get("retry_count"):
         facts.append(f"{state['retry_count']} retries")
     if state.get("awaiting") is not None:
-        facts.append(f"waits for {_waits_for(state['awaiting'])}")
+        facts.append(f"waiting for {_waits_for(state['awaiting'])}")
     return facts
 
 

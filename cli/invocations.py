@@ -54,7 +54,19 @@ _ENTRY_COLUMNS = ("index", "type", "name", "size", "appended_at")
 
 @click.group(cls=CommandGroup)
 def invocations() -> None:
-    """Show invocations; cancel, kill, pause, resume or purge them."""
+    """Inspect and manage invocations.
+
+    The cancel, kill, pause, resume, retry, purge and purge-journal commands accept several ids. If
+    one id is rejected, the others are still processed and the command exits with code 1.
+
+    Instead of ids, you can pass filters such as --service, --status and --label. The command then
+    shows how many invocations match and asks for confirmation. Invocations that finish in the
+    meantime are counted separately and don't count as failures. For example:
+
+    \b
+    perdure invocations resume --service Greeter --status paused
+    perdure invocations cancel --label customer=42
+    """
 
 
 invocations.add_command(watch)
@@ -63,10 +75,10 @@ invocations.add_command(retry)
 
 @invocations.command()
 @click.argument("invocation_id", metavar="ID", type=identifier)
-@click.option("--name", default="", help="A further stream besides the main one.")
+@click.option("--name", default="", help="Read this named stream instead of the main stream.")
 @admin_options
 def stream(context: CliContext, invocation_id: str, name: str) -> None:
-    """Show what an invocation publishes, until it ends."""
+    """Print an invocation's output stream until the invocation finishes."""
     read_stream(context, f"{invocation_id}/{name}" if name else invocation_id, follow=True)
 
 
@@ -82,14 +94,14 @@ class SelectionOptions(TypedDict):
 
 
 @invocations.command("list")
-@click.option("--service", metavar="NAME", help="Only invocations of this service.")
-@click.option("--handler", metavar="NAME", help="Only invocations of this handler.")
-@click.option("--key", metavar="KEY", help="Only invocations of the object with this key.")
+@click.option("--service", metavar="NAME", help="Filter by service.")
+@click.option("--handler", metavar="NAME", help="Filter by handler.")
+@click.option("--key", metavar="KEY", help="Filter by object or workflow key.")
 @click.option(
     "--status",
     type=click.Choice((*STATUSES, *OUTCOMES), case_sensitive=False),
     multiple=True,
-    help="Only invocations with this status or outcome. May be repeated.",
+    help="Filter by status or outcome. May be repeated.",
 )
 @label_option
 @click.option(
@@ -97,7 +109,7 @@ class SelectionOptions(TypedDict):
     type=click.IntRange(1, _LIMIT_MAX),
     default=_LIMIT,
     show_default=True,
-    help="Maximum number of invocations.",
+    help="Maximum number of invocations to show.",
 )
 @admin_options
 def list_(
@@ -109,7 +121,7 @@ def list_(
     label: tuple[str, ...],
     limit: int,
 ) -> None:
-    """List invocations, newest first: all or a selection."""
+    """List invocations, newest first."""
     query = {**filters(service, handler, key, status, label), "order": "newest"}
     rows: list[Document] = []
     document: Document = {}
@@ -139,7 +151,7 @@ def list_(
 
     context.emit({**document, "invocations": rows}, show)
     if "cursor" in document:
-        print_message(f"There may be more than these newest {len(rows)}. --limit shows more.")
+        print_message(f"Showing the newest {len(rows)} invocations. Raise --limit to see more.")
 
 
 @invocations.command()
@@ -150,11 +162,11 @@ def list_(
     type=click.IntRange(1, _LIMIT_MAX),
     default=_JOURNAL_LIMIT,
     show_default=True,
-    help="Maximum number of journal entries.",
+    help="Maximum number of journal entries to show.",
 )
 @admin_options
 def describe(context: CliContext, invocation_id: str, journal_limit: int) -> None:
-    """Show an invocation, its journal, and the latest events of its attempts."""
+    """Show an invocation, the reason for its status, its journal and its recent events."""
     path = path_to("/perdure/invocations", invocation_id)
     document = context.client.get(path, {"limit": str(min(journal_limit, _PAGE))})
     journal = rows_of(document, "journal")
@@ -170,7 +182,7 @@ def describe(context: CliContext, invocation_id: str, journal_limit: int) -> Non
     context.emit(document, lambda: _show(document))
     if "next_from" in document:
         print_message(
-            f"The journal has more than these {len(journal)} entries. --journal shows more."
+            f"Showing the first {len(journal)} journal entries. Raise --journal to see more."
         )
 
 
@@ -242,7 +254,7 @@ def _status(row: Document) -> str:
 def _note(row: Document) -> str:
     """Returns the reason for the status, in a few words."""
     if holder := row.get("deadlocked_with"):
-        return f"deadlock: it waits for {holder}, which waits for this call"
+        return f"deadlock: waiting for {holder}, which is waiting for this call"
     reason = row.get("reason")
     if isinstance(reason, dict):
         found = cast(Document, reason)
@@ -303,7 +315,12 @@ def _act(verb: str, question: str, context: CliContext, selection: Selection, ye
 @confirm_option
 @admin_options
 def cancel(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> None:
-    """Cancel invocations. Their handlers can clean up and compensate."""
+    """Cancel invocations, letting their handlers clean up and compensate.
+
+    An invocation is shown as cancelling until its handler finishes. It ends without cleanup if the
+    handler can't receive the cancellation, either because it keeps failing before it waits for
+    anything or because no connected worker has compatible code.
+    """
     _act("cancel", "Cancel {}?", context, make_selection(**chosen), yes)
 
 
@@ -312,8 +329,8 @@ def cancel(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -
 @confirm_option
 @admin_options
 def kill(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> None:
-    """End invocations and their calls at once, without clean-up or compensation."""
-    _act("kill", "Kill {}, without any clean-up?", context, make_selection(**chosen), yes)
+    """Stop invocations and their calls immediately, without cleanup or compensation."""
+    _act("kill", "Kill {} without cleanup?", context, make_selection(**chosen), yes)
 
 
 @invocations.command()
@@ -321,7 +338,10 @@ def kill(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> 
 @confirm_option
 @admin_options
 def purge(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> None:
-    """Delete completed invocations with their results and journals before their retention ends."""
+    """Delete completed invocations, including their results and journals.
+
+    Use this command to delete invocations before their retention period expires.
+    """
     _act("purge", "Delete {}?", context, make_selection(**chosen), yes)
 
 
@@ -330,7 +350,7 @@ def purge(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) ->
 @confirm_option
 @admin_options
 def purge_journal(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> None:
-    """Delete the journals of completed invocations, and keep their results."""
+    """Delete the journals of completed invocations, but keep their results."""
     _act("purge-journal", "Delete the journal of {}?", context, make_selection(**chosen), yes)
 
 
@@ -339,7 +359,7 @@ def purge_journal(context: CliContext, yes: bool, **chosen: Unpack[SelectionOpti
 @confirm_option
 @admin_options
 def pause(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) -> None:
-    """Pause invocations after their current step, until they are resumed."""
+    """Pause invocations after their current step."""
     _act("pause", "Pause {}?", context, make_selection(**chosen), yes)
 
 
@@ -348,15 +368,15 @@ def pause(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) ->
 @click.option(
     "--deployment",
     metavar="latest|keep|ID",
-    help="Continue on another deployment, whose code must fit the journal. Pause invocations that "
-    "back off first.",
+    help="Resume on this deployment, whose code must be compatible with the journal. If an "
+    "invocation is backing off, pause it first.",
 )
 @confirm_option
 @admin_options
 def resume(
     context: CliContext, deployment: str | None, yes: bool, **chosen: Unpack[SelectionOptions]
 ) -> None:
-    """Resume paused invocations, and retry those that back off at once."""
+    """Resume paused invocations, or immediately retry invocations that are backing off."""
     selection = make_selection(**chosen)
     if selection.is_filter:
         extra: Document = {"deployment": deployment} if deployment else {}
@@ -367,22 +387,31 @@ def resume(
 
 @invocations.command()
 @click.argument("ids", metavar="[ID]...", nargs=-1, type=identifier)
-@click.option("--from", "source", metavar="HOST", help="Move all invocations of this host.")
-@click.option("--to", metavar="HOST", help="The new host. By default, any that has a worker.")
+@click.option(
+    "--from", "source", metavar="HOST", help="Move all invocations that are on this host."
+)
+@click.option(
+    "--to",
+    metavar="HOST",
+    help="Host to move the invocations to.  [default: any host with a worker]",
+)
 @confirm_option
 @admin_options
 def move(
     context: CliContext, ids: tuple[str, ...], source: str | None, to: str | None, yes: bool
 ) -> None:
-    """Move sticky invocations to another host. Their local files stay behind."""
+    """Move sticky invocations to another host.
+
+    Pass invocation ids or --from. Local files are not moved.
+    """
     if bool(ids) == bool(source):
-        raise click.UsageError("give either invocation ids or --from HOST")
+        raise click.UsageError("pass either invocation ids or --from HOST")
     if source:
         ids = tuple(_on_host(context, source))
         if ids:
             confirm(f"Move {_count(ids)} away from {source}?", yes)
         else:
-            print_message(f"No unfinished invocation is on host {source}.")
+            print_message(f"Host {source} has no in-flight invocations.")
     _each(context, "move", ids, {"host": to} if to else {}, "/perdure/invocations")
 
 
@@ -403,20 +432,24 @@ def _on_host(context: CliContext, host: str) -> Iterator[str]:
 @click.option(
     "--from-step",
     metavar="NAME",
-    help="Keep earlier results, and run this step or call again. NAME#2 or NAME#last chooses among "
-    "several. Works for workflows, too.",
+    help="Rerun from this step or call, reusing earlier results. If the name occurs more "
+    "than once, use NAME#2 or NAME#last. Also works for workflows.",
 )
-@click.option("--from-start", is_flag=True, help="Keep only the input, even of a workflow.")
+@click.option(
+    "--from-start",
+    is_flag=True,
+    help="Rerun from the start, reusing only the input. Also works for workflows.",
+)
 @click.option(
     "--from",
     "from_index",
     type=click.IntRange(0),
-    help="Keep the steps up to this journal entry. By default only the input is kept.",
+    help="Reuse the journal up to this entry. By default, only the input is reused.",
 )
 @click.option(
     "--deployment",
     metavar="latest|keep|ID",
-    help="Deployment of the new invocation. By default the latest, or with --from the old one.",
+    help="Deployment to run on.  [default: latest, or keep with --from]",
 )
 @admin_options
 def restart_as_new(
@@ -427,7 +460,7 @@ def restart_as_new(
     from_index: int | None,
     deployment: str | None,
 ) -> None:
-    """Run a completed invocation again, from the start or from a step."""
+    """Rerun a completed invocation as a new invocation, and print the new id."""
     if from_step is not None:  # an older node would ignore it, and repeat every step
         check_release(context, "--from-step")
     given = {"from_step": from_step, "from": from_index, "deployment": deployment}

@@ -18,7 +18,7 @@ _AT = "/kafka-clusters"
 
 @click.group("kafka-clusters", cls=CommandGroup)
 def kafka_clusters() -> None:
-    """Add Kafka clusters, whose topics can call handlers."""
+    """Manage Kafka clusters for subscriptions."""
 
 
 @kafka_clusters.command()
@@ -28,8 +28,9 @@ def kafka_clusters() -> None:
 def create(context: CliContext, name: str, properties: dict[str, str]) -> None:
     """Add a Kafka cluster.
 
-    The properties are those of librdkafka: bootstrap.servers=HOST:PORT at least. A secret may be a
-    place on each node, env:NAME or file:/path.
+    NAME identifies the cluster in subscriptions. The properties use librdkafka's names, and must
+    include `bootstrap.servers=HOST:PORT`. Give secrets as `env:NAME` or `file:/path` to have each
+    node read them locally.
     """
     body: Document = {"name": name, "properties": dict(properties)}
     document = context.client.request("POST", "/kafka-clusters", body).document
@@ -42,7 +43,7 @@ def create(context: CliContext, name: str, properties: dict[str, str]) -> None:
 @kafka_clusters.command("list")
 @admin_options
 def list_(context: CliContext) -> None:
-    """List all Kafka clusters."""
+    """List Kafka clusters."""
     document = context.client.get(_AT)
     context.emit_rows(
         document, "clusters", {"CLUSTER": "name", "BROKERS": _brokers, "CREATED": "created_at"}
@@ -70,7 +71,7 @@ def describe(context: CliContext, name: str) -> None:
 @click.argument("properties", nargs=-1, required=True, callback=pairs, metavar="KEY=VALUE…")
 @admin_options
 def update(context: CliContext, name: str, properties: dict[str, str]) -> None:
-    """Replace all properties of a Kafka cluster. Its subscriptions connect again."""
+    """Replace all properties of a Kafka cluster and reconnect its subscriptions."""
     body: Document = {"properties": dict(properties)}
     document = context.client.request("PATCH", path_to(_AT, name), body).document
     context.emit(document, lambda: _show(document))
@@ -78,11 +79,18 @@ def update(context: CliContext, name: str, properties: dict[str, str]) -> None:
 
 @kafka_clusters.command()
 @click.argument("name", type=identifier)
-@click.option("--force", is_flag=True, help="Also if it has subscriptions. They wait for another.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Remove it even if it has subscriptions, which then wait until you add it again.",
+)
 @admin_options
 @confirmed("Remove the Kafka cluster {name}?")
 def remove(context: CliContext, name: str, force: bool) -> None:
-    """Remove a Kafka cluster without subscriptions."""
+    """Remove a Kafka cluster.
+
+    Fails if the cluster NAME has subscriptions, unless you pass --force.
+    """
     context.remove(name, path_to(_AT, name), {"force": str(force).lower()})
 
 

@@ -15,28 +15,54 @@ _GATHERINGS = "/perdure/gatherings"
 
 @click.group(cls=CommandGroup)
 def limits() -> None:
-    """Limit how many invocations run, start and wait in scopes and shared pools."""
+    """Manage concurrency limits, rate limits and batching."""
 
 
 @limits.command("set")
 @click.argument("pattern")
-@click.option("--concurrency", type=click.IntRange(0), help="So many may run. 0: nothing starts.")
 @click.option(
-    "--rate", type=identifier, metavar="STARTS/TIME", help="So many may start, such as 300/1m."
+    "--concurrency",
+    type=click.IntRange(0),
+    help="Maximum number of concurrent invocations. Use 0 to hold all new ones.",
 )
-@click.option("--burst", type=click.IntRange(1), help="Starts of the rate that may come at once.")
-@click.option("--queue", type=click.IntRange(0), help="So many may wait. Further calls get 429.")
-@click.option("--weight", type=click.IntRange(1), help="Turns for one of the others beside it.")
-@click.option("--rank", type=click.IntRange(0), help="Shared pools: calls enter the lowest first.")
+@click.option(
+    "--rate",
+    type=identifier,
+    metavar="STARTS/TIME",
+    help="Maximum rate at which invocations start, such as 300/1m.",
+)
+@click.option(
+    "--burst",
+    type=click.IntRange(1),
+    help="Number of invocations that --rate lets start in a burst. By default, starts are spread "
+    "evenly.",
+)
+@click.option(
+    "--queue",
+    type=click.IntRange(0),
+    help="Maximum number of waiting invocations. Further calls are rejected with status 429.",
+)
+@click.option(
+    "--weight",
+    type=click.IntRange(1),
+    help="Share of capacity relative to sibling pools.  [default: 1]",
+)
+@click.option(
+    "--rank",
+    type=click.IntRange(0),
+    help="Order in which calls enter shared pools, lowest rank first.  [default: 50]",
+)
 @click.option(
     "--idle",
     type=identifier,
     metavar="DURATION",
-    help="Suspend attempts that only wait, after this.",
+    help="Suspend invocations that have been idle for this long, to free their slots.",
 )
-@click.option("--unlimited", is_flag=True, help="Free the pattern from wider rules, such as `*`.")
-@click.option("--description", help="A note for people.")
-@click.option("--disabled", is_flag=True, help="Keep the rule without effect.")
+@click.option(
+    "--unlimited", is_flag=True, help="Exempt the pattern from broader rules such as `*`."
+)
+@click.option("--description", help="Description of the rule.")
+@click.option("--disabled", is_flag=True, help="Save the rule without enforcing it.")
 @admin_options
 def set_(
     context: CliContext,
@@ -46,16 +72,17 @@ def set_(
     disabled: bool,
     **fields: int | str | None,
 ) -> None:
-    """Create or replace the rule of PATTERN: `scope`, `scope/key` or `scope/key/key`.
+    """Create or replace a concurrency, rate or queue limit.
 
-    `*` stands for any scope or key, each of which has its own count. `@name` is a shared pool,
-    which handlers join. What runs goes on.
+    PATTERN is `scope`, `scope/key` or `scope/key/key`, or `@name` for a shared pool. A `*` matches
+    any scope or key, and limits each one separately. Invocations that are already running are not
+    affected.
     """
     given = {name: fields[name] for name in _FIELDS if fields[name] is not None}
     if unlimited and "concurrency" in given:
-        raise click.UsageError("--unlimited and --concurrency contradict each other")
+        raise click.UsageError("--unlimited and --concurrency are mutually exclusive")
     if not given and not unlimited:
-        raise click.UsageError("say what is limited, such as --concurrency N, or --unlimited")
+        raise click.UsageError("pass at least one limit, such as --concurrency N, or --unlimited")
     rule: Document = {"pattern": pattern, "disabled": disabled, **given}
     if description is not None:
         rule["description"] = description
@@ -66,9 +93,21 @@ def set_(
 @limits.command()
 @click.argument("handlers")
 @click.argument("pool")
-@click.option("--urgency", type=click.IntRange(0, 7), help="0 goes first. Callers can't change it.")
-@click.option("--rank", type=click.IntRange(0), help="Calls enter the lowest first.")
-@click.option("--disabled", is_flag=True, help="Don't count them there, whatever their code says.")
+@click.option(
+    "--urgency",
+    type=click.IntRange(0, 7),
+    help="Priority of these calls, where 0 is the highest. Callers can't override it.",
+)
+@click.option(
+    "--rank",
+    type=click.IntRange(0),
+    help="Order in which calls enter shared pools, lowest rank first.  [default: 50]",
+)
+@click.option(
+    "--disabled",
+    is_flag=True,
+    help="Exclude the handlers from the pool, even if their code declares it.",
+)
 @admin_options
 def join(
     context: CliContext,
@@ -78,10 +117,10 @@ def join(
     rank: int | None,
     disabled: bool,
 ) -> None:
-    """Count calls of HANDLERS in the shared POOL.
+    """Add handlers to a shared pool.
 
-    HANDLERS are like 'Agent/*'. POOL is like '@openai', or '@openai/{header:x-tenant}' for one
-    part of it per tenant.
+    HANDLERS is a pattern such as `Agent/*`. POOL is a name such as `@openai`, or a template such as
+    `@openai/{header:x-tenant}` to limit each tenant separately.
     """
     member: Document = {"handlers": handlers, "pool": pool, "disabled": disabled}
     for name, value in (("urgency", urgency), ("rank", rank)):
@@ -97,7 +136,10 @@ def join(
 @click.argument("pool")
 @admin_options
 def leave(context: CliContext, handlers: str, pool: str) -> None:
-    """Don't count further calls of HANDLERS in the shared POOL."""
+    """Remove handlers from a shared pool.
+
+    New calls to HANDLERS no longer count towards the limits of POOL.
+    """
     context.client.request("DELETE", _MEMBERS, query={"handlers": handlers, "pool": pool})
     left = {"handlers": handlers, "pool": pool}
     context.emit(left, lambda: click.echo(f"{handlers} left {pool}"))
@@ -106,7 +148,7 @@ def leave(context: CliContext, handlers: str, pool: str) -> None:
 @limits.command("list")
 @admin_options
 def list_(context: CliContext) -> None:
-    """List rules with their limits, and the members of shared pools."""
+    """List limits and the members of shared pools."""
     document = context.client.get(_PATH)
     rules, members = rows_of(document, "rules"), rows_of(document, "members")
 
@@ -123,7 +165,10 @@ def list_(context: CliContext) -> None:
 @click.argument("pool", required=False)
 @admin_options
 def show(context: CliContext, pool: str | None) -> None:
-    """Show what runs and waits, in all pools or in POOL: a scope, or `@name`."""
+    """Show how many invocations are running and waiting in each pool, and why.
+
+    To show a single pool, pass a scope or `@name` as POOL.
+    """
     document = context.client.get(_PATH, {"scope": pool} if pool is not None else None)
     pools = rows_of(document, "pools")
 
@@ -145,7 +190,7 @@ def show(context: CliContext, pool: str | None) -> None:
 
     context.emit({"pools": pools, "missing": document.get("missing")}, emit)
     if document.get("missing"):
-        print_message("Some partitions have no leader now: their pools are missing.")
+        print_message("Some partitions currently have no leader, so their pools are not shown.")
     names = (str(row["pool"]).split("/") for row in pools)
     lacking = {parts[0] for parts in names if "none" in parts[1:]}
     for template in sorted({str(row["pool"]) for row in rows_of(document, "members")}):
@@ -155,15 +200,37 @@ def show(context: CliContext, pool: str | None) -> None:
 
 @limits.command()
 @click.argument("handler")
-@click.option("--quiet", metavar="TIME", help="Run the last call, once no other came for so long.")
-@click.option("--at-most", metavar="TIME", help="With --quiet: so long after the first call. 1h.")
-@click.option("--within", metavar="TIME", help="Run all calls as one, so long after the first.")
 @click.option(
-    "--count", type=int, help="With --within: run early at this many calls. Default: 1000."
+    "--quiet",
+    metavar="TIME",
+    help="Debounce: run with the latest input once no call has arrived for this long.",
 )
-@click.option("--lists", is_flag=True, help="Each call brings a list, and the run gets one of all.")
-@click.option("--by", metavar="TEMPLATE", help="Gather what has this in common: {input:/doc}.")
-@click.option("--off", is_flag=True, help="Run each call, whatever the code declares.")
+@click.option(
+    "--at-most",
+    metavar="TIME",
+    help="With --quiet, the longest delay after the first call.  [default: 1h]",
+)
+@click.option(
+    "--within", metavar="TIME", help="Batch: run with all inputs this long after the first call."
+)
+@click.option(
+    "--count",
+    type=int,
+    help="With --within, run as soon as this many calls have arrived.  [default: 1000]",
+)
+@click.option(
+    "--lists",
+    is_flag=True,
+    help="With --within, treat each input as a list and concatenate the lists.",
+)
+@click.option(
+    "--by", metavar="TEMPLATE", help="Group calls by this template, such as '{input:/doc}'."
+)
+@click.option(
+    "--off",
+    is_flag=True,
+    help="Run every call separately, even if the code declares debouncing or batching.",
+)
 @admin_options
 def gather(
     context: CliContext,
@@ -176,10 +243,11 @@ def gather(
     by: str | None,
     off: bool,
 ) -> None:
-    """Let one run take several calls of HANDLER: `Service/handler`.
+    """Debounce or batch calls to a handler.
 
-    It gets the last input (--quiet), or an array with all inputs (--within). All callers get its
-    result.
+    HANDLER has the form `Service/handler`. Several calls are combined into a single run, which
+    receives either the latest input (--quiet) or an array of all inputs (--within). Every caller
+    receives the result of that run.
     """
     wanted: Document = {
         "quiet": quiet,
@@ -192,7 +260,7 @@ def gather(
     }
     given = {name: value for name, value in wanted.items() if value is not None}
     if not given:
-        raise click.UsageError("say --quiet, or --within, or --off")
+        raise click.UsageError("pass --quiet, --within or --off")
     document = context.client.request("PUT", _gathering_path(handler), given).document
     context.emit(document, lambda: _emit_gatherings([document]))
     _warn_about_input(by or "", "one group")
@@ -202,7 +270,10 @@ def gather(
 @click.argument("handler")
 @admin_options
 def ungather(context: CliContext, handler: str) -> None:
-    """Remove the settings of `gather` for HANDLER. Those in its code hold again."""
+    """Remove a handler's debouncing or batching override.
+
+    Any settings that the code of HANDLER declares apply again.
+    """
     context.client.request("DELETE", _gathering_path(handler))
     context.emit({"removed": handler}, lambda: click.echo(f"removed {handler}"))
 
@@ -210,7 +281,7 @@ def ungather(context: CliContext, handler: str) -> None:
 @limits.command()
 @admin_options
 def gathered(context: CliContext) -> None:
-    """List the handlers that gather calls."""
+    """List handlers that debounce or batch calls."""
     rows = rows_of(context.client.get(_GATHERINGS), "gatherings")
     context.emit({"gatherings": rows}, lambda: _emit_gatherings(rows))
 
@@ -219,7 +290,10 @@ def gathered(context: CliContext) -> None:
 @click.argument("pattern")
 @admin_options
 def remove(context: CliContext, pattern: str) -> None:
-    """Remove the rule of PATTERN. If code declares a default for it, that applies again."""
+    """Remove a limit.
+
+    If your code declares a default limit for PATTERN, that default applies again.
+    """
     context.client.request("DELETE", _PATH, query={"pattern": pattern})
     context.emit({"removed": pattern}, lambda: click.echo(f"removed {pattern}"))
 
@@ -237,7 +311,9 @@ def _warn_about_input(template: str, shared: str) -> None:
 def _gathering_path(handler: str) -> str:
     service, slash, name = handler.strip().partition("/")
     if not (service and slash and name) or "/" in name:
-        raise click.BadParameter(f"{handler!r} is no handler: write it like Mail/send")
+        raise click.BadParameter(
+            f"{handler!r} is not a valid handler: use the form Service/handler"
+        )
     return path_to(_GATHERINGS, service, name)
 
 
@@ -272,7 +348,7 @@ def _reason(row: Document) -> str:
         return f"a hold on {row['waits_for']} (RetryLater), until {row.get('next_at')}"
     if row.get("next_at"):
         return f"the rate of {row['waits_for']}, until {row['next_at']}"
-    return f"a place in {row['waits_for']}"
+    return f"a slot in {row['waits_for']}"
 
 
 def _emit_rules(rules: list[Document]) -> None:
@@ -304,7 +380,7 @@ def _state(row: Document) -> str:
 
 
 def _rate(row: Document) -> str:
-    burst = f", {row['burst']} at once" if row.get("burst") else ""
+    burst = f", burst {row['burst']}" if row.get("burst") else ""
     return f"{row['rate']}{burst}" if row.get("rate") else "-"
 
 

@@ -29,7 +29,7 @@ def find_socket() -> Path | None:
         place = config.base_dir, config.node_name
     path = socket_in(*place)
     if path is None and place[0].joinpath(place[1]).is_dir():
-        click.echo(f"The node in {place[0]} doesn't answer: asking the one at port 9070.", err=True)
+        click.echo(f"The node in {place[0]} isn't responding. Trying port 9070 instead.", err=True)
     return path
 
 

@@ -22,13 +22,13 @@ partition_argument = click.argument("partition", type=click.IntRange(0))
 
 @click.group(cls=CommandGroup)
 def log() -> None:
-    """Show the logs of partitions; compare their replicas, or end segments."""
+    """Inspect, verify and repair the partitions' logs."""
 
 
 @log.command("list")
 @admin_options
 def list_(context: CliContext) -> None:
-    """List the logs with their first and last records, and the nodes that store them."""
+    """List each partition's log, its first and last records, and the nodes that store it."""
     document = context.client.get("/perdure/logs")
     context.emit_rows(
         document,
@@ -50,7 +50,7 @@ def list_(context: CliContext) -> None:
 @partition_argument
 @admin_options
 def describe(context: CliContext, partition: int) -> None:
-    """Show the log of PARTITION with its segments."""
+    """Show a partition's log and its segments."""
     _emit_log(context, context.client.get(f"/perdure/logs/{partition}"))
 
 
@@ -58,11 +58,14 @@ def describe(context: CliContext, partition: int) -> None:
 @click.argument("partitions", metavar="[PARTITION]...", type=click.IntRange(0), nargs=-1)
 @admin_options
 def verify(context: CliContext, partitions: tuple[int, ...]) -> None:
-    """Compare the replicas of the logs of all partitions, or of each PARTITION, and their tables.
+    """Check that the replicas of logs and tables are consistent.
 
-    The nodes read everything in the background and compare digests. The logs aren't changed. A node
-    whose tables differ copies those of the others. The exit code is 1 if replicas differ, or if
-    records are missing or have too few copies, unless the next trim ends that.
+    Checks all partitions unless you list some. The nodes read their data in the background and
+    compare digests. Logs are never modified, but a node whose tables differ replaces them with a
+    copy from another node.
+
+    Exits with code 1 if replicas differ, or if records are missing or under-replicated and the next
+    trim won't resolve that.
     """
     if not partitions:
         rows = rows_of(context.client.get("/perdure/logs"), "logs")
@@ -78,28 +81,29 @@ def verify(context: CliContext, partitions: tuple[int, ...]) -> None:
 @partition_argument
 @admin_options
 def reconfigure(context: CliContext, partition: int) -> None:
-    """Continue the log of PARTITION in a new segment, on the nodes that suit best now.
+    """Start a new log segment on the most suitable nodes.
 
-    No call fails. The cluster does this by itself when nodes join or fail.
+    Calls to PARTITION are not interrupted. The cluster does this automatically when nodes join or
+    fail.
     """
     response = context.client.request("PATCH", f"/perdure/logs/{partition}/reconfigure")
     _emit_log(context, response.document)
     if response.status != 200:
         print_message(
-            "There is no new segment yet. Check again; if this stays, see the log of the leader's "
-            "node."
+            "The new segment hasn't started yet. Check again shortly, and look at the "
+            "leader's log if nothing changes."
         )
 
 
 @log.command()
 @partition_argument
 @admin_options
-@confirmed("End the log segment of partition {partition}, and depose its leader?")
+@confirmed("Seal the log segment of partition {partition} and replace its leader?")
 def seal(context: CliContext, partition: int) -> None:
-    """End the open log segment of PARTITION, and so depose a leader that hangs.
+    """Seal a partition's open log segment to replace a stuck leader.
 
-    The leader can commit nothing more, and another node takes over with a new segment. Running
-    calls continue there. Nothing acknowledged is lost.
+    The current leader can no longer commit, and another node takes over with a new segment. Running
+    calls continue on the new leader, and no acknowledged records are lost.
     """
     document = context.client.request("PATCH", f"/perdure/logs/{partition}/seal").document
 
@@ -116,7 +120,8 @@ def seal(context: CliContext, partition: int) -> None:
     context.emit(document, show)
     if not document.get("is_ended"):
         print_message(
-            "Too few replicas answered, so the leader may still commit. Run the command again."
+            "Too few replicas responded, so the leader may still be able to commit. Run the "
+            "command again."
         )
         raise click.exceptions.Exit(1)
 
@@ -124,16 +129,19 @@ def seal(context: CliContext, partition: int) -> None:
 @log.command("unsafe-close")
 @partition_argument
 @click.option(
-    "--segment", type=click.IntRange(0), help="Number of the open segment. Needed with --yes."
+    "--segment", type=click.IntRange(0), help="Number of the open segment. Required with --yes."
 )
-@click.option("--yes", is_flag=True, help="Close the segment.")
+@click.option("--yes", is_flag=True, help="Close the segment instead of only showing what remains.")
 @admin_options
 def unsafe_close(context: CliContext, partition: int, segment: int | None, yes: bool) -> None:
-    """Close the open log segment of PARTITION after too many of its disks were lost.
+    """Force a log segment closed after losing too many disks. This can lose data.
 
-    This is the last resort: acknowledged records that were only on the lost disks are lost. Without
-    --yes the command only shows what is left. It is rejected while a regular takeover is possible,
-    and while a missing disk was not declared lost with `perdure nodes mark-lost`.
+    Use this command only as a last resort, because acknowledged records that were stored only on
+    the lost disks are gone permanently. Without --yes, it just shows what remains of the open
+    segment of PARTITION.
+
+    The request is rejected if a normal failover is still possible, or if a missing disk hasn't been
+    declared lost with `perdure nodes mark-lost`.
     """
     path = f"/perdure/logs/{partition}/unsafe-close"
     if not yes:
@@ -143,14 +151,14 @@ def unsafe_close(context: CliContext, partition: int, segment: int | None, yes: 
             raise click.exceptions.Exit(1)
         return
     if segment is None:
-        raise click.UsageError("--yes also needs the number of the segment: --segment N")
+        raise click.UsageError("--yes requires the number of the segment: pass --segment N")
     query = urlencode({"segment": segment, "by": f"{_user()}@{socket.gethostname()}"})
     response = context.client.request("PATCH", f"{path}?{query}")
     context.emit(response.document, lambda: _show_remains(response.document))
     if response.status != 200:
         print_message(
-            "The close is allowed, but not done yet: `perdure cluster status` shows what it waits "
-            "for."
+            "The request was accepted, but the segment isn't closed yet. Run `perdure "
+            "cluster status` to see what it is waiting for."
         )
 
 
@@ -195,11 +203,12 @@ def _show_remains(document: Document) -> None:
     else:
         number, last = document.get("partition"), document.get("last_lsn")
         print_message(
-            f"This loses everything that was acknowledged after record {last} and is only on "
-            f"{_names(document.get('given_up'))}. No command can show whether there are such "
-            "records. If a node has applied some of them, its data directory must be wiped. Calls "
-            "between partitions that were in them may be repeated or fail. To close the segment:\n"
-            f"perdure log unsafe-close {number} --segment {document.get('segment')} --yes"
+            f"Closing the segment loses any records after {last} that were acknowledged but "
+            f"stored only on {_names(document.get('given_up'))}. There is no way to tell "
+            "whether such records exist. If a node has applied any of them, you must wipe "
+            "its data directory, and any calls between partitions that they contained may be "
+            f"repeated or fail. To close the segment, run:\nperdure log unsafe-close {number} "
+            f"--segment {document.get('segment')} --yes"
         )
 
 
@@ -218,7 +227,7 @@ def _verify(context: CliContext, partition: int) -> Document:
 
 def _show_verifications(found: list[Document]) -> None:
     emit_table(
-        ["PARTITION", "SEGMENT", "FROM", "TO", "ANSWERED", "ABSENT", "RESULT"],
+        ["PARTITION", "SEGMENT", "FROM", "TO", "RESPONDED", "ABSENT", "RESULT"],
         (
             [
                 document.get("partition"),
@@ -227,7 +236,7 @@ def _show_verifications(found: list[Document]) -> None:
                 row.get("upper_lsn"),
                 _names(row.get("answered")),
                 _names(row.get("absent")) or "-",
-                "sound" if row.get("is_sound") else _findings(row),
+                "ok" if row.get("is_sound") else _findings(row),
             ]
             for document in found
             for row in rows_of(document, "segments")
@@ -236,8 +245,9 @@ def _show_verifications(found: list[Document]) -> None:
     for document in found:
         if document.get("is_passing"):
             print_message(
-                f"partition {document.get('partition')}: all tables have the records that the log "
-                "lacks, so nothing is lost; the next trim removes them"
+                f"partition {document.get('partition')}: all tables have already applied the "
+                "records that are missing from the log, so nothing is lost; the next trim "
+                "removes the gap"
             )
         if document.get("failure"):
             print_message(f"partition {document.get('partition')}: {document['failure']}")
@@ -249,9 +259,9 @@ def _show_verifications(found: list[Document]) -> None:
         tables = cast(Document, document.get("tables") or {})
         if tables.get("wrong"):
             print_message(
-                f"partition {document.get('partition')}: as of record {tables.get('lsn')}, the "
-                f"tables of {_names(tables.get('wrong'))} differ from those of "
-                f"{_names(tables.get('right'))}, and are replaced by a copy"
+                f"partition {document.get('partition')}: as of record {tables.get('lsn')}, "
+                f"the tables on {_names(tables.get('wrong'))} differ from the tables on "
+                f"{_names(tables.get('right'))} and will be replaced with a copy"
             )
 
 

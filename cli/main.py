@@ -20,133 +20,74 @@ from perdure.cli.output import print_error
 from perdure.core.errors import NodeUnreachable, PerdureError, UnexpectedAnswer
 from perdure.core.extras import ServerMissing, needing_server
 
-# For each command its location, and its summary for `perdure --help`, which imports no command.
-VERBS = {
-    "up": ("perdure.cli.up:up", "Start a node without any configuration."),
-    "server": ("perdure.cli.server:server", "Run a node in the foreground."),
-    "init": (
-        "perdure.cli.init:init",
-        "Write a first service, its test, and a skill for coding agents.",
-    ),
-    "dev": ("perdure.cli.dev:dev", "Run a Python program with its own engine, and reload it."),
-    "run": ("perdure.cli.run:run", "Serve the services of a Python program."),
-    "reload": ("perdure.cli.reload:reload", "Switch workers to new code without downtime."),
-    "check": ("perdure.cli.check:check", "Check whether new code fits the invocations in flight."),
-    "config": (
-        "perdure.cli.config:config",
-        "Show all settings, and where their values come from.",
-    ),
-    "deployments": (
-        "perdure.cli.deployments:deployments",
-        "Register services, and manage their deployments.",
-    ),
-    "workers": ("perdure.cli.workers:workers", "Show the workers that are connected."),
-    "services": (
-        "perdure.cli.services:services",
-        "Show services, and change their settings.",
-    ),
-    "invocations": (
-        "perdure.cli.invocations:invocations",
-        "Show invocations; cancel, kill, pause, resume or purge them.",
-    ),
-    "erase": ("perdure.cli.erase:erase", "Erase everything with a label value or an object key."),
-    "limits": (
-        "perdure.cli.limits:limits",
-        "Limit how many invocations run, start and wait in scopes and shared pools.",
-    ),
-    "streams": (
-        "perdure.cli.streams:streams",
-        "Show streams, read and delete them; call a worker when they grow.",
-    ),
-    "schedules": (
-        "perdure.cli.schedules:schedules",
-        "Call handlers at planned times.",
-    ),
-    "hooks": (
-        "perdure.cli.hooks:hooks",
-        "Call a handler or a URL when invocations fail, end or are paused.",
-    ),
-    "webhooks": (
-        "perdure.cli.webhooks:webhooks",
-        "Let other systems call handlers by signed webhooks.",
-    ),
-    "kafka-clusters": (
-        "perdure.cli.kafka_clusters:kafka_clusters",
-        "Add Kafka clusters, whose topics can call handlers.",
-    ),
-    "databases": (
-        "perdure.cli.databases:databases",
-        "Add PostgreSQL databases, whose outboxes can call handlers.",
-    ),
-    "subscriptions": (
-        "perdure.cli.subscriptions:subscriptions",
-        "Call a handler for each record of a Kafka topic, or row of an outbox.",
-    ),
-    "sql": ("perdure.cli.sql:sql", "Run a read-only SQL statement."),
-    "state": ("perdure.cli.state:state", "Show and change the state of virtual objects."),
-    "snapshots": (
-        "perdure.cli.snapshots:snapshots",
-        "Take, check, split and restore snapshots.",
-    ),
-    "cluster": (
-        "perdure.cli.cluster:cluster",
-        "Show the status of a cluster, or create one.",
-    ),
-    "nodes": (
-        "perdure.cli.nodes:nodes",
-        "Show the nodes of a cluster; drain, resume or remove them.",
-    ),
-    "partitions": (
-        "perdure.cli.partitions:partitions",
-        "Show partitions; move, pin or freeze their leaders.",
-    ),
-    "disk": ("perdure.cli.disk:disk", "Show the disk space of a node, and compact its tables."),
-    "log": (
-        "perdure.cli.log:log",
-        "Show the logs of partitions; compare their replicas, or end segments.",
-    ),
-    "metadata": (
-        "perdure.cli.metadata:metadata",
-        "Show the cluster's metadata; back it up, or restore it.",
-    ),
-    "auth": (
-        "perdure.cli.auth:auth",
-        "Manage API keys, and close ports for callers without one.",
-    ),
-    "audit": (
-        "perdure.cli.audit:audit",
-        "Show the audit log, and check that it is whole.",
-    ),
-    "doctor": (
-        "perdure.cli.doctor:doctor",
-        "Check a node, and everything that it depends on.",
-    ),
-    "identity": (
-        "perdure.cli.identity:identity",
-        "Create and show the key that signs requests to services.",
-    ),
-    "tls": (
-        "perdure.cli.tls:tls",
-        "Create certificates for the ports of nodes.",
-    ),
-    "version": (
-        "perdure.cli.version:version",
-        "Show the version and the supported service protocol versions.",
-    ),
+# The commands by task, with their summaries, so that `perdure --help` needn't import any of them.
+# A command is defined by the function of the same name in the module of the same name.
+SECTIONS = {
+    "Development": {
+        "init": "Create a starter project.",
+        "dev": "Run a Python program for development, reloading it on save.",
+        "check": "Check that new code is compatible with in-flight invocations.",
+    },
+    "Running nodes and workers": {
+        "up": "Start a node, optionally with workers for a Python program.",
+        "server": "Run a node under a service manager or in a container.",
+        "run": "Serve a Python program's handlers for a separate server.",
+        "reload": "Switch workers to new code without downtime.",
+        "config": "Show the effective settings and where they come from.",
+    },
+    "Services": {
+        "deployments": "Register and manage deployments.",
+        "services": "Inspect and configure services.",
+        "workers": "Inspect connected workers.",
+        "limits": "Manage concurrency limits, rate limits and batching.",
+    },
+    "Invocations and data": {
+        "invocations": "Inspect and manage invocations.",
+        "state": "View and edit the state of virtual objects and workflows.",
+        "streams": "Read, delete and subscribe to streams.",
+        "sql": "Query invocations and state with SQL.",
+        "erase": "Permanently erase data by label or object key.",
+    },
+    "Schedules and integrations": {
+        "schedules": "Manage cron and interval schedules.",
+        "hooks": "Send notifications when invocations fail, finish or pause.",
+        "webhooks": "Receive signed webhooks from other systems.",
+        "subscriptions": "Call handlers from Kafka topics and PostgreSQL outboxes.",
+        "kafka-clusters": "Manage Kafka clusters for subscriptions.",
+        "databases": "Manage PostgreSQL databases for outbox subscriptions.",
+    },
+    "Operations": {
+        "doctor": "Diagnose problems with a node and its dependencies.",
+        "snapshots": "Back up and restore data with snapshots.",
+        "disk": "Show disk usage and compact tables.",
+        "cluster": "Inspect and configure a cluster.",
+        "nodes": "Inspect, drain and remove cluster nodes.",
+        "partitions": "Inspect partitions and control their leaders.",
+        "log": "Inspect, verify and repair the partitions' logs.",
+        "metadata": "Inspect, back up and restore the cluster's metadata.",
+        "version": "Show the version and supported service protocols.",
+    },
+    "Security": {
+        "auth": "Manage API keys, tokens and permissions.",
+        "audit": "Search and verify the audit log.",
+        "tls": "Create TLS certificates for nodes.",
+        "identity": "Manage the key that signs requests to services.",
+    },
 }
+VERBS = {name: summary for section in SECTIONS.values() for name, summary in section.items()}
 
 _EXITS = "\b\nExit codes:\n" + "\n".join(
     f"  {code:<4} {meaning}" for code, meaning in exit_codes.MEANINGS.items()
 )
 
 _ADVICE = {
-    "META0003": "check that the service is running, and that the node can reach this address",
-    "META0006": "if the change of type is intended, register with --breaking",
-    "META0014": "register with --use-http1.1, or run the service with a server for HTTP/2, such as "
+    "META0003": "check that the service is running and that the node can reach this address",
+    "META0006": "if you meant to change the service's type, register with --breaking",
+    "META0014": "register with --use-http1.1, or run the service on an HTTP/2 server such as "
     "hypercorn",
     "META0102": "see `perdure deployments list`",
     "META0103": "see `perdure services list`",
-    "SNAP0004": "see `perdure config` for snapshots.destination, and the node's log",
+    "SNAP0004": "check snapshots.destination in `perdure config`, and the node's log",
 }
 
 
@@ -159,16 +100,18 @@ class _Verbs(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in VERBS:
             return None
-        module, _, name = VERBS[cmd_name][0].partition(":")
+        name = cmd_name.replace("-", "_")
         with needing_server(f"perdure {cmd_name}"):
-            command = getattr(importlib.import_module(module), name)
+            command = getattr(importlib.import_module(f"perdure.cli.{name}"), name)
             gc.freeze()  # or the next collection would search all that was loaded
         assert isinstance(command, click.Command)
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, line) for name, (_, line) in VERBS.items()])
+        width = max(map(len, VERBS))  # aligns the summaries across sections
+        for title, section in SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), line) for name, line in section.items()])
 
 
 @click.group(
@@ -178,11 +121,10 @@ class _Verbs(click.Group):
 )
 @click.version_option(perdure.__version__, "-V", "--version", message="perdure %(version)s")
 def cli() -> None:
-    """perdure: a durable execution server, compatible with Restate SDKs.
+    """A durable execution server, compatible with Restate's SDKs.
 
-    Python programs: `perdure dev shop.py` runs them with an engine of their own.
-
-    Services that run beside a server: `perdure up`, then `perdure deployments register URL`.
+    To get started, run `perdure init` to create a project and `perdure dev FILE` to run it. For
+    services that use Restate's SDKs, run `perdure up` and then `perdure deployments register URL`.
     """
 
 
@@ -229,7 +171,7 @@ def run(arguments: list[str]) -> int:
     except Exception as error:  # bulkhead: any other failure is printed as a bug
         if isinstance(error, OSError) and error.errno == errno.ENOSPC:
             _discard_output()
-            print_error("no space left on the disk that the output goes to")
+            print_error("can't write the output: no space left on device")
             return exit_codes.FAILED
         if isinstance(error, UnicodeEncodeError) and "surrogates" in error.reason:
             print_error(f"{error.object!r} is not valid UTF-8")
@@ -237,7 +179,10 @@ def run(arguments: list[str]) -> int:
         import traceback
 
         traceback.print_exc()
-        print_error(f"this is a bug in perdure: {error!r}", advice="report it with the text above")
+        print_error(
+            f"this is a bug in perdure: {error!r}",
+            advice="please report it, including the traceback above",
+        )
         return exit_codes.BUG
     return outcome if isinstance(outcome, int) else 0
 
@@ -249,18 +194,18 @@ def _discard_output() -> None:
 
 def _print_refusal(refused: AdminApiError) -> None:
     advice = _ADVICE.get(refused.code or "")
-    where = f"{refused.request} (answered {refused.status})"
+    where = f"{refused.request} (status {refused.status})"
     print_error(refused.message, refused.code, where, advice)
 
 
 def _advice(error: PerdureError) -> str | None:
     if isinstance(error, NodeUnreachable):
         return (
-            "start a node with `perdure up`, or set the address of another one with --admin-url "
-            "or PERDURE_ADMIN_URL"
+            "start a node with `perdure up`, or point --admin-url or PERDURE_ADMIN_URL at a "
+            "running node"
         )
     if isinstance(error, UnexpectedAnswer):
-        return "set the node's admin address (port 9070 by default) with --admin-url"
+        return "pass the URL of the node's admin API (port 9070 by default) with --admin-url"
     return None
 
 

@@ -16,26 +16,26 @@ from perdure.node.config.resolution import Loaded
 
 @click.group(cls=CommandGroup)
 def metadata() -> None:
-    """Show the cluster's metadata; back it up, or restore it."""
+    """Inspect, back up and restore the cluster's metadata."""
 
 
 @metadata.command()
 @admin_options
 def status(context: CliContext) -> None:
-    """Show the status of the metadata members.
+    """Show the status of the metadata store and its members.
 
-    The exit code is 1 while the metadata can't be read.
+    Exits with code 1 if the metadata can't be read.
     """
     document = context.client.get("/perdure/metadata")
 
     def show() -> None:
-        facts = [("kept by", document.get("backend")), ("registers", document.get("registers"))]
+        facts = [("backend", document.get("backend")), ("registers", document.get("registers"))]
         emit_facts([*facts, ("failure", document.get("failure"))])
         rows = rows_of(document, "places")
         if rows:
             click.echo()
             emit_rows(
-                rows, {"PLACE": "place", "STATE": "state", "TERM": "term", "DETAIL": "detail"}
+                rows, {"MEMBER": "place", "STATE": "state", "TERM": "term", "DETAIL": "detail"}
             )
 
     context.emit(document, show)
@@ -47,7 +47,7 @@ def status(context: CliContext) -> None:
 @click.argument("prefix", default="")
 @admin_options
 def list_(context: CliContext, prefix: str) -> None:
-    """List all registers, or those whose key begins with PREFIX."""
+    """List the metadata registers, or only those whose keys start with PREFIX."""
     document = context.client.get("/perdure/metadata/registers", {"prefix": prefix})
     context.emit_rows(document, "registers", {"KEY": "key", "VERSION": "version"})
 
@@ -56,7 +56,7 @@ def list_(context: CliContext, prefix: str) -> None:
 @click.argument("key")
 @admin_options
 def get(context: CliContext, key: str) -> None:
-    """Show version and value of the register KEY, as JSON."""
+    """Show the version and JSON value of the register KEY."""
     document = context.client.get(path_to("/perdure/metadata/registers", key))
 
     def show() -> None:
@@ -70,10 +70,10 @@ def get(context: CliContext, key: str) -> None:
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @admin_options
 def backup(context: CliContext, file: Path) -> None:
-    """Write all registers to the new FILE.
+    """Back up all metadata to FILE, which must not exist yet.
 
-    Only the file's owner may read it, because deployments can have secret headers. A backup can
-    only be restored if no leader has changed, and no node has started, since it was made.
+    The file is readable only by its owner, because deployments can contain secret headers. A backup
+    can be restored only if no leader has changed and no node has started since it was taken.
     """
     document = context.client.get("/perdure/metadata/backup")
     content = document.get("content")
@@ -82,7 +82,9 @@ def backup(context: CliContext, file: Path) -> None:
     backup = base64.b64decode(content)
     write_private(file, backup)
     row = {"file": str(file), "bytes": len(backup), "cluster": document.get("cluster")}
-    context.emit(row, lambda: print_message(f"{file} has the registers of {row['cluster']}."))
+    context.emit(
+        row, lambda: print_message(f"Backed up the metadata of {row['cluster']} to {file}.")
+    )
 
 
 @metadata.command()
@@ -90,20 +92,20 @@ def backup(context: CliContext, file: Path) -> None:
 @click.option(
     "--replace",
     is_flag=True,
-    help="Replace the metadata that this node still holds.",
+    help="Overwrite any metadata that this node still has.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @settings_options
 @confirm_option
 def restore(loaded: Loaded, file: Path, replace: bool, yes: bool, as_json: bool) -> None:
-    """Restore the metadata from FILE, if the cluster has lost it for good.
+    """Restore the metadata from the backup FILE after the cluster has permanently lost it.
 
-    First stop all nodes. With etcd in the settings, the registers are written there. The prefix
-    must be empty. Otherwise they are written to the disk of this node, which must be in
-    cluster.members and have its old data. It then holds the metadata alone. Do this on one node
-    only, and start that node first.
+    Stop all nodes first. If etcd is configured, the metadata is written to etcd, where the prefix
+    must be empty. Otherwise it is written to this node's disk, and the node becomes the only
+    metadata voter. The node must be listed in `cluster.members` and still have its data. Run the
+    command on one node only, and start that node first.
 
-    Changes since the backup are lost. A node that has seen later changes refuses to start, and
+    Changes made since the backup are lost. A node that has seen later changes refuses to start, and
     keeps its data.
     """
     from perdure.core.clock import SystemClock
@@ -118,17 +120,17 @@ def restore(loaded: Loaded, file: Path, replace: bool, yes: bool, as_json: bool)
     if config.etcd.endpoints:
         confirm(f"Write {words} to {', '.join(config.etcd.endpoints)}?", yes)
         metadata_restore.restore_to_etcd(config, found)
-        message = f"The metadata is restored ({words}). Now start the nodes."
+        message = f"Restored the metadata ({words}). Now start the nodes."
     else:
         name = config.node_name
-        confirm(f"Let {name} alone hold the metadata, as in this backup ({words})?", yes)
+        confirm(f"Restore this backup ({words}) and make {name} the only metadata voter?", yes)
         quorum = metadata_restore.restore_to_node(
             config, found, SystemClock(), SystemEntropy(), is_replacing=replace
         )
         row |= {"voters": list(quorum.members), "quorum": quorum.number}
         message = (
-            f"{name} holds the metadata ({words}), and no other node does. Now start {name}, then "
-            "the others, and let more nodes hold it: `perdure cluster voters`."
+            f"Restored the metadata ({words}), with {name} as the only voter. Now start "
+            f"{name}, then the other nodes, and add voters with `perdure cluster voters`."
         )
     if as_json:
         emit_json(row)

@@ -18,18 +18,18 @@ _HOSTS = "/perdure/hosts"
 
 @click.group(cls=CommandGroup)
 def nodes() -> None:
-    """Show the nodes of a cluster; drain, resume or remove them.
+    """Inspect, drain and remove cluster nodes.
 
-    NODE is the name or id (N3) of a node, or the name of a host, which stands for all of its nodes.
-    The first engine process of a machine has the same name as its host, so use the id to select
-    that process alone.
+    NODE is a node's name or id (`3` or `N3`), or the name of a host, which selects all of its
+    nodes. A machine's first engine process has the same name as its host, so use the id to select
+    only that process.
     """
 
 
 @nodes.command("list")
 @admin_options
 def list_(context: CliContext) -> None:
-    """List nodes with their states."""
+    """List nodes and their states."""
     document = context.client.get(_NODES)
     context.emit(document, lambda: emit_nodes(rows_of(document, "nodes")))
 
@@ -38,7 +38,7 @@ def list_(context: CliContext) -> None:
 @click.argument("name", metavar="NODE", type=identifier)
 @admin_options
 def describe(context: CliContext, name: str) -> None:
-    """Show a node or host, and the reasons why it can't be removed yet."""
+    """Show a node or host, and anything that prevents its removal."""
     _emit(context, context.client.get(path_to(_collection(context, name), name)))
 
 
@@ -46,10 +46,11 @@ def describe(context: CliContext, name: str) -> None:
 @click.argument("name", metavar="NODE", type=identifier)
 @admin_options
 def drain(context: CliContext, name: str) -> None:
-    """Move everything off a node or host: first its leaders, then tables, then log records.
+    """Move all leaders, tables and log records off a node or host.
 
-    This continues in the background until the log records on NODE are trimmed. `perdure nodes
-    describe NODE` shows what is left. When it is held by nothing, stop the node and remove it.
+    Draining continues in the background until the log records on NODE have been trimmed. Follow its
+    progress with `perdure nodes describe NODE`. Once that reports the node as safe to remove, stop
+    the node and remove it.
     """
     _change(context, name, "drain")
 
@@ -58,7 +59,7 @@ def drain(context: CliContext, name: str) -> None:
 @click.argument("name", metavar="NODE", type=identifier)
 @admin_options
 def undrain(context: CliContext, name: str) -> None:
-    """Cancel a drain: the node or host gets leaders, tables and log records again."""
+    """Cancel a drain, so that the node or host receives work and data again."""
     _change(context, name, "undrain")
 
 
@@ -66,9 +67,12 @@ def undrain(context: CliContext, name: str) -> None:
 @click.argument("name", metavar="NODE", type=identifier)
 @admin_options
 def resume(context: CliContext, name: str) -> None:
-    """Let a node or host store log records again after its log was lost. Then restart it."""
+    """Allow a node or host to store log records again after it lost its log.
+
+    Restart NODE afterwards for the change to take effect.
+    """
     _change(context, name, "resume")
-    print_message(f"Now restart {name}: it stores log records again from then on.")
+    print_message(f"Now restart {name} so that it starts storing log records again.")
 
 
 @nodes.command("mark-lost")
@@ -76,9 +80,9 @@ def resume(context: CliContext, name: str) -> None:
 @admin_options
 @confirmed("Mark the disk of {name} as permanently lost?")
 def mark_lost(context: CliContext, name: str) -> None:
-    """Declare the disk of a dead node or host permanently lost.
+    """Mark the disk of a dead node or host as permanently lost.
 
-    Its copies of records no longer count, even if the disk returns.
+    The cluster ignores the records on that disk from then on, even if it comes back.
     """
     _change(context, name, "mark-lost")
 
@@ -86,7 +90,7 @@ def mark_lost(context: CliContext, name: str) -> None:
 @nodes.command()
 @click.argument("name", metavar="NODE", type=identifier)
 @admin_options
-@confirmed("Remove {name}? Its data directory can't join the cluster again")
+@confirmed("Remove {name}? It won't be able to rejoin with its current data directory.")
 def remove(context: CliContext, name: str) -> None:
     """Permanently remove a drained node or host from the cluster."""
     path = path_to(_collection(context, name), name)
@@ -103,7 +107,9 @@ def _collection(context: CliContext, name: str) -> str:
     except AdminApiError as error:
         if error.status != HTTPStatus.FORBIDDEN:
             raise
-        print_message(f"Without the right `look`, {name} selects a single node, not a host.")
+        print_message(
+            f"Without the `look` permission, {name} selects a single node rather than a host."
+        )
         return _NODES
     is_host = any(row.get("host") == name and row.get("name") != name for row in rows)
     return _HOSTS if is_host else _NODES
@@ -121,7 +127,7 @@ def _emit(context: CliContext, document: Document) -> None:
         else:
             _emit_node(document)
         held = cast(list[object], document.get("held_by") or [])
-        click.echo("held by" if held else "held by nothing: it can be removed")
+        click.echo("removal is blocked by" if held else "safe to remove")
         for reason in held:
             click.echo(f"  {plain(reason)}")
 

@@ -30,6 +30,10 @@ T = TypeVar("T")
 ClientT = TypeVar("ClientT", bound=AdminClient)
 
 ADMIN_VARIABLES = ["PERDURE_ADMIN_URL", "RESTATE_ADMIN_URL"]
+ADMIN_URL_HELP = (
+    "URL of the node's admin API.  "
+    f"[env var: {ADMIN_VARIABLES[0]}; default: the local node, or {DEFAULT_ADMIN_URL}]"
+)
 _TOKEN_VARIABLES = ("PERDURE_AUTH_TOKEN", "RESTATE_AUTH_TOKEN")
 _TOKEN_FILE_VARIABLE = "PERDURE_AUTH_TOKEN_FILE"
 
@@ -50,7 +54,7 @@ class CommandGroup(click.Group):
 def identifier(text: str) -> str:
     """Reads an id or a name that is part of a path. It may come with white space around it."""
     if not (stripped := text.strip()):
-        raise click.BadParameter("it is empty: a shell variable may be unset")
+        raise click.BadParameter("the value is empty (is a shell variable unset?)")
     return stripped
 
 
@@ -83,19 +87,20 @@ def ca_file_option(command: Callable[..., T]) -> Callable[..., T]:
         "--ca-file",
         envvar="PERDURE_CA_FILE",
         type=click.Path(dir_okay=False, path_type=Path),
-        help="PEM file of an authority to trust beside the system's; also PERDURE_CA_FILE.",
+        help="PEM file with a CA certificate to trust in addition to the system's.  "
+        "[env var: PERDURE_CA_FILE]",
     )(command)
 
 
 def client_options(command: Callable[..., T]) -> Callable[..., T]:
     """Adds ``--admin-url``, ``--ca-file`` and ``--json`` to a command that opens its own client."""
-    json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+    json_option = click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
     url_option = click.option(
         "--admin-url",
+        metavar="URL",
         envvar=ADMIN_VARIABLES,
-        show_default=f"the node of this directory, or {DEFAULT_ADMIN_URL}",
         callback=check_url,
-        help="Address of the node's admin API; also PERDURE_ADMIN_URL.",
+        help=ADMIN_URL_HELP,
     )
     return url_option(ca_file_option(json_option(command)))
 
@@ -153,7 +158,7 @@ def confirmed(question: str) -> Callable[[Callable[..., None]], Callable[..., No
 
 def confirm_option(command: Callable[..., None]) -> Callable[..., None]:
     """Adds ``--yes`` to a command."""
-    return click.option("--yes", is_flag=True, help="Don't ask for confirmation.")(command)
+    return click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")(command)
 
 
 def confirm(question: str, yes: bool) -> None:
@@ -178,7 +183,7 @@ def confirm(question: str, yes: bool) -> None:
 
 def _end_unanswered() -> NoReturn:
     print_error(
-        "this command needs a confirmation, and there is no terminal to ask on",
+        "this command requires confirmation, but there is no terminal to prompt on",
         advice="add --yes to confirm; nothing was changed",
     )
     raise click.exceptions.Exit(INTERRUPTED)
@@ -190,7 +195,7 @@ def pairs(context: click.Context, parameter: click.Parameter, value: tuple[str, 
     for text in value:
         name, equals, content = text.partition("=")
         if not equals or not name:
-            raise click.BadParameter(f"{text!r}: write name=value", context, parameter)
+            raise click.BadParameter(f"expected NAME=VALUE, not {text!r}", context, parameter)
         found[name] = content
     return found
 
@@ -231,7 +236,8 @@ def check_token(token: str, name: str) -> str:
     """
     if not (token.isascii() and token.isprintable()):
         raise click.UsageError(
-            f"{name} has characters that a token can't have: set the token alone"
+            f"{name} contains characters that aren't valid in a token: check that it contains "
+            "only the token"
         )
     return token
 
@@ -244,7 +250,9 @@ def check_url(context: click.Context, parameter: click.Parameter, value: str | N
         return complete_http_url(value)
     except ValueError as error:
         raise click.BadParameter(
-            f"{value!r}: write a URL such as {DEFAULT_ADMIN_URL} ({error})", context, parameter
+            f"{value!r} is not a valid URL ({error}); expected a URL such as {DEFAULT_ADMIN_URL}",
+            context,
+            parameter,
         ) from error
 
 

@@ -18,7 +18,7 @@ Columns = Mapping[str, str | Callable[[Row], object]]
 """By title, a field of the objects in a table, or a function that returns the cell."""
 
 _FACT_LINES_MAX = 6
-_IS_CUT = "Long values are cut. --json shows them whole."
+_IS_CUT = "Long values were truncated. Use --json to see them in full."
 
 
 def plain(value: object) -> str:

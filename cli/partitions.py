@@ -10,7 +10,7 @@ from perdure.cli.output import emit_table, print_message
 
 @click.group(cls=CommandGroup)
 def partitions() -> None:
-    """Show partitions; move, pin or freeze their leaders."""
+    """Inspect partitions and control their leaders."""
 
 
 @partitions.command("list")
@@ -47,7 +47,10 @@ def describe(context: CliContext, partition: int) -> None:
 @click.argument("partition", type=click.IntRange(0), required=False)
 @admin_options
 def replicas(context: CliContext, partition: int | None) -> None:
-    """List the replicas of all partitions, or of PARTITION, with their positions and lag."""
+    """List replicas with their roles, log positions and lag.
+
+    Lists the replicas of all partitions unless you pass PARTITION.
+    """
     path = "/perdure/partitions" if partition is None else f"/perdure/partitions/{partition}"
     document = context.client.get(path)
     rows = rows_of(document, "partitions") if partition is None else [document]
@@ -58,7 +61,7 @@ def replicas(context: CliContext, partition: int | None) -> None:
             (
                 [
                     row.get("partition"),
-                    f"{replica.get('node')}{' (coming)' * bool(replica.get('is_coming'))}",
+                    f"{replica.get('node')}{' (joining)' * bool(replica.get('is_coming'))}",
                     replica.get("role"),
                     row.get("epoch"),
                     replica.get("applied_lsn"),
@@ -76,12 +79,13 @@ def replicas(context: CliContext, partition: int | None) -> None:
 
 @partitions.command()
 @click.argument("partition", type=click.IntRange(0))
-@click.option("--to", required=True, metavar="NODE", help="The new leader.")
+@click.option("--to", required=True, metavar="NODE", help="Node to make the leader.")
 @admin_options
 def lead(context: CliContext, partition: int, to: str) -> None:
-    """Move the leader of PARTITION to another node now. No call fails.
+    """Transfer leadership of a partition to another node.
 
-    The cluster may move it again to balance the load. `perdure partitions pin` prevents that.
+    Calls are not interrupted. The cluster may move the leader again to balance load; use
+    `perdure partitions pin` to prevent that.
     """
     response = context.client.request(
         "PATCH", f"/perdure/partitions/{partition}/lead", None, {"to": to}
@@ -89,16 +93,17 @@ def lead(context: CliContext, partition: int, to: str) -> None:
     context.emit(response.document, lambda: emit_partitions([response.document]))
     if response.status != 200:
         print_message(
-            f"{to} doesn't lead it yet. Check again; if this stays, see the logs of both nodes."
+            f"{to} isn't the leader yet. Check again shortly, and look at both nodes' logs if "
+            "nothing changes."
         )
 
 
 @partitions.command()
 @click.argument("partition", type=click.IntRange(0))
-@click.option("--to", required=True, metavar="NODE", help="The preferred leader.")
+@click.option("--to", required=True, metavar="NODE", help="Node to prefer as the leader.")
 @admin_options
 def pin(context: CliContext, partition: int, to: str) -> None:
-    """Let one node lead PARTITION whenever it is able to."""
+    """Make a node the leader of a partition whenever it is available."""
     _change(context, partition, "pin", {"to": to})
 
 
@@ -106,7 +111,7 @@ def pin(context: CliContext, partition: int, to: str) -> None:
 @click.argument("partition", type=click.IntRange(0))
 @admin_options
 def unpin(context: CliContext, partition: int) -> None:
-    """Let any node lead PARTITION."""
+    """Remove a partition's preferred leader."""
     _change(context, partition, "unpin")
 
 
@@ -114,7 +119,7 @@ def unpin(context: CliContext, partition: int) -> None:
 @click.argument("partition", type=click.IntRange(0))
 @admin_options
 def freeze(context: CliContext, partition: int) -> None:
-    """Keep the leader of PARTITION where it is, as long as it works."""
+    """Keep a partition's current leader in place unless it fails."""
     _change(context, partition, "freeze")
 
 
@@ -122,7 +127,7 @@ def freeze(context: CliContext, partition: int) -> None:
 @click.argument("partition", type=click.IntRange(0))
 @admin_options
 def unfreeze(context: CliContext, partition: int) -> None:
-    """Allow the cluster to move the leader of PARTITION to balance the load."""
+    """Allow the cluster to move a partition's leader again to balance load."""
     _change(context, partition, "unfreeze")
 
 

@@ -46,7 +46,7 @@ def issue(authority: Issued, names: Sequence[str], now: datetime.datetime, days:
         not isinstance(issuer_key, ec.EllipticCurvePrivateKey)
         or issuer_key.public_key() != issuer.public_key()
     ):
-        raise ValueError("the key isn't that of the authority")
+        raise ValueError("the private key doesn't match the authority's certificate")
     key = ec.generate_private_key(ec.SECP256R1())
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     # Clients go by the names below: a common name may have 64 characters only.
@@ -70,7 +70,7 @@ def parse_name(text: str) -> x509.GeneralName:
     except ValueError:
         pass
     if ":" in text:
-        raise ValueError(f"{text} has a colon")
+        raise ValueError(f"{text} contains a colon")
     check_host(text.removeprefix("*."))
     return x509.DNSName(text.encode("idna").decode())
 

@@ -19,9 +19,9 @@ def write_private(file: Path, content: bytes) -> None:
     try:
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _PRIVATE)
     except FileExistsError:
-        raise click.ClickException(f"{file} exists already: choose another name") from None
+        raise click.ClickException(f"{file} already exists: choose another name") from None
     except OSError as error:
-        raise click.ClickException(f"{file} can't be written: {error.strerror}") from error
+        raise click.ClickException(f"can't write {file}: {error.strerror}") from error
     try:
         with os.fdopen(descriptor, "wb") as target:
             target.write(content)
@@ -29,4 +29,4 @@ def write_private(file: Path, content: bytes) -> None:
             sync_descriptor(target.fileno())
     except OSError as error:
         file.unlink()  # an incomplete file could be mistaken for a complete one
-        raise click.ClickException(f"{file} can't be written: {error.strerror}") from error
+        raise click.ClickException(f"can't write {file}: {error.strerror}") from error

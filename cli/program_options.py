@@ -24,7 +24,7 @@ log = logger("handlers")
 
 def _check_grace(_: click.Context, __: click.Parameter, seconds: float | None) -> float | None:
     if seconds is not None and not seconds >= 0:
-        raise click.BadParameter("use a number of seconds, or `inf` for no limit")
+        raise click.BadParameter("expected a number of seconds, or `inf` for no limit")
     return seconds
 
 
@@ -32,7 +32,8 @@ concurrency_option = click.option(
     "--concurrency",
     metavar="N",
     type=click.IntRange(1),
-    help="Steps that each worker runs at once.  [default: 64 threads, unlimited async steps]",
+    help="Maximum number of concurrent steps per worker.  "
+    f"[env var: {CONCURRENCY_VARIABLE}; default: 64 threads, unlimited async steps]",
 )
 _OPTIONS = (
     click.argument(
@@ -41,14 +42,14 @@ _OPTIONS = (
     click.option(
         "--processes",
         type=click.IntRange(1, HANDLER_PROCESSES_MAX),
-        help="Number of workers for the program.  [default: the CPUs, at most 4]",
+        help="Number of workers to run the program in.  [default: one per CPU, up to 4]",
     ),
     click.option(
         "--only",
         metavar="SERVICES",
         multiple=True,
         callback=lambda _, __, values: values or None,
-        help="Serve only these services, separated by commas. The others need workers elsewhere.",
+        help="Run only these comma-separated services. The others need workers elsewhere.",
     ),
     concurrency_option,
     click.option(
@@ -56,7 +57,7 @@ _OPTIONS = (
         metavar="SECONDS",
         type=float,
         callback=_check_grace,
-        help="Time that running steps get to finish in a shutdown.  "
+        help="How long running steps have to finish at shutdown, or `inf` for no limit.  "
         f"[default: {WorkerOptions().grace_s:g}]",
     ),
     click.option(
@@ -69,7 +70,7 @@ _OPTIONS = (
         "--max-memory",
         metavar="SIZE",
         type=parse_memory,
-        help="Recycle a worker that uses more memory than this, such as 2GiB.",
+        help="Recycle a worker when it uses more than this much memory, such as 2GiB.",
     ),
 )
 _FOR_PROGRAMS = ("processes", "only", "concurrency", "grace", "max_invocations", "max_memory")
@@ -84,7 +85,7 @@ def program_options(command: Callable[..., int | None]) -> Callable[..., int | N
         if program is None:
             for name in (name for name, value in given.items() if value is not None):
                 option = f"--{name.replace('_', '-')}"
-                raise click.UsageError(f"{option} needs a program: `perdure up shop.py`")
+                raise click.UsageError(f"{option} requires a program, as in `perdure up shop.py`")
             return command(loaded, handlers=None, **arguments)
         if given["concurrency"] is not None:
             os.environ[CONCURRENCY_VARIABLE] = str(given["concurrency"])  # the workers inherit it

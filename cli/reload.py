@@ -16,14 +16,16 @@ from perdure.core.limits import HANDLER_READY_MS, HANDLER_READY_MS_MAX, WORKERS_
 
 
 @click.command()
-@click.option("--pid", type=int, help="Reload only the `perdure run --connect` with this id.")
+@click.option(
+    "--pid", type=int, help="Reload only the `perdure run --connect` process with this process id."
+)
 @click.option(
     "--timeout",
     metavar="SECONDS",
     type=click.IntRange(1, HANDLER_READY_MS_MAX // 1000),
     default=HANDLER_READY_MS // 1000,
     show_default=True,
-    help="How long the new workers may take to get ready.",
+    help="How long to wait for the new workers to become ready.",
 )
 @client_options
 def reload(
@@ -31,12 +33,12 @@ def reload(
 ) -> int:
     """Switch workers to new code without downtime.
 
-    New workers start with the code that is now on disk. Once they are ready they take over, and the
-    old workers exit when their steps have finished. If the new code can't be loaded, the old
+    Starts new workers with the code that is now on disk. Once they are ready they take over, and
+    the old workers exit when their steps have finished. If the new code can't be loaded, the old
     workers keep running and the command fails.
 
-    This reloads the workers of `perdure up FILE` or `perdure server FILE`, and every `perdure run
-    --connect` that you started in this directory.
+    Reloads the workers of `perdure up FILE` or `perdure server FILE`, and every
+    `perdure run --connect` that you started in this directory.
     """
     from perdure.core.worker_group import WorkerFailed
     from perdure.sdk.serving.reloading import reload_supervisors, show_reloads

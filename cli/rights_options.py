@@ -14,7 +14,7 @@ def names(context: click.Context, parameter: click.Parameter, value: str | None)
         return []
     found = [name for part in value.split(",") if (name := part.strip())]
     if not found:
-        raise click.BadParameter("it is empty: a shell variable may be unset")
+        raise click.BadParameter("the value is empty (is a shell variable unset?)")
     return found
 
 
@@ -25,28 +25,32 @@ def rights_options(command: Callable[..., None]) -> Callable[..., None]:
             "--keys",
             metavar="PREFIXES",
             callback=names,
-            help="Only objects whose keys begin with one of these texts.",
+            help="Restrict access to objects whose keys start with one of these "
+            "comma-separated prefixes.",
         ),
         click.option(
-            "--handlers", metavar="NAMES", callback=names, help="Only these handlers: 'get,list*'."
+            "--handlers",
+            metavar="NAMES",
+            callback=names,
+            help="Restrict access to these handlers, such as 'get,list*'.",
         ),
         click.option(
             "--services",
             metavar="NAMES",
             callback=names,
-            help="Only these services: 'Checkout,shop.*'.",
+            help="Restrict access to these services, such as 'Checkout,shop.*'.",
         ),
         click.option(
             "--right",
             "rights",
             multiple=True,
             type=click.Choice([*Right], case_sensitive=False),
-            help="A single right, instead of a role. May be repeated.",
+            help="Grant an individual permission instead of a role. May be repeated.",
         ),
         click.option(
             "--role",
             type=click.Choice([*Role], case_sensitive=False),
-            help="What its callers may do.",
+            help="Grant the permissions of this role.",
         ),
     ):
         command = option(command)

@@ -1,4 +1,4 @@
-"""``perdure run``: hands on to the SDK, which needs no other part of perdure."""
+"""``perdure run``: delegates to the SDK, which works without the rest of perdure."""
 
 import click
 
@@ -11,5 +11,5 @@ _SETTINGS = {"ignore_unknown_options": True, "allow_interspersed_args": False}
 @click.command(add_help_option=False, context_settings=_SETTINGS)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED, shell_complete=complete_file)
 def run(arguments: tuple[str, ...]) -> int:
-    """Serve the services of a Python program."""
+    """Serve a Python program's handlers for a separate server."""
     return command_line.run(arguments)

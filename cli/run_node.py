@@ -66,7 +66,7 @@ def serve(
         return 0
     if mode is Mode.SINGLE and config.cluster.restore_from is not None and has_data(config):
         where = loaded.sources.get(key := "cluster.restore-from", DEFAULT).name
-        _warn([Ignored(key, where, "the data directory already has data").notice])
+        _warn([Ignored(key, where, "the data directory isn't empty").notice])
     if config.engine_processes == 1:
         return run(config, lambda info: report_ready([info]), handlers=handlers)
     return _serve_machine(config, report_ready, handlers)

@@ -30,17 +30,19 @@ _PAGE = 200
 
 @click.group(cls=CommandGroup)
 def schedules() -> None:
-    """Call handlers at planned times."""
+    """Manage cron and interval schedules."""
 
 
 _name_argument = click.argument("name", type=identifier)
 
 
 @schedules.command("list")
-@click.option("--prefix", default="", help="Only names that begin with this text.")
+@click.option(
+    "--prefix", default="", help="List only schedules whose names start with this prefix."
+)
 @admin_options
 def list_(context: CliContext, prefix: str) -> None:
-    """List schedules with their next and last runs."""
+    """List schedules with their next and most recent runs."""
     rows = list(_read_all(context, prefix))
 
     columns: Columns[Document] = {
@@ -57,10 +59,16 @@ def list_(context: CliContext, prefix: str) -> None:
 
 @schedules.command()
 @_name_argument
-@click.option("--runs", default=20, type=click.IntRange(0, 100), help="Latest runs to show.")
+@click.option(
+    "--runs",
+    default=20,
+    show_default=True,
+    type=click.IntRange(0, 100),
+    help="Number of recent runs to show.",
+)
 @admin_options
 def describe(context: CliContext, name: str, runs: int) -> None:
-    """Show a schedule and its latest runs."""
+    """Show a schedule and its recent runs."""
     document = context.client.get(path_to(_AT, name), {"runs": str(runs)})
 
     def show() -> None:
@@ -82,10 +90,16 @@ def describe(context: CliContext, name: str, runs: int) -> None:
 
 @schedules.command("next")
 @_name_argument
-@click.option("--count", default=5, type=click.IntRange(1, 100), help="How many times.")
+@click.option(
+    "--count",
+    default=5,
+    show_default=True,
+    type=click.IntRange(1, 100),
+    help="Number of times to show.",
+)
 @admin_options
 def next_(context: CliContext, name: str, count: int) -> None:
-    """Show the next planned times, in the schedule's time zone."""
+    """Show a schedule's upcoming run times, in its time zone."""
     document = context.client.get(path_to(_AT, name, "next"), {"count": str(count)})
     zone = _zone_of(context.client.get(path_to(_AT, name)).get("definition"))
     context.emit(document, lambda: _emit_times(document, zone))
@@ -93,28 +107,98 @@ def next_(context: CliContext, name: str, count: int) -> None:
 
 @schedules.command()
 @_name_argument
-@click.option("--call", required=True, metavar="TARGET", help="Such as Reports/run.")
-@click.option("--cron", multiple=True, metavar="EXPRESSION", help="Such as '0 2 * * MON-FRI'.")
-@click.option("--every", multiple=True, metavar="INTERVAL", help="Such as 15m, PT1H or P1M.")
-@click.option("--at", multiple=True, metavar="TIME", help="Such as 2027-01-01T09:00:00Z.")
-@click.option("--zone", default="UTC", show_default=True, help="Such as Europe/Berlin.")
-@click.option("--input", "body", metavar="JSON", help="Input of the handler.")
-@click.option("--header", "headers", multiple=True, metavar="NAME=VALUE", callback=pairs)
-@click.option("--scope", metavar="SCOPE", help="Scope of the calls, whose limits they share.")
-@click.option("--limit-key", metavar="KEY", help="Limit key in the scope.")
-@click.option("--from", "start", metavar="TIME", help="No run before; --every counts from it.")
-@click.option("--until", metavar="TIME", help="No run after.")
-@click.option("--except", "omitted", multiple=True, help="Dates, or times in cron, to leave out.")
-@click.option("--jitter", metavar="DURATION", help="Start later by up to this.")
-@click.option("--overlap", type=click.Choice(list(OVERLAPS)), help="If the last run hasn't ended.")
-@click.option("--catch-up", metavar="DURATION", help="How old a missed time may be to run.")
-@click.option("--catch-up-most", type=int, metavar="COUNT", help="How many missed times run.")
-@click.option("--pause-on-failure", type=int, metavar="COUNT", help="Failures in a row.")
+@click.option(
+    "--call",
+    required=True,
+    metavar="TARGET",
+    help="Handler to call: Service/handler or Object/key/handler.",
+)
+@click.option(
+    "--cron",
+    multiple=True,
+    metavar="EXPRESSION",
+    help="Cron expression, such as '0 2 * * MON-FRI'. May be repeated.",
+)
+@click.option(
+    "--every",
+    multiple=True,
+    metavar="INTERVAL",
+    help="Interval between runs, such as 15m, PT1H or P1M. May be repeated.",
+)
+@click.option(
+    "--at",
+    multiple=True,
+    metavar="TIME",
+    help="Time of a single run, such as 2027-01-01T09:00:00Z. May be repeated.",
+)
+@click.option(
+    "--zone",
+    default="UTC",
+    show_default=True,
+    help="Time zone for cron expressions and local times, such as Europe/Berlin.",
+)
+@click.option("--input", "body", metavar="JSON", help="Input to pass to the handler.")
+@click.option(
+    "--header",
+    "headers",
+    multiple=True,
+    metavar="NAME=VALUE",
+    callback=pairs,
+    help="Header to send with each call. May be repeated.",
+)
+@click.option(
+    "--scope", metavar="SCOPE", help="Scope to run the calls in, whose limits then apply."
+)
+@click.option("--limit-key", metavar="KEY", help="Limit key within the scope.")
+@click.option(
+    "--from",
+    "start",
+    metavar="TIME",
+    help="Don't run before this time. Intervals are measured from it.",
+)
+@click.option("--until", metavar="TIME", help="Don't run after this time.")
+@click.option(
+    "--except",
+    "omitted",
+    multiple=True,
+    help="Date, date range or cron expression to skip. May be repeated.",
+)
+@click.option(
+    "--jitter",
+    metavar="DURATION",
+    help="Delay each run by up to this long, to spread out the load.  [default: 0s]",
+)
+@click.option(
+    "--overlap",
+    type=click.Choice(list(OVERLAPS)),
+    help="What to do if the previous run hasn't finished.  [default: skip]",
+)
+@click.option(
+    "--catch-up",
+    metavar="DURATION",
+    help="Maximum age of a missed run that is still started.  [default: 1d]",
+)
+@click.option(
+    "--catch-up-most",
+    type=int,
+    metavar="COUNT",
+    help="Maximum number of missed runs to start.  [default: 1]",
+)
+@click.option(
+    "--pause-on-failure",
+    type=int,
+    metavar="COUNT",
+    help="Pause the schedule after this many consecutive failures.  [default: never]",
+)
 @admin_options
 def put(
     context: CliContext, name: str, body: str | None, start: str | None, **options: object
 ) -> None:
-    """Create a schedule, or replace it. Options that are left out get their default."""
+    """Create or replace the schedule NAME.
+
+    Set the run times with --cron, --every or --at. When you replace a schedule, any options that
+    you omit are reset to their defaults.
+    """
     document: Document = {
         key: list(value) if isinstance(value, tuple) else value
         for key, value in options.items()
@@ -132,7 +216,7 @@ def put(
         _emit_times(changed, str(options["zone"]))
 
     context.emit(changed, show)
-    where = " Its next runs are above." if changed.get("next") else ""
+    where = " Its next run times are shown above." if changed.get("next") else ""
     print_message(f"{str(changed.get('change')).capitalize()} {name}.{where}")
 
 
@@ -140,7 +224,7 @@ def put(
 @_name_argument
 @admin_options
 def pause(context: CliContext, name: str) -> None:
-    """Pause a schedule. Runs that have started continue."""
+    """Pause a schedule. Runs that have already started continue."""
     context.client.request("POST", path_to(_AT, name, "pause"))
     context.emit({"name": name, "status": "paused"}, lambda: print_message(f"Paused {name}."))
 
@@ -149,17 +233,21 @@ def pause(context: CliContext, name: str) -> None:
 @_name_argument
 @admin_options
 def resume(context: CliContext, name: str) -> None:
-    """Resume a paused schedule. It doesn't make up for the times of the pause."""
+    """Resume a paused schedule. Runs that were missed during the pause are skipped."""
     context.client.request("POST", path_to(_AT, name, "resume"))
     context.emit({"name": name, "status": "active"}, lambda: print_message(f"Resumed {name}."))
 
 
 @schedules.command()
 @_name_argument
-@click.option("--overlap", type=click.Choice(list(OVERLAPS)), help="If the last run hasn't ended.")
+@click.option(
+    "--overlap",
+    type=click.Choice(list(OVERLAPS)),
+    help="What to do if the previous run hasn't finished.  [default: the schedule's policy]",
+)
 @admin_options
 def trigger(context: CliContext, name: str, overlap: str | None) -> None:
-    """Run a schedule now."""
+    """Run a schedule immediately."""
     body: Document = {"overlap": overlap} if overlap else {}
     document = context.client.request("POST", path_to(_AT, name, "trigger"), body).document
     context.emit(document, lambda: _emit_runs(rows_of(document, "runs")))
@@ -167,14 +255,25 @@ def trigger(context: CliContext, name: str, overlap: str | None) -> None:
 
 @schedules.command()
 @_name_argument
-@click.option("--from", "start", required=True, metavar="TIME", help="Such as 2026-12-01.")
-@click.option("--to", required=True, metavar="TIME", help="Such as 2026-12-07T12:00:00Z.")
 @click.option(
-    "--overlap", type=click.Choice(["queue-all", "allow"]), help="One after the other, or at once."
+    "--from",
+    "start",
+    required=True,
+    metavar="TIME",
+    help="Start of the period, such as 2026-12-01.",
+)
+@click.option(
+    "--to", required=True, metavar="TIME", help="End of the period, such as 2026-12-07T12:00:00Z."
+)
+@click.option(
+    "--overlap",
+    type=click.Choice(["queue-all", "allow"]),
+    help="Start the runs one at a time (queue-all) or concurrently (allow). By default, they "
+    "are queued unless the schedule allows overlap.",
 )
 @admin_options
 def backfill(context: CliContext, name: str, start: str, to: str, overlap: str | None) -> None:
-    """Run the planned times of the past that have not run."""
+    """Start the runs that a schedule missed during a past period."""
     body: Document = {"from": start, "to": to}
     if overlap:
         body["overlap"] = overlap
@@ -187,7 +286,7 @@ def backfill(context: CliContext, name: str, start: str, to: str, overlap: str |
 @admin_options
 @confirmed("Remove {name} and its history?")
 def remove(context: CliContext, name: str) -> None:
-    """Remove a schedule and its history. Runs that have started continue."""
+    """Remove a schedule and its history. Runs that have already started continue."""
     context.client.request("DELETE", path_to(_AT, name))
     context.emit({"name": name, "change": "removed"}, lambda: print_message(f"Removed {name}."))
 
@@ -199,13 +298,13 @@ def remove(context: CliContext, name: str) -> None:
     shell_complete=complete_file,
 )
 @click.option("--prune", is_flag=True, help="Remove schedules that are not in the file.")
-@click.option("--dry-run", is_flag=True, help="Only show what would change.")
+@click.option("--dry-run", is_flag=True, help="Show what would change without changing it.")
 @admin_options
 def apply(context: CliContext, file: Path, prune: bool, dry_run: bool) -> None:
-    """Create and change schedules as a TOML or JSON file says.
+    """Create and update schedules from a TOML or JSON file.
 
-    If the file has a mistake, nothing is changed. Schedules that deployments declare are left
-    alone.
+    If FILE contains an error, nothing is changed. Schedules that are declared in code are not
+    affected.
     """
     wanted = _read_schedules(file, is_pruning=prune)
     known = [row for row in _read_all(context, "") if not row.get("is_from_code")]
@@ -237,7 +336,7 @@ def _read_all(context: CliContext, prefix: str) -> Iterable[Document]:
     while True:
         page = context.client.get(_AT, query)
         if missing := page.get("missing"):
-            print_message(f"Partitions {missing} have no leader: their schedules are left out.")
+            print_message(f"Partitions {missing} have no leader, so their schedules are not shown.")
         yield from rows_of(page, "schedules")
         if "next_after" not in page:
             return
@@ -261,7 +360,7 @@ def _emit_times(document: Document, zone: str) -> None:
     for each in found:
         click.echo(each.astimezone(find_zone(zone)).isoformat(" "))
     if not found:
-        print_message("No time is left: it won't run.")
+        print_message("The schedule has no upcoming runs.")
 
 
 def _zone_of(definition: object) -> str:
@@ -277,7 +376,7 @@ def _json(text: str) -> object:
         return json.loads(text)
     except ValueError as error:
         raise click.UsageError(
-            f"--input: this is not JSON ({error}). A text needs quotes: --input '\"hello\"'"
+            f"--input is not valid JSON ({error}). Strings need quotes: --input '\"hello\"'"
         ) from error
 
 
@@ -300,17 +399,17 @@ def _read_schedules(file: Path, *, is_pruning: bool) -> dict[str, Document]:
         is_json = file.suffix.lower() == ".json"
         found: Any = json.loads(text, object_pairs_hook=_merge) if is_json else tomllib.loads(text)
     except ValueError as error:
-        raise click.ClickException(f"{file} can't be read: {error}") from error
+        raise click.ClickException(f"can't parse {file}: {error}") from error
     if not isinstance(found, dict):
-        raise click.ClickException(f"{file} has no table of schedules")
+        raise click.ClickException(f"{file} must contain a table of schedules")
     return {name: _file_fields(file, name, fields) for name, fields in found.items()}
 
 
 def _file_fields(file: Path, name: str, fields: object) -> Document:
     if not isinstance(fields, dict) or not fields:
         raise click.ClickException(
-            f'{file}: {name!r} is no schedule. Write a table such as [{name}] with call = "…". '
-            f'A name with a dot or slash needs quotes: ["{name}"]'
+            f"{file}: {name!r} is not a valid schedule. Expected a table such as [{name}] "
+            f'with call = "…". Names that contain a dot or slash need quotes: ["{name}"]'
         )
     return _merge((str(key).replace("-", "_"), _plain(value)) for key, value in fields.items())
 

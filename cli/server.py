@@ -18,13 +18,14 @@ from perdure.server.ready_info import ReadyInfo
 @engine_processes_option
 @program_options
 def server(loaded: Loaded, as_json: bool, handlers: HandlerOptions | None) -> int:
-    """Run a node in the foreground.
+    """Run a node under a service manager or in a container.
 
-    With a program, its handlers run beside the node: `perdure server shop.py`. With several
-    --engine-processes, each is a node of the cluster, and all share the ingress and admin ports.
+    Runs in the foreground and logs to stderr. To also run a Python program's handlers, pass its
+    file or module: `perdure server shop.py`. With several --engine-processes, each process is a
+    node of the cluster, and they share the ingress and admin ports.
 
-    It logs to stderr. SIGTERM, SIGINT, SIGHUP and SIGQUIT stop it: it lets running requests finish
-    first.
+    SIGTERM, SIGINT, SIGHUP and SIGQUIT shut the node down gracefully, after in-flight requests have
+    finished.
     """
 
     def on_ready(infos: list[ReadyInfo]) -> None:

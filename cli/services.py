@@ -23,13 +23,13 @@ _AT = "/services"
 
 @click.group(cls=CommandGroup)
 def services() -> None:
-    """Show services, and change their settings."""
+    """Inspect and configure services."""
 
 
 @services.command("list")
 @admin_options
 def list_(context: CliContext) -> None:
-    """List services with their handlers."""
+    """List services and their handlers."""
     document = context.client.get(_AT)
 
     def show() -> None:
@@ -86,14 +86,14 @@ def describe(context: CliContext, name: str) -> None:
 
 @services.group(cls=CommandGroup)
 def config() -> None:
-    """Show and change the settings of a service."""
+    """View and change a service's settings."""
 
 
 @config.command()
 @click.argument("name", metavar="SERVICE", type=identifier)
 @admin_options
 def view(context: CliContext, name: str) -> None:
-    """Show the settings of a service."""
+    """Show a service's settings."""
     document = context.client.get(path_to(_AT, name))
     settings = {key: document[key] for key in _SETTINGS if key in document}
     context.emit(settings, lambda: emit_facts(_settings(document)))
@@ -102,25 +102,47 @@ def view(context: CliContext, name: str) -> None:
 @config.command()
 @click.argument("name", metavar="SERVICE", type=identifier)
 @click.option(
-    "--public/--private", "public", default=None, help="Allow or reject calls at the ingress."
+    "--public/--private", "public", default=None, help="Allow or reject calls through the ingress."
 )
-@click.option("--idempotency-retention", metavar="DURATION", help="Such as 1d.")
-@click.option("--workflow-completion-retention", metavar="DURATION", help="Such as 7d.")
-@click.option("--journal-retention", metavar="DURATION", help="Such as 1d; 0s keeps none.")
-@click.option("--inactivity-timeout", metavar="DURATION", help="Such as 5m.")
-@click.option("--abort-timeout", metavar="DURATION", help="Such as 10m.")
+@click.option(
+    "--idempotency-retention",
+    metavar="DURATION",
+    help="How long to retain the results of calls with an idempotency key, such as 1d.",
+)
+@click.option(
+    "--workflow-completion-retention",
+    metavar="DURATION",
+    help="How long to retain completed workflows, such as 7d.",
+)
+@click.option(
+    "--journal-retention",
+    metavar="DURATION",
+    help="How long to retain the journals of completed invocations, such as 1d. Use 0s to retain "
+    "none.",
+)
+@click.option(
+    "--inactivity-timeout",
+    metavar="DURATION",
+    help="How long an attempt can be inactive before it is asked to suspend, such as 5m.",
+)
+@click.option(
+    "--abort-timeout",
+    metavar="DURATION",
+    help="How long to wait after the inactivity timeout before aborting the attempt, such as 10m.",
+)
 @admin_options
 def patch(context: CliContext, name: str, **settings: bool | str | None) -> None:
-    """Change settings of a service. Settings without an option stay as they are.
+    """Change a service's settings.
 
-    The changes apply to new calls, until the service is registered again.
+    Settings that you omit are left unchanged. The changes apply to new calls, and last until
+    SERVICE is registered again.
     """
     body: Document = {key: value for key, value in settings.items() if value is not None}
     if not body:
-        raise click.UsageError("add an option for at least one setting")
+        raise click.UsageError("pass at least one setting to change")
     response = context.client.request("PATCH", path_to(_AT, name), body)
     context.emit(response.document, lambda: emit_facts(_settings(response.document)))
-    print_message(f"Changed {name}.")
+    print_message(f"Updated {name}.")
 
 
 def _settings(document: Document) -> list[tuple[str, object]]:

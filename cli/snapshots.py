@@ -28,10 +28,11 @@ _PROGRESS_INTERVAL_MS = 2_000
 
 @click.group(cls=CommandGroup)
 def snapshots() -> None:
-    """Take, check, split and restore snapshots.
+    """Back up and restore data with snapshots.
 
-    A set has a snapshot of every partition, all of the same moment, the registered services, API
-    keys and rules.
+    A snapshot set contains a consistent snapshot of every partition, along with the registered
+    services, API keys and rules. Only `create` needs a running node; the other commands read the
+    snapshot destination directly.
     """
 
 
@@ -41,9 +42,10 @@ def destination_options(command: Callable[..., int | None]) -> Callable[..., int
     @click.option(
         "--destination",
         metavar="URL",
-        help="s3://bucket/prefix or file:///directory; by default snapshots.destination.",
+        help="Location of the snapshots: s3://bucket/prefix or file:///directory.  [default: "
+        "snapshots.destination]",
     )
-    @click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+    @click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
     @settings_options
     @functools.wraps(command)
     def wrapped(loaded: Loaded, destination: str | None, **arguments: object) -> int | None:
@@ -55,7 +57,7 @@ def destination_options(command: Callable[..., int | None]) -> Callable[..., int
 @snapshots.command("list")
 @destination_options
 def list_(store: ObjectStore, loaded: Loaded, as_json: bool) -> None:
-    """List all sets at the destination, the newest first."""
+    """List snapshot sets, newest first."""
     from perdure.node.snapshots.snapshot_files import list_sets, read_owner
 
     owner = read_owner(store)
@@ -82,14 +84,17 @@ def list_(store: ObjectStore, loaded: Loaded, as_json: bool) -> None:
             },
         )
     else:
-        print_message("There is no set of snapshots at this destination.")
+        print_message("There are no snapshot sets at this destination.")
 
 
 @snapshots.command()
 @click.argument("set_name", metavar="[SET]", required=False)
 @destination_options
 def show(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: bool) -> None:
-    """Show the snapshots of SET, or of the newest set."""
+    """Show the snapshots in a set.
+
+    SET defaults to the newest set.
+    """
     from perdure.node.snapshots.restore import find_set
 
     row = to_document(set_json(find_set(store, set_name)))
@@ -109,11 +114,12 @@ def show(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: bool
 @click.option(
     "--final",
     is_flag=True,
-    help="Fail unless all nodes are in read-only mode, so that nothing runs after the set.",
+    help="Fail unless all nodes are read-only, which guarantees that nothing runs after the "
+    "snapshot.",
 )
 @admin_options
 def create(context: CliContext, final: bool) -> None:
-    """Take a set of snapshots now, and wait for it."""
+    """Take a snapshot set now and wait for it to complete."""
     if final:
         _check_read_only(context)
     before = {row.get("name") for row in _sets(context)}
@@ -133,22 +139,26 @@ def create(context: CliContext, final: bool) -> None:
 @click.argument("set_name", metavar="[SET]", required=False)
 @destination_options
 def verify(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: bool) -> None:
-    """Read SET, or the newest set, completely, and check it."""
+    """Read a whole snapshot set and verify its integrity.
+
+    SET defaults to the newest set.
+    """
     from perdure.node.snapshots.restore import find_set, verify_set
 
     document = find_set(store, set_name)
     verify_set(store, document, _progress(document, "checked"))
-    _emit_result(document, as_json, f"{document.name} is complete and undamaged.")
+    _emit_result(document, as_json, f"{document.name} is complete and intact.")
 
 
 @snapshots.command()
 @click.argument("set_name", metavar="[SET]", required=False)
 @destination_options
 def restore(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: bool) -> None:
-    """Create the data directory of a single node from SET, or from the newest set.
+    """Restore a snapshot set to a single node's data directory.
 
-    --base-dir and --node-name name the directory, which must be empty. The node that starts with it
-    is a new cluster with the old state. Set another snapshots.destination for it.
+    SET defaults to the newest set. Select the directory with --base-dir and --node-name; it must be
+    empty. The restored node is a new cluster that contains the old state, so give it a different
+    `snapshots.destination`.
     """
     from perdure.core.entropy import SystemEntropy
     from perdure.node.snapshots.restore import Target, find_set
@@ -170,10 +180,10 @@ def restore(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: b
     _emit_result(
         document,
         as_json,
-        f"{target.folder} has the state of {set_json(document).created_at}, and nothing that was "
-        "recorded later. Before you start the node: make sure that the old one never runs again, "
-        "and set snapshots.destination to another prefix. To inspect the data before anything "
-        "runs, start the node with --set read-only=true.",
+        f"Restored {target.folder} to the state of {set_json(document).created_at}. Nothing "
+        "recorded after that time is included. Before you start the node, make sure that the "
+        "old node never runs again, and set snapshots.destination to another prefix. To "
+        "inspect the data before anything runs, start the node with --set read-only=true.",
     )
 
 
@@ -184,14 +194,17 @@ def restore(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: b
     type=int,
     required=True,
     metavar="N",
-    help="The new number of partitions: a multiple of the set's number.",
+    help="New number of partitions. Must be a multiple of the current number.",
 )
-@click.option("--to", metavar="URL", required=True, help="An unused destination for the new set.")
+@click.option(
+    "--to", metavar="URL", required=True, help="Destination for the new set. It must not be in use."
+)
 @click.option(
     "--work-dir",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     default=".",
-    help="Directory for temporary files, with room for all tables. By default the current one.",
+    show_default=True,
+    help="Directory for temporary files. Needs enough space for all tables.",
 )
 @destination_options
 def split(
@@ -203,10 +216,11 @@ def split(
     work_dir: Path,
     as_json: bool,
 ) -> None:
-    """Copy SET, or the newest set, into a set with more partitions.
+    """Copy a snapshot set into a new set with more partitions.
 
-    Restore the new set like any other, to a single node or a cluster. The source isn't changed. The
-    settings under `snapshots`, including the encryption key, apply to both destinations.
+    SET defaults to the newest set, and is not modified. You can restore the new set like any other,
+    to a single node or a cluster. The `snapshots` settings, including the encryption key, apply to
+    both destinations.
     """
     from perdure.core.entropy import SystemEntropy
     from perdure.node.runtime.snapshot_split import SplitTarget, split_set
@@ -220,8 +234,8 @@ def split(
     _emit_result(
         result,
         as_json,
-        f"{to} has the state of {set_json(result).created_at} in {partitions} partitions. Restore "
-        "it with `perdure snapshots restore` or cluster.restore-from.",
+        f"Wrote the state of {set_json(result).created_at} to {to}, in {partitions} "
+        "partitions. Restore it with `perdure snapshots restore` or cluster.restore-from.",
     )
 
 
@@ -275,7 +289,9 @@ def _check_read_only(context: CliContext) -> None:
         return  # the node explains this when it is asked for a set
     writable = status.get("writable_nodes")
     if not isinstance(writable, list):
-        raise click.ClickException("this node has no read-only mode: upgrade all nodes first")
+        raise click.ClickException(
+            "this node doesn't support read-only mode: upgrade all nodes first"
+        )
     if writable:
         raise click.ClickException(
             f"a final snapshot needs all nodes in read-only mode. Restart {', '.join(writable)} "
@@ -294,7 +310,9 @@ def _sets(context: CliContext) -> list[Document]:
 
 
 def _wait_for_new(context: CliContext, before: set[object]) -> Document:
-    print_message("Taking snapshots. You can interrupt this command: the node continues.")
+    print_message(
+        "Taking snapshots. If you interrupt this command, the node continues in the background."
+    )
     while True:
         threading.Event().wait(_POLL_SECONDS)
         status = context.client.get("/perdure/snapshots")
@@ -302,4 +320,6 @@ def _wait_for_new(context: CliContext, before: set[object]) -> Document:
         if fresh:
             return fresh[0]
         if not status.get("is_taking"):
-            raise click.ClickException(str(status.get("last_failure") or "no set was taken"))
+            raise click.ClickException(
+                str(status.get("last_failure") or "no snapshot set was created")
+            )

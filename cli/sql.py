@@ -13,14 +13,17 @@ from perdure.core.errors import UnexpectedAnswer
 
 @click.command()
 @click.argument("statement")
-@click.option("--jsonl", "as_lines", is_flag=True, help="Print one line of JSON for each row.")
+@click.option("--jsonl", "as_lines", is_flag=True, help="Print one line of JSON per row.")
 @admin_options
 def sql(context: CliContext, statement: str, as_lines: bool) -> None:
-    """Run a read-only SQL statement.
+    """Query invocations and state with SQL.
 
-    `SHOW TABLES` lists the tables, and `DESCRIBE state` the columns of one.
+    STATEMENT must be read-only. Use `SHOW TABLES` to list the tables, and `DESCRIBE state` to list
+    a table's columns. JSON output omits columns that are NULL. For example:
 
-    JSON rows have no fields for columns that are NULL.
+    \b
+    perdure sql "select target, last_failure from sys_invocation where status = 'backing-off'"
+    perdure sql --jsonl "select * from state"
     """
     body: Document = {"query": statement, "with_columns": True}
     document = context.client.request("POST", "/query", body).document

@@ -17,12 +17,17 @@ from perdure.cli.options import (
 )
 from perdure.cli.output import emit_rows, print_message
 
-_ACCEPTED = "Accepted. The change is applied after the running exclusive calls of this object."
+_ACCEPTED = (
+    "Accepted. The change will be applied once the object's running exclusive calls have finished."
+)
 
 
 @click.group(cls=CommandGroup)
 def state() -> None:
-    """Show and change the state of virtual objects."""
+    """View and edit the state of virtual objects and workflows.
+
+    Changes are applied once the object's running exclusive calls have finished.
+    """
 
 
 @state.command()
@@ -31,16 +36,19 @@ def state() -> None:
 @click.argument("name", required=False)
 @admin_options
 def get(context: CliContext, service: str, key: str, name: str | None) -> None:
-    """Show the state of the object KEY of SERVICE. With NAME, print only this value as it is."""
+    """Show the state of the object KEY of SERVICE.
+
+    Pass NAME to print only that entry's raw value.
+    """
     document = _read(context, service, key)
     rows = rows_of(document, "entries")
     if name is not None:
         rows = [row for row in rows if row.get("name") == name]
         if not rows:
-            raise click.ClickException(f"{service}/{key} has no state {name!r}")
+            raise click.ClickException(f"{service}/{key} has no state entry {name!r}")
         if not _has_value(rows[0]):
             raise click.ClickException(
-                f"the state {name!r} of {service}/{key} is too large to be shown"
+                f"the state entry {name!r} of {service}/{key} is too large to show"
             )
 
     def show() -> None:
@@ -69,10 +77,12 @@ def get(context: CliContext, service: str, key: str, name: str | None) -> None:
     multiple=True,
     metavar="NAME=TEXT",
     callback=pairs,
-    help="Set NAME to a text, without JSON quotes. May be repeated.",
+    help="Set NAME to raw text, without JSON quotes. May be repeated.",
 )
 @click.option("--unset", multiple=True, metavar="NAME", help="Remove NAME. May be repeated.")
-@click.option("--force", is_flag=True, help="Write even if the state has changed meanwhile.")
+@click.option(
+    "--force", is_flag=True, help="Overwrite the state even if it has changed in the meantime."
+)
 @confirm_option
 @admin_options
 def edit(
@@ -85,27 +95,28 @@ def edit(
     force: bool,
     yes: bool,
 ) -> None:
-    """Change the state of the object KEY of SERVICE. Other values stay as they are.
+    """Set or remove entries in the state of the object KEY of SERVICE.
 
-    If a call changes the state before the edit is applied, the edit has no effect. --force
-    overwrites the state anyway.
+    Other entries are left unchanged. If a call changes the state before the edit is applied, the
+    edit is discarded, unless you pass --force.
     """
     for name, text in values.items():
         try:
             json.loads(text, parse_constant=_refuse_constant)
         except ValueError as error:
             raise click.UsageError(
-                f"--set {name}: this is not JSON ({error}). For plain text use --set-text"
+                f"--set {name}: the value is not valid JSON ({error}). For plain text, use "
+                "--set-text"
             ) from error
     if not values and not texts and not unset:
-        raise click.UsageError("add a change: --set, --set-text or --unset")
+        raise click.UsageError("pass at least one of --set, --set-text and --unset")
     document = _read(context, service, key)
     if document.get("is_partial"):
-        raise click.ClickException(f"the state of {service}/{key} is too large to be edited")
+        raise click.ClickException(f"the state of {service}/{key} is too large to edit")
     found = {str(row.get("name")): _value(row) for row in rows_of(document, "entries")}
     for name in unset:
         if found.pop(name, None) is None:
-            raise click.ClickException(f"{service}/{key} has no state {name!r}")
+            raise click.ClickException(f"{service}/{key} has no state entry {name!r}")
     found |= {name: text.encode() for name, text in (values | texts).items()}
     confirm(f"Change {', '.join([*values, *texts, *unset])} of {service}/{key}?", yes)
     version = None if force else document.get("version")
@@ -118,13 +129,13 @@ def edit(
 @admin_options
 @confirmed("Remove all state of {service}/{key}?")
 def clear(context: CliContext, service: str, key: str) -> None:
-    """Remove all state of the object KEY of SERVICE."""
+    """Delete all state of the object KEY of SERVICE."""
     _write(context, service, key, {}, None)
 
 
 def _refuse_constant(name: str) -> None:
     """Rejects NaN and Infinity, which Python accepts. They aren't JSON, and services would fail."""
-    raise ValueError(f"JSON has no {name}")
+    raise ValueError(f"{name} is not allowed in JSON")
 
 
 def _read(context: CliContext, service: str, key: str) -> Document:
@@ -156,7 +167,7 @@ def _has_value(row: Document) -> bool:
 
 def _shown(row: Document) -> object:
     if not _has_value(row):
-        return "(left out)"
+        return "(omitted)"
     return row["value"] if "value" in row else f"base64 {row['value_base64']}"
 
 

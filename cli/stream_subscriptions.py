@@ -1,4 +1,4 @@
-"""``perdure streams subscriptions``: workers that are called when streams grow."""
+"""``perdure streams subscriptions``: manages consumers that are notified of new stream data."""
 
 import click
 
@@ -18,25 +18,31 @@ _AT = "/perdure/stream-subscriptions"
 
 @click.group(cls=CommandGroup)
 def subscriptions() -> None:
-    """Call a worker when streams grow, and see how far it is.
+    """Manage stream consumers, which are notified when streams have new data.
 
-    A subscription `chat/archive` sees the streams below chat/. For topics of Kafka and outboxes:
-    `perdure subscriptions`.
+    A subscription called `chat/archive` covers the streams under `chat/`. For Kafka topics and
+    PostgreSQL outboxes, see `perdure subscriptions`.
     """
 
 
 @subscriptions.command()
 @click.argument("name", type=identifier)
 @click.argument("streams", nargs=-1, required=True)
-@click.option("--to", metavar="URL", help="https://… or service://Service/handler.")
-@click.option("--wake-stream", metavar="NAME", help="Write into this stream, which workers read.")
+@click.option(
+    "--to", metavar="URL", help="Consumer to call: an HTTP URL or service://Service/handler."
+)
+@click.option(
+    "--wake-stream",
+    metavar="NAME",
+    help="Write notifications to this stream for consumers to read, instead of calling a URL.",
+)
 @click.option(
     "--lease",
     metavar="TIME",
     callback=duration,
-    help="A worker is replaced if it confirms nothing for so long.  [default: 30s]",
+    help="Replace a consumer that hasn't acknowledged anything for this long.  [default: 30s]",
 )
-@click.option("--description", help="A note for people.")
+@click.option("--description", help="Description of the subscription.")
 @admin_options
 def create(
     context: CliContext,
@@ -47,16 +53,18 @@ def create(
     lease: int | None,
     description: str | None,
 ) -> None:
-    """Call a worker when STREAMS grow.
+    """Create the subscription NAME, which notifies a consumer of new data in STREAMS.
 
-    STREAMS are names, or a pattern in quotes: 'chat/*', or '**' for all. What they have already
-    calls no worker.
+    STREAMS is a list of names, or a quoted pattern such as `'chat/*'`, or `'**'` for all streams.
+    Data that is already in the streams doesn't trigger a notification.
     """
     if bool(to) == bool(wake_stream):
-        raise click.UsageError("say --to URL, or --wake-stream NAME")
+        raise click.UsageError("pass either --to URL or --wake-stream NAME")
     patterns = [each for each in streams if "*" in each]
     if len(patterns) > 1:
-        raise click.UsageError("a subscription has one pattern: create one for each")
+        raise click.UsageError(
+            "a subscription can have only one pattern: create a subscription for each"
+        )
     body: Document = {
         "type": "webhook" if to else "pull-wake",
         "pattern": patterns[0] if patterns else None,
@@ -69,15 +77,21 @@ def create(
         body["lease_ttl_ms"] = lease
     document = context.client.request("PUT", path_to(_AT, name), body).document
     context.emit(document, lambda: _show(document))
-    print_message(f"See how far it is: `perdure streams subscriptions describe {name}`")
+    print_message(f"To follow its progress, run `perdure streams subscriptions describe {name}`")
 
 
 @subscriptions.command("list")
-@click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True)
-@click.option("--after", metavar="NAME", help="Continue behind this one.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 1000),
+    default=100,
+    show_default=True,
+    help="Maximum number of subscriptions to show.",
+)
+@click.option("--after", metavar="NAME", help="Start listing after this subscription.")
 @admin_options
 def list_(context: CliContext, limit: int, after: str | None) -> None:
-    """List subscriptions to streams, and what each one waits for."""
+    """List stream subscriptions and their status."""
     query = {"limit": str(limit)}
     if after is not None:
         query["after"] = after
@@ -97,9 +111,11 @@ def list_(context: CliContext, limit: int, after: str | None) -> None:
             },
         )
         if missing := document.get("missing"):
-            print_message(f"Left out, because they have no leader: partitions {missing}.")
+            print_message(
+                f"Partitions {missing} have no leader, so their subscriptions are not shown."
+            )
         if following := document.get("next_after"):
-            print_message(f"There are more: --after {following}")
+            print_message(f"To see more, pass --after {following}")
 
     context.emit(document, show)
 
@@ -108,7 +124,7 @@ def list_(context: CliContext, limit: int, after: str | None) -> None:
 @click.argument("name", type=identifier)
 @admin_options
 def describe(context: CliContext, name: str) -> None:
-    """Show a subscription, and how far its worker has read each stream."""
+    """Show a subscription and its consumer's position in each stream."""
     document = context.client.get(path_to(_AT, name))
     context.emit(document, lambda: _show(document))
 
@@ -117,17 +133,19 @@ def describe(context: CliContext, name: str) -> None:
 @click.argument("name", type=identifier)
 @admin_options
 def retry(context: CliContext, name: str) -> None:
-    """Call the worker now, instead of after the pause that follows a failure."""
+    """Retry a failed notification immediately instead of waiting for the backoff."""
     context.client.request("POST", path_to(_AT, name, "retry"))
-    context.emit({"subscription": name}, lambda: print_message(f"The worker of {name} is called."))
+    context.emit(
+        {"subscription": name}, lambda: print_message(f"Notifying the consumer of {name}.")
+    )
 
 
 @subscriptions.command()
 @click.argument("name", type=identifier)
 @admin_options
-@confirmed("Remove the subscription {name}, and how far its worker has read?")
+@confirmed("Remove the subscription {name} and its consumer's positions?")
 def remove(context: CliContext, name: str) -> None:
-    """Remove a subscription. The streams stay."""
+    """Remove a subscription without deleting its streams."""
     context.remove(name, path_to(_AT, name))
 
 
@@ -138,9 +156,9 @@ def _show(document: Document) -> None:
             ("description", document.get("description")),
             ("pattern", document.get("pattern")),
             ("calls", document.get("url")),
-            ("wakes by", document.get("wake_stream")),
+            ("wake stream", document.get("wake_stream")),
             ("status", document.get("status")),
-            ("worker", document.get("worker")),
+            ("consumer", document.get("worker")),
             ("lease ends", document.get("lease_ends_at")),
             ("problem", document.get("problem")),
             ("what to do", document.get("advice")),

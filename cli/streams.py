@@ -14,18 +14,28 @@ from perdure.cli.stream_subscriptions import subscriptions
 
 @click.group(cls=CommandGroup)
 def streams() -> None:
-    """Show streams, read and delete them; call a worker when they grow.
+    """Read, delete and subscribe to streams.
 
-    Those of invocations have the invocation's id as their name: `perdure invocations stream`.
+    An invocation's stream is named after the invocation's id, and you can also read it with
+    `perdure invocations stream`.
     """
 
 
 @streams.command("list")
 @click.argument("prefix", default="")
-@click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True)
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 1000),
+    default=100,
+    show_default=True,
+    help="Maximum number of streams to show.",
+)
 @admin_options
 def list_(context: CliContext, prefix: str, limit: int) -> None:
-    """List the streams that belong to no invocation, or whose names begin with PREFIX."""
+    """List streams that don't belong to an invocation.
+
+    Pass PREFIX to list the streams whose names start with it.
+    """
     query = {"prefix": prefix, "limit": str(limit)}
     document = context.client.get("/perdure/streams", query)
     context.emit(document, lambda: _show(document))
@@ -33,12 +43,13 @@ def list_(context: CliContext, prefix: str, limit: int) -> None:
 
 @streams.command()
 @click.argument("name")
-@click.option("--follow", "-f", is_flag=True, help="Go on while the stream is written.")
+@click.option("--follow", "-f", is_flag=True, help="Keep printing new data as it is written.")
 @admin_options
 def read(context: CliContext, name: str, follow: bool) -> None:
-    """Print the content of a stream.
+    """Print the contents of a stream.
 
-    Text goes on in its line, as tokens do. Other messages get a line each, all with --json.
+    Text messages, such as LLM tokens, are concatenated, and other messages are printed one per
+    line. With --json, every message is printed on its own line.
     """
     read_stream(context, name, follow=follow)
 
@@ -47,7 +58,7 @@ def read(context: CliContext, name: str, follow: bool) -> None:
 @click.argument("name")
 @admin_options
 def remove(context: CliContext, name: str) -> None:
-    """Delete a stream. Its forks keep what they have inherited."""
+    """Delete a stream. Its forks keep the data that they inherited."""
     context.remove(name, path_to("/perdure/streams", name))
 
 
@@ -62,7 +73,7 @@ def read_stream(context: CliContext, name: str, *, follow: bool) -> None:
     printer = _Printer(is_json=context.as_json)
     for kind, text in events:
         if kind == "rewind":
-            printer.say(f"-- taken back: what follows replaces all after the first {text} --")
+            printer.say(f"-- rewound: what follows replaces everything after the first {text} --")
         elif kind == "data":
             printer.print(text)
         elif kind == "control":
@@ -127,6 +138,6 @@ def _show(document: Document) -> None:
         },
     )
     if not document.get("streams"):
-        print_message("Those of an invocation: `perdure invocations stream ID`.")
+        print_message("To read an invocation's stream, run `perdure invocations stream ID`.")
     if document.get("next"):
-        print_message("There are more: narrow the prefix, or raise --limit.")
+        print_message("To see more, narrow the prefix or raise --limit.")

@@ -18,9 +18,9 @@ _AT = "/perdure/subscriptions"
 
 @click.group(cls=CommandGroup)
 def subscriptions() -> None:
-    """Call a handler for each record of a Kafka topic, or row of an outbox.
+    """Call handlers from Kafka topics and PostgreSQL outboxes.
 
-    When streams grow: `perdure streams subscriptions`.
+    For stream consumers, see `perdure streams subscriptions`.
     """
 
 
@@ -30,24 +30,26 @@ def subscriptions() -> None:
 @click.argument("options", nargs=-1, callback=pairs, metavar="[KEY=VALUE…]")
 @admin_options
 def create(context: CliContext, source: str, sink: str, options: dict[str, str]) -> None:
-    """Call the handler SINK for each record of SOURCE.
+    """Call the handler SINK for each record in SOURCE.
 
-    SOURCE is kafka://CLUSTER/TOPIC or postgres://DATABASE/TABLE, SINK is service://NAME/HANDLER.
-    Options are perdure.pending.max and perdure.on.poison, and for Kafka those of librdkafka, such
-    as auto.offset.reset=earliest.
+    SOURCE is `kafka://CLUSTER/TOPIC` or `postgres://DATABASE/TABLE`, and SINK is
+    `service://NAME/HANDLER`. The supported options are `perdure.pending.max`, `perdure.on.poison`
+    and, for Kafka, librdkafka properties such as `auto.offset.reset=earliest`.
     """
     body: Document = {"source": source, "sink": sink, "options": dict(options)}
     document = context.client.request("POST", "/subscriptions", body).document
     context.emit(document, lambda: click.echo(document.get("id")))
-    print_message(f"See how far it is: `perdure subscriptions describe {document.get('id')}`")
+    print_message(
+        f"To follow its progress, run `perdure subscriptions describe {document.get('id')}`"
+    )
 
 
 @subscriptions.command("list")
-@click.option("--source", help="Only those of this topic: kafka://CLUSTER/TOPIC.")
-@click.option("--sink", help="Only those that call this handler: service://NAME/HANDLER.")
+@click.option("--source", help="Filter by source, such as kafka://CLUSTER/TOPIC.")
+@click.option("--sink", help="Filter by handler, such as service://NAME/HANDLER.")
 @admin_options
 def list_(context: CliContext, source: str | None, sink: str | None) -> None:
-    """List subscriptions, with their topics and handlers."""
+    """List subscriptions with their sources and handlers."""
     wanted = {"source": source, "sink": sink}
     query = {name: value for name, value in wanted.items() if value is not None}
     document = context.client.get("/subscriptions", query)
@@ -58,7 +60,7 @@ def list_(context: CliContext, source: str | None, sink: str | None) -> None:
             {"SUBSCRIPTION": "id", "SOURCE": "source", "SINK": "sink"},
         )
         if not document.get("subscriptions"):
-            print_message("Those to streams: `perdure streams subscriptions list`.")
+            print_message("For stream subscriptions, run `perdure streams subscriptions list`.")
 
     context.emit(document, show)
 
@@ -67,7 +69,7 @@ def list_(context: CliContext, source: str | None, sink: str | None) -> None:
 @click.argument("subscription", type=identifier)
 @admin_options
 def describe(context: CliContext, subscription: str) -> None:
-    """Show a subscription, and how far each partition of its topic was read."""
+    """Show a subscription with its position and lag in each partition."""
     document = context.client.get(path_to(_AT, subscription))
 
     def show() -> None:
@@ -79,7 +81,7 @@ def describe(context: CliContext, subscription: str) -> None:
                 ("source", document.get("source")),
                 ("sink", document.get("sink")),
                 ("created", document.get("created_at")),
-                ("waits because", document.get("problem") or None),
+                ("blocked by", document.get("problem") or None),
                 *sorted((str(name), value) for name, value in options.items()),
             ]
         )
@@ -94,7 +96,7 @@ def describe(context: CliContext, subscription: str) -> None:
                     "RECORDS": "records",
                     "LAG": "lag",
                     "PARKED": "parked",
-                    "WAITS BECAUSE": "waits_for",
+                    "BLOCKED BY": "waits_for",
                 },
             )
 
@@ -105,7 +107,7 @@ def describe(context: CliContext, subscription: str) -> None:
 @click.argument("subscription", type=identifier)
 @admin_options
 def pause(context: CliContext, subscription: str) -> None:
-    """Stop reading. Invocations that have started continue."""
+    """Pause a subscription. Invocations that have already started continue."""
     _change(context, subscription, "pause", None, "Paused")
 
 
@@ -113,25 +115,39 @@ def pause(context: CliContext, subscription: str) -> None:
 @click.argument("subscription", type=identifier)
 @admin_options
 def resume(context: CliContext, subscription: str) -> None:
-    """Read on, also where reading has stopped by itself."""
+    """Resume a subscription that was paused or that stopped automatically."""
     _change(context, subscription, "resume", None, "Resumed")
 
 
 @subscriptions.command()
 @click.argument("subscription", type=identifier)
-@click.option("--to", required=True, metavar="WHERE", help="beginning, end, or 2026-01-31T12:00Z.")
+@click.option(
+    "--to",
+    required=True,
+    metavar="WHERE",
+    help="New position: beginning, end, or a time such as 2026-01-31T12:00Z.",
+)
 @admin_options
 def seek(context: CliContext, subscription: str, to: str) -> None:
-    """Continue elsewhere. Records that are read once more call their handler once more."""
+    """Move a subscription to another position in its topic.
+
+    If you seek backwards, the handler is called again for every record that is reread.
+    """
     _change(context, subscription, "seek", {"to": to}, "Moved")
 
 
 @subscriptions.command()
 @click.argument("subscription", type=identifier)
-@click.option("--partition", default="0", show_default=True, help="The partition of the topic.")
-@click.option("--retry", is_flag=True, help="Call the handler for them, if that is possible now.")
-@click.option("--drop", is_flag=True, help="Delete them.")
-@click.option("--number", "numbers", type=int, multiple=True, help="Only this one. Repeatable.")
+@click.option("--partition", default="0", show_default=True, help="Partition of the topic.")
+@click.option("--retry", is_flag=True, help="Retry the records.")
+@click.option("--drop", is_flag=True, help="Delete the records.")
+@click.option(
+    "--number",
+    "numbers",
+    type=int,
+    multiple=True,
+    help="Retry or delete only the record with this number. May be repeated.",
+)
 @admin_options
 def parked(
     context: CliContext,
@@ -141,21 +157,21 @@ def parked(
     drop: bool,
     numbers: tuple[int, ...],
 ) -> None:
-    """Show records that can't be invocations, try them again, or delete them.
+    """List, retry or delete records that couldn't be turned into invocations.
 
-    A request is for the 100 oldest ones, unless you name them by --number.
+    Applies to the 100 oldest parked records, unless you select records with --number.
     """
     path = path_to(_AT, subscription, "parts", partition, "parked")
     if retry and drop:
-        raise click.UsageError("--retry and --drop exclude each other")
+        raise click.UsageError("--retry and --drop are mutually exclusive")
     if retry or drop:
         body: Document = {"numbers": list(numbers) or None}
         verb = "retry" if retry else "drop"
         document = context.client.request("POST", f"{path}/{verb}", body).document
         context.emit(document, lambda: None)
-        print_message(f"{'Called' if retry else 'Deleted'}: {document.get('count')}.")
+        print_message(f"{'Retried' if retry else 'Deleted'}: {document.get('count')}.")
         for row in rows_of(document, "refused"):
-            print_message(f"{row.get('number')} stays parked: {row.get('reason')}")
+            print_message(f"{row.get('number')} is still parked: {row.get('reason')}")
         return
     document = context.client.get(path)
     context.emit_rows(
@@ -174,9 +190,9 @@ def parked(
 @subscriptions.command()
 @click.argument("subscription", type=identifier)
 @admin_options
-@confirmed("Remove the subscription {subscription}, and how far it was read?")
+@confirmed("Remove the subscription {subscription} and its read positions?")
 def remove(context: CliContext, subscription: str) -> None:
-    """Remove a subscription. Invocations that have started continue."""
+    """Remove a subscription and its read positions. Invocations that have started continue."""
     context.remove(subscription, path_to("/subscriptions", subscription))
 
 

@@ -26,7 +26,7 @@ _PUBLIC = 0o644
 
 @click.group(cls=CommandGroup)
 def tls() -> None:
-    """Create certificates for the ports of nodes."""
+    """Create TLS certificates for nodes."""
 
 
 @tls.command()
@@ -34,44 +34,44 @@ def tls() -> None:
     "--names",
     required=True,
     multiple=True,
-    help="Host names and IP addresses under which clients reach the node, with commas between "
-    "them. Those of the machine itself, such as localhost, are always included.",
+    help="Comma-separated host names and IP addresses that clients use to reach the node. "
+    "localhost, 127.0.0.1 and ::1 are always included.",
 )
 @click.option(
     "--out",
     default="tls",
     show_default=True,
     type=click.Path(file_okay=False, path_type=Path),
-    help="Folder for the files.",
+    help="Directory to write the files to.",
 )
 @click.option(
     "--days",
     default=365,
     show_default=True,
     type=click.IntRange(1, 3650),
-    help="How long the certificate is valid.",
+    help="Number of days that the certificate is valid for.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 def create(names: Sequence[str], out: Path, days: int, as_json: bool) -> None:
-    """Create a private authority and a certificate for nodes.
+    """Create a private certificate authority and a certificate for nodes.
 
-    Clients need the certificate of the authority. If the folder has an authority already, it signs
-    a new certificate, which replaces the old one: the clients trust that one, too, and running
-    nodes load it by themselves.
+    Clients need the authority's certificate in order to trust the nodes. If the directory already
+    contains an authority, it is reused to sign a replacement certificate, so clients need no
+    changes. Running nodes load the new certificate automatically.
     """
     from perdure.cli.private_authority import issue, parse_name
 
     wanted = [name.strip() for text in names for name in text.split(",") if name.strip()]
     if not wanted:
-        raise click.UsageError("--names is empty: a shell variable may be unset")
+        raise click.UsageError("--names is empty (is a shell variable unset?)")
     known = list(dict.fromkeys([*wanted, *_LOCAL]))
     for name in known:
         try:
             parse_name(name)
         except (ValueError, UnicodeError) as error:
             raise click.UsageError(
-                f"{name!r} is neither a host name nor an IP address: write it without scheme and "
-                f"port ({error})"
+                f"{name!r} is neither a host name nor an IP address: omit the scheme and port "
+                f"({error})"
             ) from error
     now = datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC)
     authority, is_new = _open_authority(out, now)
@@ -82,7 +82,7 @@ def create(names: Sequence[str], out: Path, days: int, as_json: bool) -> None:
     if is_new:
         for file in (_CERTIFICATE, _KEY):
             if (out / file).exists():
-                raise click.ClickException(f"{out / file} exists already: choose another --out")
+                raise click.ClickException(f"{out / file} already exists: choose another --out")
         out.mkdir(parents=True, exist_ok=True)
         _write(out / _AUTHORITY_KEY, authority.key)
         _write(out / _AUTHORITY, authority.certificate, _PUBLIC)
@@ -101,9 +101,9 @@ def create(names: Sequence[str], out: Path, days: int, as_json: bool) -> None:
     document["names"] = ", ".join(known)
     emit_facts([(name.replace("_", " "), value) for name, value in document.items()])
     print_message(
-        "Nodes need tls.certificate-file and tls.key-file, and clients the authority's certificate "
-        f"(perdure commands: --ca-file {out / _AUTHORITY}). Keep {out / _AUTHORITY_KEY} to "
-        "yourself: clients trust every server whose certificate it signs."
+        "Set tls.certificate-file and tls.key-file on the nodes, and give clients the "
+        f"authority's certificate (for perdure commands, --ca-file {out / _AUTHORITY}). Keep "
+        f"{out / _AUTHORITY_KEY} secret: clients trust any certificate that it signs."
     )
 
 

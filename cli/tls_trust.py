@@ -40,13 +40,13 @@ def explain_tls(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         reason = error.verify_message
         if error.verify_code in _WRONG_HOST:
-            return f"{reason}: use a name that the certificate has"
+            return f"{reason}: use a host name that the certificate covers"
         if error.verify_code == _EXPIRED:
             return f"{reason}: renew the certificate"
         return (
-            f"its certificate isn't trusted ({reason}). If a private authority signed it, name "
-            "that one's certificate with --ca-file or PERDURE_CA_FILE"
+            f"its certificate isn't trusted ({reason}). If it was signed by a private "
+            "authority, pass the authority's certificate with --ca-file or PERDURE_CA_FILE"
         )
     if error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
-        return "it doesn't speak TLS: use http:// instead of https://"
+        return "the server doesn't use TLS: use http:// instead of https://"
     return f"TLS failed ({error.reason or error})"

@@ -31,12 +31,14 @@ def up(
     is_opened: bool,
     handlers: HandlerOptions | None,
 ) -> int:
-    """Start a node without any configuration.
+    """Start a node, optionally with workers for a Python program.
 
-    With a program, its handlers run beside the node: `perdure up shop.py`. The data is stored in
-    ./perdure-data, and only warnings are logged. It has the same settings as `perdure server`. One
-    process uses one CPU core. With several --engine-processes, each has some of the partitions,
-    and all share the same ports.
+    No configuration is needed. To also run a program's handlers, pass a file (`shop.py`), a module
+    (`shop`) or an App in a module (`shop:app`).
+
+    Accepts the same settings as `perdure server`, but logs only warnings and errors by default.
+    Data is stored in `./perdure-data`. A node uses one CPU core; with --engine-processes, several
+    processes divide the partitions between them and share the same ports.
     """
 
     has_pages = loaded.config.ui.mode is not UiMode.OFF
@@ -78,16 +80,16 @@ def welcome(
     title = style(f"perdure {perdure.__version__} is up", "green", bold=True)
     folder = info.data_directory.parent if others else info.data_directory
     ports = [each.node_url.rpartition(":")[2].rstrip("/") for each in (info, *others)]
-    workers = (f"  Engines  {len(ports):<32} metrics of each at port {', '.join(ports)}",)
+    workers = (f"  Engines  {len(ports):<32} metrics on ports {', '.join(ports)}",)
     return "\n".join(
         [
             "",
             f"  {title} ({info.started_in_ms} ms{recovered})",
             "",
             f"  Ingress  {info.ingress_url:<32} call services here",
-            f"  Admin    {info.admin_url:<32} `perdure` commands ask here",
+            f"  Admin    {info.admin_url:<32} used by `perdure` commands",
             *(
-                (f"  Web UI   {ui_url(info.admin_url):<32} why something waits or fails",)
+                (f"  Web UI   {ui_url(info.admin_url):<32} inspect and debug invocations",)
                 * has_pages
             ),
             *(workers if others else ()),

@@ -10,9 +10,9 @@ from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX, PROTOCOL_VERSIO
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="Print JSON to stdout.")
+@click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 def version(as_json: bool) -> None:
-    """Show the version and the supported service protocol versions."""
+    """Show the version and supported service protocols."""
     document = {
         "version": perdure.__version__,
         "service_protocol_versions": f"{PROTOCOL_VERSION_MIN} to {PROTOCOL_VERSION_MAX}",

@@ -13,7 +13,7 @@ _AT = "/perdure/webhooks"
 
 @click.group(cls=CommandGroup)
 def webhooks() -> None:
-    """Let other systems call handlers by signed webhooks."""
+    """Receive signed webhooks from other systems."""
 
 
 @webhooks.command()
@@ -22,40 +22,55 @@ def webhooks() -> None:
     "--verify",
     required=True,
     type=click.Choice(["standard", "stripe", "github", "hmac", "none"]),
-    help="How the sender signs its requests.",
+    help="Signature scheme that the sender uses.",
 )
 @click.option(
     "--to",
     required=True,
     metavar="TARGET",
-    help="service://Service/handler, or awakeable:{input:/path/to/id}.",
+    help="Where to deliver requests: service://Service/handler or awakeable:{input:/path/to/id}.",
 )
-@click.option("--key", metavar="TEMPLATE", help="Key of the object, such as '{input:/customer}'.")
+@click.option(
+    "--key", metavar="TEMPLATE", help="Template for the object key, such as '{input:/customer}'."
+)
 @click.option(
     "--secret",
     "secrets",
     multiple=True,
-    metavar="PLACE",
-    help="env:NAME or file:/path, on each node; twice while it is replaced.",
+    metavar="REFERENCE",
+    help="Verify requests with the secret in env:NAME or file:/path, which is read on each "
+    "node. Repeat the option while rotating the secret.",
 )
-@click.option("--header", help="With hmac: the header that has the signature.")
-@click.option("--digest", type=click.Choice(["sha1", "sha256", "sha512"]), help="With hmac.")
-@click.option("--encoding", type=click.Choice(["hex", "base64"]), help="With hmac.")
-@click.option("--id-header", help="The header with the sender's id of a delivery.")
-@click.option("--disabled", is_flag=True, help="Refuse requests for now.")
+@click.option("--header", help="With --verify hmac, the header that contains the signature.")
+@click.option(
+    "--digest",
+    type=click.Choice(["sha1", "sha256", "sha512"]),
+    help="With --verify hmac, the hash function.  [default: sha256]",
+)
+@click.option(
+    "--encoding",
+    type=click.Choice(["hex", "base64"]),
+    help="With --verify hmac, the encoding of the signature.  [default: hex]",
+)
+@click.option(
+    "--id-header", help="Header that contains the sender's delivery id, used for deduplication."
+)
+@click.option(
+    "--disabled", is_flag=True, help="Create the webhook, but reject its requests for now."
+)
 @admin_options
 def create(context: CliContext, name: str, **settings: object) -> None:
-    """Create a webhook, or replace the one with this NAME."""
+    """Create or replace the webhook NAME."""
     body: Document = {key: value for key, value in settings.items() if value not in (None, ())}
     document = context.client.request("PUT", path_to(_AT, name), body).document
     context.emit(document, lambda: _show(document))
-    print_message("Give the URL to the sender.")
+    print_message("Configure the sender to use this URL.")
 
 
 @webhooks.command("list")
 @admin_options
 def list_(context: CliContext) -> None:
-    """List all webhooks, and what they call."""
+    """List webhooks and their targets."""
     document = context.client.get(_AT)
     context.emit_rows(
         document,
@@ -74,7 +89,7 @@ def list_(context: CliContext) -> None:
 @click.argument("name", type=identifier)
 @admin_options
 def describe(context: CliContext, name: str) -> None:
-    """Show a webhook, and the URL for its sender."""
+    """Show a webhook, including the URL to give to its sender."""
     document = context.client.get(path_to(_AT, name))
     context.emit(document, lambda: _show(document))
 
@@ -84,7 +99,7 @@ def describe(context: CliContext, name: str) -> None:
 @admin_options
 @confirmed("Remove the webhook {name}?")
 def remove(context: CliContext, name: str) -> None:
-    """Remove a webhook. Its sender gets 404 from then on."""
+    """Remove a webhook. Further requests to it receive status 404."""
     context.remove(name, path_to(_AT, name))
 
 

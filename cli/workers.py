@@ -7,20 +7,20 @@ from perdure.cli.options import CliContext, CommandGroup, admin_options
 from perdure.cli.output import emit_rows, print_message
 
 _NONE = (
-    "No worker is connected. Start one with `perdure run shop.py --connect URL`. Services that are "
-    "registered by URL aren't workers: see `perdure deployments list`."
+    "No workers are connected. Start one with `perdure run shop.py --connect URL`. Services "
+    "that are registered by URL aren't workers: see `perdure deployments list`."
 )
 
 
 @click.group(cls=CommandGroup)
 def workers() -> None:
-    """Show the workers that are connected."""
+    """Inspect connected workers."""
 
 
 @workers.command("list")
 @admin_options
 def list_(context: CliContext) -> None:
-    """List the connected workers, with the steps that they are running."""
+    """List connected workers with their zone, slots in use, oldest step and last ping."""
     document = context.client.get("/perdure/workers")
 
     def show() -> None:

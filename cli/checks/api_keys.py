@@ -24,6 +24,6 @@ def check_api_keys(client: AdminClient, clock: Clock) -> Iterator[Finding]:
         name, made_at = key["name"], key["secrets"][0]["made_at"]
         used_at = last_use(key) or made_at
         if clock.now_ms() - parse_time(used_at) > KEY_UNUSED_MS and not key.get("is_in_file"):
-            what = f"API key {name} was not used for {KEY_UNUSED_MS // _DAY_MS} days"
-            advice = f"if no caller needs it, remove it: perdure auth remove {name}"
+            what = f"API key {name} hasn't been used for {KEY_UNUSED_MS // _DAY_MS} days"
+            advice = f"if it is no longer needed, run `perdure auth remove {name}`"
             yield Finding(Level.NOTE, "access", what, used_at, advice)

@@ -45,7 +45,7 @@ def _check_dates(file: CertificateFile, now: datetime) -> Iterator[Finding]:
     name = first.subject.rfc4514_string() or "a certificate without a name"
     left = (first.not_valid_after_utc - now).total_seconds()
     until = f"{first.not_valid_after_utc:%Y-%m-%d}"
-    renew = "renew it: nodes read changed files without a restart"
+    renew = "renew the certificate; nodes reload it without a restart"
     if left <= 0:
         what = f"{name} expired on {until}"
         yield Finding(Level.CRITICAL, "certificates", what, where, renew)
@@ -75,9 +75,9 @@ def _check_pair(where: str, certificate: Path, key_file: Path) -> Iterator[Findi
         yield Finding(
             Level.CRITICAL,
             "certificates",
-            "it is not the key of the certificate",
+            "the private key doesn't match the certificate",
             where,
-            f"replace it by the key of {certificate}",
+            f"use the private key that belongs to {certificate}",
         )
 
 
@@ -91,13 +91,17 @@ def _check_signed(certificate: Path, authority: Path) -> Iterator[Finding]:
         yield Finding(
             Level.CRITICAL,
             "certificates",
-            f"it isn't signed by {authority}, so other nodes will reject connections of this one",
+            f"the certificate isn't signed by {authority}, so other nodes will reject "
+            "connections from this node",
             f"cluster.tls-certificate-file {certificate}",
-            "let the cluster's authority sign it; append intermediate certificates to the file",
+            "have the cluster's certificate authority sign it, and append any intermediate "
+            "certificates to the file",
         )
 
 
 def _unreadable(where: str, error: Exception) -> Finding:
     reason = getattr(error, "strerror", None) or str(error)
-    what = f"it can't be read: {reason}"
-    return Finding(Level.CRITICAL, "certificates", what, where, "set the path of a PEM file")
+    what = f"the file can't be read: {reason}"
+    return Finding(
+        Level.CRITICAL, "certificates", what, where, "set the path to a readable PEM file"
+    )

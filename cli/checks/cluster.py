@@ -54,7 +54,7 @@ def check_disk_reserve(client: AdminClient, url: str) -> Iterator[Finding]:
     if (disk := read_disk(client)) is None:
         return
     if disk["is_full"]:
-        advice = "purge completed invocations, or free some space: see `perdure errors LOG0003`"
+        advice = "purge completed invocations or free up disk space; see docs/errors/LOG0003.md"
         yield Finding(Level.WARNING, "disk reserve", summarize(disk), url, advice)
     else:
         yield ok("disk reserve", summarize(disk), url)
@@ -78,11 +78,13 @@ def check_clocks(
         apart = max(there - after, before - (there + _SECOND_MS), 0)
         where = f"{row.get('name')} {url}"
         if apart > CLOCK_SKEW_MS:
-            what = f"its clock differs from this machine's by {apart / 1000:.1f} s"
-            advice = "synchronize the clocks of all nodes (NTP), or timers fire early or late"
+            what = f"the node's clock differs from this machine's by {apart / 1000:.1f} s"
+            advice = (
+                "synchronize the clocks of all nodes with NTP; otherwise timers fire early or late"
+            )
             yield Finding(Level.WARNING, "clocks", what, where, advice)
         else:
-            yield ok("clocks", "its clock agrees with this machine's", where)
+            yield ok("clocks", "the node's clock is in sync with this machine's", where)
 
 
 def _request_time(url: str) -> int | None:

@@ -20,8 +20,8 @@ def check_file_system(folder: Path) -> Iterator[Finding]:
         yield Finding(
             Level.CRITICAL,
             "file system",
-            f"{kind} is a network file system: the tables use LMDB, which doesn't support those "
-            "and can be corrupted on them",
+            f"{kind} is a network file system, which LMDB doesn't support: the tables could "
+            "be corrupted",
             str(folder),
             "stop the node, and move its data directory to a local disk or a block volume",
         )
@@ -29,8 +29,8 @@ def check_file_system(folder: Path) -> Iterator[Finding]:
         yield Finding(
             Level.WARNING,
             "file system",
-            "btrfs copies each block that is overwritten: the log is slower, and a full disk can "
-            "make the file system read-only",
+            "btrfs uses copy-on-write, which slows down the log and can make the file system "
+            "read-only when the disk is full",
             str(folder),
             "stop the node, rename its data directory, create a new one with `mkdir` and `chattr "
             "+C`, and copy the files with `cp -a --reflink=never OLD/. NEW/`",
@@ -39,9 +39,9 @@ def check_file_system(folder: Path) -> Iterator[Finding]:
         yield Finding(
             Level.NOTE,
             "file system",
-            "ZFS copies each block that is overwritten, so it needs free space for all writes",
+            "ZFS uses copy-on-write, so even overwriting data requires free space",
             str(folder),
-            "let an alert watch the free space of the pool, and keep a fifth of it free",
+            "keep at least 20% of the pool free, and set up an alert for its free space",
         )
     elif kind is not None:
         yield ok("file system", kind, str(folder))

@@ -44,7 +44,7 @@ from perdure.storage.disk import sync_descriptor
 
 _PROBE_BYTES = 4096
 _LOCK = "LOCK"
-_OTHER_USER = "run this as the user that runs the node. If it is this one, make it the owner"
+_OTHER_USER = "run this command as the node's user, or make that user the owner of the directory"
 
 _CONTAINER_MARKS = (".dockerenv", "run/.containerenv")  # of Docker, and of Podman
 
@@ -69,9 +69,9 @@ def check_settings(config: Config, *, has_users: bool = True) -> Iterator[Findin
             Finding(
                 Level.CRITICAL,
                 "settings",
-                "certificate, key and authority belong together, but not all of them are set",
+                "the TLS certificate, key and authority must be set together",
                 "cluster.tls-certificate-file, cluster.tls-key-file, cluster.tls-authority-file",
-                "set all three, or none",
+                "set all three settings or none of them",
             )
         )
     if has_tls:
@@ -90,7 +90,7 @@ def check_settings(config: Config, *, has_users: bool = True) -> Iterator[Findin
             read_settings(config)
         except PerdureError as error:
             found.append(_failed("settings", error, "etcd"))
-    yield from found or [ok("settings", "they fit together")]
+    yield from found or [ok("settings", "the settings are consistent")]
 
 
 def _stream_address(config: Config) -> Iterator[Finding]:
@@ -103,9 +103,12 @@ def _stream_address(config: Config) -> Iterator[Finding]:
         return  # the node doesn't start, and says why
     if _is_here(urlsplit(url).hostname) and not _is_here(urlsplit(f"//{node}").hostname):
         what = (
-            f"services on other machines can't reach {url}, the address that they get for streams"
+            f"services on other machines can't reach {url}, the URL that they are given for streams"
         )
-        advice = "if there are such services, set a URL of this node, or of all nodes"
+        advice = (
+            "if you run services on other machines, set this to a URL at which they can reach "
+            "the node or the cluster"
+        )
         yield Finding(Level.NOTE, "settings", what, "ingress.advertised-address", advice)
 
 
@@ -166,15 +169,15 @@ def check_folder(config: Config, *, has_users: bool = True) -> tuple[bool, list[
     if not os.path.exists(folder):
         parent = existing_folder(folder)
         if not os.access(parent, os.X_OK):  # a data directory is private, and so is its parent
-            what = f"this user can't look into {parent}"
+            what = f"the current user can't access {parent}"
             return False, [Finding(Level.CRITICAL, "data directory", what, where, _OTHER_USER)]
         if not os.access(parent, os.W_OK):
-            advice = f"let the user that runs the node write to {parent}"
+            advice = f"give the node's user write access to {parent}"
             what = "the data directory can't be created"
             return False, [Finding(Level.CRITICAL, "data directory", what, where, advice)]
         return False, [_empty(folder)]
     if not os.access(folder, os.R_OK | os.W_OK | os.X_OK):
-        what = "this user can't read it and write to it"
+        what = "the current user can't read and write the directory"
         return False, [Finding(Level.CRITICAL, "data directory", what, where, _OTHER_USER)]
     is_running = False
     try:
@@ -197,26 +200,33 @@ def check_folder(config: Config, *, has_users: bool = True) -> tuple[bool, list[
         return is_running, [_inaccessible(refused, where)]
     if marker is None:
         return is_running, [_empty(folder)]
-    runs = "which runs" if is_running else "which doesn't run"
+    runs = "which is running" if is_running else "which is not running"
     what = (
-        f"it belongs to node {marker.node} of cluster {marker.cluster}, {runs}; it was started "
-        f"{marker.generation} times"
+        f"the directory belongs to node {marker.node} of cluster {marker.cluster}, {runs} and "
+        f"has been started {marker.generation} times"
     )
     found = [ok("data directory", what, where)]
     if has_users and folder.stat().st_mode & 0o077:
-        what = "other users of this machine can read it, with all data of your services"
+        what = (
+            "other users of this machine can read the directory, which contains all of your "
+            "services' data"
+        )
         found.append(Finding(Level.WARNING, "data directory", what, where, f"chmod 700 {folder}"))
     return is_running, found
 
 
 def _empty(folder: Path) -> Finding:
     """Returns the finding for a node without data, which may have had another name before."""
-    what = "it is empty" if folder.exists() else "it doesn't exist yet: the first start creates it"
+    what = (
+        "the directory is empty"
+        if folder.exists()
+        else "the directory doesn't exist yet and will be created on first start"
+    )
     others = nodes_beside(folder)
     if not others:
         return Finding(Level.NOTE, "data directory", what, str(folder))
-    what += f". {folder.parent} has the data of {', '.join(others)}"
-    advice = f"to continue with that data, set node-name = {others[0]}"
+    what += f". {folder.parent} contains the data of {', '.join(others)}"
+    advice = f"to use that data, set node-name = {others[0]}"
     return Finding(Level.WARNING, "data directory", what, str(folder), advice)
 
 
@@ -224,7 +234,7 @@ def _inaccessible(error: PerdureError, where: str) -> Finding:
     """Returns the finding for a data directory that the system doesn't let this user open."""
     if not isinstance(error.__cause__, PermissionError):
         return _failed("data directory", error, where)
-    what = f"this user can't open {error.__cause__.filename or 'it'}"
+    what = f"the current user can't open {error.__cause__.filename or 'it'}"
     return Finding(Level.CRITICAL, "data directory", what, where, _OTHER_USER)
 
 
@@ -238,21 +248,21 @@ def check_disk(config: Config, clock: Clock) -> Iterator[Finding]:
     if percent >= DISK_USED_WARNING_PERCENT and usage.free < DISK_FREE_AMPLE_BYTES:
         is_full = percent >= DISK_USED_CRITICAL_PERCENT
         level = Level.CRITICAL if is_full else Level.WARNING
-        advice = "free some space: a node with a full disk accepts nothing new"
+        advice = "free up disk space: a node rejects new work when its disk is full"
         yield Finding(level, "disk space", what, str(folder), advice)
     else:
         yield ok("disk space", what, str(folder))
     try:
         times = _time_syncs(folder, clock)
     except OSError as error:
-        what = f"a file can't be written and synced: {error.strerror}"
-        advice = "check the disk, and the permissions of the user that runs the node"
+        what = f"can't write and sync a test file: {error.strerror}"
+        advice = "check the disk and the permissions of the node's user"
         yield Finding(Level.CRITICAL, "disk sync", what, str(folder), advice)
         return
     median, worst = statistics.median(times), max(times)
     what = f"a sync takes {median:.2f} ms (median of {len(times)}), at most {worst:.2f} ms"
     if median > SYNC_SLOW_MS:
-        advice = "each durable step waits for one or two syncs: use a faster, local disk"
+        advice = "use a faster, local disk: every durable step waits for one or two syncs"
         yield Finding(Level.WARNING, "disk sync", what, str(folder), advice)
     else:
         yield ok("disk sync", what, str(folder))
@@ -272,11 +282,16 @@ def check_ports(config: Config, *, is_running: bool) -> Iterator[Finding]:
         bind = config.cluster.bind_address
         listeners.append(("cluster.bind-address, next port", Address(bind.host, bind.port + 1)))
     if is_running and all(address.port and _connect(address) for _, address in callers[:2]):
-        what = "the node runs, but none of its ports answers"
-        advice = "if the node was started with other settings, run this with the same"
+        what = "the node is running, but none of its ports accepts connections"
+        advice = (
+            "if the node was started with different settings, run this command with the same "
+            "settings"
+        )
         if config.bind_address.port and _connect(config.bind_address) is None:
             what = "the node is still starting"
-            advice = "see in its log what it waits for, which mostly is other nodes"
+            advice = (
+                "check the node's log to see what it is waiting for, which is usually other nodes"
+            )
         where = ", ".join(str(address) for _, address in callers)
         yield Finding(Level.CRITICAL, "ports", what, where, advice)
         return
@@ -286,16 +301,26 @@ def check_ports(config: Config, *, is_running: bool) -> Iterator[Finding]:
         problem = _connect(address) if is_running else _bind(address)
         where = f"{key} {address}"
         if problem is None:
-            yield ok("ports", "it answers" if is_running else "it is free", where)
+            yield ok(
+                "ports", "the port accepts connections" if is_running else "the port is free", where
+            )
         elif is_running:
-            advice = "if the node was started with other settings, run this with the same"
-            yield Finding(Level.CRITICAL, "ports", f"it doesn't answer: {problem}", where, advice)
+            advice = (
+                "if the node was started with different settings, run this command with the same "
+                "settings"
+            )
+            yield Finding(
+                Level.CRITICAL, "ports", f"can't connect to the port: {problem}", where, advice
+            )
         else:
             advice = (
-                "stop the program that listens there, or set another address. If it is a node with "
-                "other settings, run this with the same"
+                "stop the program that is using the port, or choose another address. If that "
+                "program is a node with different settings, run this command with the same "
+                "settings"
             )
-            yield Finding(Level.CRITICAL, "ports", f"it can't be opened: {problem}", where, advice)
+            yield Finding(
+                Level.CRITICAL, "ports", f"can't listen on the port: {problem}", where, advice
+            )
 
 
 def check_open_files() -> Iterator[Finding]:
@@ -305,12 +330,13 @@ def check_open_files() -> Iterator[Finding]:
         yield Finding(
             Level.WARNING,
             "open files",
-            f"a process may open only {hard} files and sockets",
+            f"each process is limited to {hard} open files and sockets",
             "ulimit -Hn",
-            f"raise the limit to {OPEN_FILES_MIN} or more: each connection and log file needs one",
+            f"raise the limit to at least {OPEN_FILES_MIN}: every connection and log file "
+            "counts towards it",
         )
     else:
-        yield ok("open files", "a process may open enough files and sockets")
+        yield ok("open files", "the limit on open files is high enough")
 
 
 def _time_syncs(folder: Path, clock: Clock) -> list[float]:
@@ -367,7 +393,7 @@ def _failed(check: str, error: PerdureError, where: str) -> Finding:
         # The last part is the message of the system or a library, not an advice.
         what = error.message
         if isinstance(error.__cause__, OSError):
-            advice = "check the path, and that the node's user can read it"
+            advice = "check that the path is correct and that the node's user can read it"
         else:
             advice = f"see docs/errors/{error.code}.md"
     elif not what:
@@ -394,7 +420,7 @@ def check_secret_files(config: Config) -> Iterator[Finding]:
     for setting, path in named.items():
         if path is not None and _is_world_readable(path):
             what = f"all users of this machine can read the secret in {setting}"
-            advice = f"make the node's user its owner, then run: chmod 600 {path}"
+            advice = f"make the node's user the owner of the file, then run: chmod 600 {path}"
             yield Finding(Level.WARNING, "settings", what, str(path), advice)
 
 

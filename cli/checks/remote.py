@@ -27,11 +27,13 @@ from perdure.storage.disk import OsDisk
 
 _REQUEST_TIMEOUT_S = 3.0
 _ADVICE: dict[type[PerdureError], str] = {
-    NotAuthenticated: "give all nodes the same cluster.secret-file, and certificates of one "
+    NotAuthenticated: "give all nodes the same cluster.secret-file, and certificates from the same "
     "authority",
-    WrongCluster: "another cluster runs there: check cluster-name and the addresses",
-    Unreachable: "start it; if it runs, check the address, the network, firewalls and "
-    "certificates (a node closes connections with a certificate that it doesn't trust)",
+    WrongCluster: "this address belongs to another cluster: check cluster-name and the "
+    "members' addresses",
+    Unreachable: "start it. If it is already running, check its address, the network, "
+    "firewalls and certificates (nodes close connections that present an untrusted "
+    "certificate)",
 }
 
 
@@ -64,13 +66,13 @@ async def _check_member(fabric: Fabric, name: str, address: str) -> Finding:
         found = await fabric.request_at(address, Identify(), _REQUEST_TIMEOUT_S)
     except PerdureError as error:
         general = (text for kind, text in _ADVICE.items() if isinstance(error, kind))
-        advice = certificate_advice(error.message, name) or next(general, "see its log")
+        advice = certificate_advice(error.message, name) or next(general, "check that node's log")
         what = f"[{error.code}] {error.message}"
         level = Level.WARNING if isinstance(error, Unreachable) else Level.CRITICAL
         return Finding(level, "members", what, where, advice)
     if found.node == GUEST:
-        what = "it has started, and waits for other nodes"
-        return Finding(Level.NOTE, "members", what, where, "start all of cluster.members")
+        what = "the node has started and is waiting for other nodes"
+        return Finding(Level.NOTE, "members", what, where, "start all nodes in cluster.members")
     return ok("members", f"node {found.node}, generation {found.generation}", where)
 
 
@@ -87,19 +89,19 @@ async def check_etcd(config: Config, clock: Clock) -> list[Finding]:
     try:
         for member in await store.member_statuses():
             if member.alarm is not None:
-                advice = "see `etcdctl alarm list`; after the cause is gone, `etcdctl alarm disarm`"
-                what = f"it accepts no writes: alarm {member.alarm}"
+                advice = "run `etcdctl alarm list`, fix the cause, then run `etcdctl alarm disarm`"
+                what = f"the member is rejecting writes because of alarm {member.alarm}"
                 found.append(Finding(Level.CRITICAL, "etcd", what, member.name, advice))
             elif member.failure is None:
                 found.append(ok("etcd", member.detail, member.name))
             else:
-                advice = "start it, or set another endpoint"
+                advice = "start the member, or use another endpoint"
                 found.append(Finding(Level.WARNING, "etcd", member.failure, member.name, advice))
         await store.check_writable()
         cluster = await read_cluster(store)
         if cluster is None:
-            what = f"cluster {config.cluster_name!r} doesn't exist there yet"
-            advice = "start a node, which creates it, or run `perdure cluster provision`"
+            what = f"cluster {config.cluster_name!r} doesn't exist in etcd yet"
+            advice = "start a node or run `perdure cluster provision` to create it"
             found.append(Finding(Level.NOTE, "etcd", what, where, advice))
         return found
     except PerdureError as error:
@@ -123,6 +125,8 @@ async def check_store(config: Config, entropy: Entropy) -> list[Finding]:
         what = f"[{error.code}] {error.message}"
         return [Finding(Level.CRITICAL, "snapshots", what, where, advice)]
     if fault is not None:
-        advice = "use another store: with this one the log is not trimmed after snapshots"
+        advice = (
+            "use a different object store: with this one, the log is not trimmed after snapshots"
+        )
         return [Finding(Level.CRITICAL, "snapshots", fault, where, advice)]
-    return [ok("snapshots", "the object store has passed its self-test", where)]
+    return [ok("snapshots", "the object store passed its self-test", where)]

@@ -264,5 +264,5 @@ def test_hanging_node_is_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("perdure.cli.admin_client._READ_TIMEOUT_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as hung:  # accepts connections, but never responds
         client = AdminClient(f"http://127.0.0.1:{hung.getsockname()[1]}", None)
-        with pytest.raises(NodeUnreachable, match="doesn't answer within"):
+        with pytest.raises(NodeUnreachable, match="didn't respond within"):
             client.get("/perdure/cluster")

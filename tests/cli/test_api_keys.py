@@ -30,5 +30,8 @@ def test_unused_keys_are_found(admin: FakeAdminServer) -> None:
     admin.documents["GET", "/perdure/keys"] = (200, {"keys": keys})
     asleep, unused = check_api_keys(client, SystemClock())
     client.close()
-    assert (asleep.level, asleep.what) == (Level.NOTE, "API key asleep was not used for 90 days")
-    assert unused.advice == "if no caller needs it, remove it: perdure auth remove unused"
+    assert (asleep.level, asleep.what) == (
+        Level.NOTE,
+        "API key asleep hasn't been used for 90 days",
+    )
+    assert unused.advice.endswith("`perdure auth remove unused`")

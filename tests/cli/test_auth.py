@@ -141,8 +141,11 @@ def test_offline_key_is_an_entry_of_the_access_file(operator: Terminal) -> None:
         (("create", "x", "--role", "boss"), "'boss' is not one of"),
         (("create", "x", "--right", "own", "--services", "A"), "can't be limited"),
         (("create", "x", "--role", "viewer", "--expires", "soon"), "expected a number with a unit"),
-        (("create", "x", "--role", "caller", "--services", ""), "a shell variable may be unset"),
-        (("allow", "proxy", "--when", "a=b", "--role", "caller", "--keys", " , "), "may be unset"),
+        (("create", "x", "--role", "caller", "--services", ""), "the value is empty"),
+        (
+            ("allow", "proxy", "--when", "a=b", "--role", "caller", "--keys", " , "),
+            "the value is empty",
+        ),
         (("close",), "Missing argument"),
     ],
 )
@@ -165,4 +168,4 @@ def test_check_needs_neither_address_nor_key(node: dict[str, Any], tmp_path: Pat
     done = subprocess.run(
         command, env={**clean_environment(), **local}, capture_output=True, text=True, check=False
     )
-    assert (done.returncode, "in flight" in done.stderr) == (0, True), done
+    assert (done.returncode, "in-flight" in done.stderr) == (0, True), done

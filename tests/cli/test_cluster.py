@@ -59,7 +59,7 @@ def test_node_commands(terminal: Terminal, admin: FakeAdminServer) -> None:
     ]
     admin.documents["GET", "/perdure/nodes/node-3"] = (200, detail)
     shown = terminal.type("nodes", "describe", "node-3", *address).out
-    assert "held by" in shown
+    assert "removal is blocked by" in shown
     assert "it holds metadata" in shown
     for verb in ("drain", "undrain", "resume"):
         admin.documents["PATCH", f"/perdure/nodes/node-3/{verb}"] = (200, detail)
@@ -140,7 +140,7 @@ def test_partition_commands(terminal: Terminal, admin: FakeAdminServer) -> None:
     assert ["node-2", "follower", "9000", "40", "0"] in described.table
     admin.documents["PATCH", "/perdure/partitions/0/lead?to=node-2"] = (202, row)
     late = terminal.type("partitions", "lead", "0", "--to", "node-2", *address)
-    assert (late.code, "doesn't lead it yet" in late.err) == (0, True)
+    assert (late.code, "isn't the leader yet" in late.err) == (0, True)
     pinned = {**row, "pinned": "node-2", "is_frozen": True}
     admin.documents["PATCH", "/perdure/partitions/0/pin?to=node-2"] = (200, pinned)
     shown = terminal.type("partitions", "pin", "0", "--to", "node-2", *address).out

@@ -1,4 +1,4 @@
-"""The rights that docs/cli.md names for each command are those of the requests that it sends."""
+"""The documented permissions of each command match the requests that it sends."""
 
 import re
 import shlex
@@ -8,11 +8,12 @@ import click
 import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.terminal import Terminal
-from tests.cli.test_main import COMMANDS, PAGE
+from tests.cli.test_main import COMMANDS
 
 from perdure.admin.api.application import ROUTES
 from perdure.admin.api.routes import Router
 from perdure.cli.main import cli
+from perdure.cli.permissions import PERMISSIONS
 from perdure.node.access.rights import Right
 from perdure.sdk.api import handlers
 from perdure.sdk.serving import app
@@ -166,7 +167,7 @@ async def buy() -> None:
 """,
     "schedules.toml": '[nightly]\ncall = "A/b"\nevery = "PT1H"\n',
 }
-# The page describes it without a table.
+# It needs a real node.
 ELSEWHERE = {"doctor"}
 TOKEN = "eyJ.a.b\n"
 ROUTER = Router(ROUTES)
@@ -206,29 +207,14 @@ class AnyResponse(dict[tuple[str, str], tuple[int, object]]):
         }
 
 
-def documented() -> dict[str, set[Right]]:
-    """Returns the rights in the tables of the page, by command."""
-    found: dict[str, set[Right]] = {}
-    for line in PAGE.read_text().splitlines():
-        cells = line.strip("|").split(" | ")
-        if not line.startswith("| `perdure ") or "--offline" in cells[0]:
-            continue
-        assert len(cells) == 3, line
-        rights = {Right(name) for name in re.findall(r"`([\w-]+)`", cells[2])}
-        for text in re.findall(r"`perdure ([^`]+)`", cells[0]):
-            name = max(
-                (" ".join(words) for words in COMMANDS if text.split()[: len(words)] == [*words]),
-                key=len,
-            )
-            assert found.setdefault(name, rights) == rights, line
-    return found
-
-
-DOCUMENTED = documented()
+DOCUMENTED = {
+    name: {Right(each) for each in re.findall(r"`(\w+)`", text)}
+    for name, text in PERMISSIONS.items()
+}
 
 
 @pytest.mark.parametrize("name", USES)
-def test_the_page_names_the_rights_of_a_command(
+def test_documented_permissions_match_requests(
     terminal: Terminal,
     admin: FakeAdminServer,
     tmp_path: Path,
@@ -262,4 +248,4 @@ def test_commands_that_ask_no_node_need_no_right() -> None:
         if any("--admin-url" in parameter.opts for parameter in command.params):
             asking.add(" ".join(words))
     assert asking == USES.keys() | ELSEWHERE
-    assert {name for name, rights in DOCUMENTED.items() if rights} == USES.keys()
+    assert asking == PERMISSIONS.keys()

@@ -48,7 +48,7 @@ def test_config_shows_settings_with_source(
 def test_changed_settings_are_empty_by_default(terminal: Terminal) -> None:
     done = terminal.type("config", "--changed")
     assert (done.code, done.out) == (0, "")
-    assert "All settings have their defaults." in done.err
+    assert "All settings have their default values." in done.err
     assert len(terminal.type("config", "--json").json) == len(SETTINGS)
 
 
@@ -86,9 +86,9 @@ def test_server_checks_configuration_first(terminal: Terminal, tmp_path: Path) -
 @pytest.mark.parametrize(
     ("assignment", "message"),
     [
-        ("shutdown-timeout", "write --set key=value"),
+        ("shutdown-timeout", "--set expects KEY=VALUE"),
         ("shutdown-timeot=1m", "did you mean shutdown-timeout?"),
-        ("zzz=1", "`perdure config` lists all"),
+        ("zzz=1", "run `perdure config`"),
     ],
 )
 def test_bad_assignment_is_usage_error(terminal: Terminal, assignment: str, message: str) -> None:

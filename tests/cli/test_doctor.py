@@ -93,11 +93,11 @@ def test_data_directory_findings(tmp_path: Path) -> None:
     is_running, found = machine.check_folder(settings)
     assert (is_running, only(found, Level.NOTE)) == (
         False,
-        ["it doesn't exist yet: the first start creates it"],
+        ["the directory doesn't exist yet and will be created on first start"],
     )
     folder = settings.base_dir / settings.node_name
     folder.mkdir(parents=True)
-    assert only(machine.check_folder(settings)[1], Level.NOTE) == ["it is empty"]
+    assert only(machine.check_folder(settings)[1], Level.NOTE) == ["the directory is empty"]
     assert list(folder.iterdir()) == []
     lock = lock_folder(folder)
     assert machine.check_folder(settings) == (True, machine.check_folder(settings)[1])
@@ -135,14 +135,14 @@ def test_folder_of_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(machine, "lock_folder", refuse)
     (found,) = machine.check_folder(settings)[1]
     assert (found.what, found.advice.partition(".")[0]) == (
-        f"this user can't open {folder}/LOCK",
-        "run this as the user that runs the node",
+        f"the current user can't open {folder}/LOCK",
+        "run this command as the node's user",
     )
     monkeypatch.setattr(os, "access", lambda path, mode: False)
     folder.joinpath("LOCK").unlink()
     folder.rmdir()
     (found,) = machine.check_folder(settings)[1]
-    assert found.what == f"this user can't look into {settings.base_dir}"
+    assert found.what == f"the current user can't access {settings.base_dir}"
 
 
 def mark(settings: Config, node: str) -> Path:
@@ -168,15 +168,15 @@ def test_data_of_former_name_is_reported(tmp_path: Path) -> None:
     settings = config(tmp_path)
     mark(settings, "old-name")
     (found,) = machine.check_folder(settings)[1]
-    assert found.level is Level.WARNING and "has the data of old-name" in found.what
-    assert found.advice == "to continue with that data, set node-name = old-name"
+    assert found.level is Level.WARNING and "contains the data of old-name" in found.what
+    assert found.advice == "to use that data, set node-name = old-name"
 
 
 def test_readable_data_directory_is_reported(tmp_path: Path) -> None:
     settings = config(tmp_path)
     folder = mark(settings, settings.node_name)
     (found,) = only(machine.check_folder(settings)[1], Level.WARNING)
-    assert "other users of this machine can read it" in found
+    assert "other users of this machine can read the directory" in found
     folder.chmod(0o700)
     assert not only(machine.check_folder(settings)[1], Level.WARNING)
 
@@ -186,19 +186,19 @@ def test_port_findings(tmp_path: Path) -> None:
         port = taken.getsockname()[1]
         settings = config(tmp_path, ADMIN__BIND_ADDRESS=f"127.0.0.1:{port}")
         (found,) = machine.check_ports(settings, is_running=False)
-        assert (found.level, "can't be opened" in found.what) == (Level.CRITICAL, True)
+        assert (found.level, "can't listen" in found.what) == (Level.CRITICAL, True)
         assert found.where == f"admin.bind-address 127.0.0.1:{port}"
         (found,) = machine.check_ports(settings, is_running=True)
         assert found.level is Level.OK
     (found,) = machine.check_ports(settings, is_running=True)
-    assert (found.level, "it doesn't answer" in found.what) == (Level.CRITICAL, True)
+    assert (found.level, "can't connect" in found.what) == (Level.CRITICAL, True)
     (found,) = machine.check_ports(settings, is_running=False)
     assert found.level is Level.OK
     keys = ("BIND_ADDRESS", "ADMIN__BIND_ADDRESS", "INGRESS__BIND_ADDRESS")
     closed = {key: f"127.0.0.{number}:{port}" for number, key in enumerate(keys, start=1)}
     settings = config(tmp_path, **closed)
     (found,) = machine.check_ports(settings, is_running=True)
-    assert "none of its ports answers" in found.what
+    assert "none of its ports accepts connections" in found.what
     with socket.create_server(("127.0.0.1", port)):
         (found,) = machine.check_ports(settings, is_running=True)
         assert "still starting" in found.what
@@ -209,7 +209,7 @@ def test_port_findings(tmp_path: Path) -> None:
     [
         ({"CLUSTER__SECRET_FILE": "/nowhere/secret"}, "can't read"),
         ({"CLUSTER__OTHER_SECRET_FILE": "/nowhere/secret"}, "can't read"),
-        ({"CLUSTER__TLS_KEY_FILE": "/nowhere/key"}, "belong together"),
+        ({"CLUSTER__TLS_KEY_FILE": "/nowhere/key"}, "set together"),
         ({"TLS__KEY_FILE": "/nowhere/key"}, "tls.key-file belong together"),
         ({"TLS__REQUIRED": "true"}, "there is no certificate"),
         ({"INVOKER__TLS_KEY_FILE": "/nowhere/key"}, "invoker.tls-key-file belong together"),
@@ -305,7 +305,7 @@ def test_key_must_match_certificate(tmp_path: Path) -> None:
     other = ec.generate_private_key(ec.SECP256R1())
     key_file.write_bytes(other.private_bytes(*form, serialization.NoEncryption()))
     (what,) = only(list(check_certificates(settings, SystemClock())), Level.CRITICAL)
-    assert "not the key" in what
+    assert "doesn't match the certificate" in what
     key_file.write_bytes(b"nonsense")
     (what,) = only(list(check_certificates(settings, SystemClock())), Level.CRITICAL)
     assert "can't be read" in what
@@ -383,8 +383,7 @@ def test_machine_without_problems(
     assert done.code == (1 if bad else 0)  # the disk of the test machine may be nearly full
     assert all(f["check"].startswith("disk") for f in bad), bad
     assert (
-        "snapshots: the object store has passed its self-test"
-        in terminal.type(*command, "--all").out
+        "snapshots: the object store passed its self-test" in terminal.type(*command, "--all").out
     )
 
 
@@ -436,12 +435,12 @@ def test_unreachable_members_are_reported(terminal: Terminal, tmp_path: Path) ->
     done = terminal.type(*arguments(tmp_path), "--set", members, *bind)
     assert done.code == 1
     assert f"b 127.0.0.1:{port}" in done.out
-    assert "next:  start it; if it runs, check the address" in done.out
-    assert "no node runs here" in done.out
+    assert "next:  start it. If it is already running" in done.out
+    assert "no node is running here" in done.out
 
 
 def test_running_node_must_answer(terminal: Terminal, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as closed:
         port = closed.getsockname()[1]
     done = terminal.type(*arguments(tmp_path), "--admin-url", f"http://127.0.0.1:{port}")
-    assert (done.code, "nothing answers" in done.out) == (1, True)
+    assert (done.code, "can't connect" in done.out) == (1, True)

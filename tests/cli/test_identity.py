@@ -34,7 +34,7 @@ def test_existing_file_is_not_overwritten(terminal: Terminal, tmp_path: Path) ->
     file.write_text("precious")
     done = terminal.type("identity", "create", "--out", str(file))
     assert done.code == exit_codes.FAILED
-    assert "exists already" in done.err
+    assert "already exists" in done.err
     assert file.read_text() == "precious"
 
 

@@ -42,7 +42,7 @@ def test_each_change_is_reported_once() -> None:
     changes = timeline.update(asleep)
     assert kinds(changes) == ["event", "state"]
     assert timeline.update(asleep) == []
-    assert describe(changes[1]) == "is suspended waits for completion 2"
+    assert describe(changes[1]) == "is suspended waiting for completion 2"
     assert not timeline.is_over
 
 

@@ -47,7 +47,7 @@ def test_reason_of_waiting_calls_is_shown(terminal: Terminal, admin: FakeAdminSe
     pools = [pool, late, {**late, "is_held": True}]
     admin.documents["GET", "/perdure/limits"] = (200, {"rules": [], "pools": pools})
     _, one, two, three = terminal.type("limits", "show", "--admin-url", admin.url).table
-    assert one[-1] == "a place in @ai"
+    assert one[-1] == "a slot in @ai"
     assert two[-1] == "the rate of @ai, until 2026-01-01T00:00:00.000Z"
     assert three[-1] == "a hold on @ai (RetryLater), until 2026-01-01T00:00:00.000Z"
 
@@ -74,7 +74,7 @@ def test_all_fields_of_a_rule_are_sent(terminal: Terminal, admin: FakeAdminServe
     options = [word for name, value in fields.items() for word in (f"--{name}", str(value))]
     done = terminal.type("limits", "set", "@ai", *options, "--admin-url", admin.url)
     assert admin.bodies[-1] == {"pattern": "@ai", "disabled": False, **fields}
-    assert done.table[1][3:6] == ["300/1m, 20 at once", "0", "weight 3, rank 9, idle 30s"]
+    assert done.table[1][3:6] == ["300/1m, burst 20", "0", "weight 3, rank 9, idle 30s"]
 
 
 def test_handlers_join_and_leave_a_pool(terminal: Terminal, admin: FakeAdminServer) -> None:

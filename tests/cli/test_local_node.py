@@ -77,7 +77,7 @@ def test_commands_say_that_they_ask_another_node(
     folder.joinpath(*DEFAULT_PLACE).mkdir(parents=True)
     shown = terminal.type(*LIST)
     assert shown.code == 0
-    assert shown.err == "The node in perdure-data doesn't answer: asking the one at port 9070.\n"
+    assert shown.err == "The node in perdure-data isn't responding. Trying port 9070 instead.\n"
 
 
 def test_link_to_a_socket_of_another_user_is_not_used(

@@ -79,7 +79,7 @@ def test_verify_waits_for_result(terminal: Terminal, admin: FakeAdminServer) -> 
     address = ("--admin-url", admin.url)
     done = terminal.type("log", "verify", *address)  # all partitions
     assert done.code == 0
-    assert ["0", "4", "1", "101", "node-1, node-2", "node-3", "sound"] in done.table
+    assert ["0", "4", "1", "101", "node-1, node-2", "node-3", "ok"] in done.table
     assert admin.requests == [("GET", "/perdure/logs"), ("POST", path), ("GET", path)]
     admin.documents["GET", path] = (200, verification(LsnRange(5, 8), LsnRange(20, 21)))
     done = terminal.type("log", "verify", "0", *address)
@@ -97,7 +97,7 @@ def test_verify_shows_tables_that_differ(terminal: Terminal, admin: FakeAdminSer
     older = replace(found, tables_failure="node-3 has an older release")
     address = ("--admin-url", admin.url)
     for result, code, words in (
-        (wrong, exit_codes.FAILED, "as of record 812, the tables of node-3 differ from those of"),
+        (wrong, exit_codes.FAILED, "as of record 812, the tables on node-3 differ from"),
         (older, 0, "the tables were not compared: node-3 has an older release"),
     ):
         admin.documents["POST", path] = (202, to_document(verification_json(result, SEEN)))
@@ -114,7 +114,7 @@ def test_verify_passes_if_only_the_next_trim_is_missing(
         admin.documents["POST", path] = (202, {**found, "is_passing": is_passing})
         done = terminal.type("log", "verify", "0", "--admin-url", admin.url)
         assert done.code == (0 if is_passing else exit_codes.FAILED)
-        assert ("all tables have the records" in done.err) is is_passing
+        assert ("nothing is lost" in done.err) is is_passing
 
 
 def test_seal_asks_for_confirmation(terminal: Terminal, admin: FakeAdminServer) -> None:
@@ -129,7 +129,7 @@ def test_seal_asks_for_confirmation(terminal: Terminal, admin: FakeAdminServer) 
     too_few = SealResult(4, MEMBERS[:1], MEMBERS[1:], False)
     admin.documents["PATCH", path] = (200, to_document(seal_json(PART, too_few, SEEN)))
     done = terminal.type("log", "seal", "0", "--yes", *address)
-    assert (done.code, "may still commit" in done.err) == (exit_codes.FAILED, True)
+    assert (done.code, "able to commit" in done.err) == (exit_codes.FAILED, True)
 
 
 def test_log_reconfigure(terminal: Terminal, admin: FakeAdminServer) -> None:
@@ -139,7 +139,7 @@ def test_log_reconfigure(terminal: Terminal, admin: FakeAdminServer) -> None:
     done = terminal.type("log", "reconfigure", "0", *address)
     assert (done.code, done.err) == (0, "")
     admin.documents["PATCH", path] = (202, to_document(log_detail(PART, SEEN)))
-    assert "no new segment yet" in terminal.type("log", "reconfigure", "0", *address).err
+    assert "hasn't started yet" in terminal.type("log", "reconfigure", "0", *address).err
 
 
 def _remains(part: PartitionStatus = PART, refused: bool = False) -> Any:
@@ -163,7 +163,7 @@ def test_unsafe_close_needs_segment_number(terminal: Terminal, admin: FakeAdminS
     examined = terminal.type("log", "unsafe-close", "0", *address)
     assert examined.code == 0
     assert ["node-1", "7", "9"] in examined.table
-    assert "after record 9 and is only on node-2, node-3" in examined.err
+    assert "after 9 that were acknowledged but stored only on node-2, node-3" in examined.err
     assert "perdure log unsafe-close 0 --segment 0 --yes" in examined.err
     admin.documents["GET", path] = (200, _remains(refused=True))
     examined = terminal.type("log", "unsafe-close", "0", *address)
@@ -186,7 +186,7 @@ def test_unsafe_close_needs_segment_number(terminal: Terminal, admin: FakeAdminS
     waiting = replace(PART, meta=msgspec.structs.replace(PART.meta, allowed=allowed))
     admin.documents["PATCH", asked] = (202, _remains(waiting))
     done = terminal.type("log", "unsafe-close", "0", "--segment", "0", "--yes", *address)
-    assert (done.code, "not done yet" in done.err) == (0, True)
+    assert (done.code, "isn't closed yet" in done.err) == (0, True)
     found = [problem.what for problem in problems(cluster(part=waiting))]
     assert any("will be closed unsafely, as authorized by root@h" in what for what in found)
     found = [problem.what for problem in problems(cluster(part=part))]

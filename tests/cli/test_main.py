@@ -12,7 +12,7 @@ import pytest
 from tests.cli.terminal import Terminal
 
 import perdure
-from perdure.cli import exit_codes, main
+from perdure.cli import exit_codes, main, reference_page
 from perdure.cli.main import VERBS, cli
 from perdure.cli.options import identifier
 from perdure.cli.output import plain, style
@@ -55,9 +55,20 @@ def test_every_command_has_help_and_json(terminal: Terminal, words: tuple[str, .
     assert done.err == ""
 
 
-@pytest.mark.parametrize("words", COMMANDS, ids=" ".join)
-def test_all_commands_are_documented(words: tuple[str, ...]) -> None:
-    assert f"perdure {' '.join(words)}" in PAGE.read_text()
+def test_reference_page_is_current() -> None:
+    assert PAGE.read_text() == reference_page.render(), f"run: {reference_page.COMMAND}"
+
+
+def test_help_lists_commands_by_task_without_importing_them() -> None:
+    program = (
+        "import sys; from perdure.cli.main import run; run(['--help']); "
+        "print(*(name for name in sys.modules if name.startswith('perdure.cli.')), file=sys.stderr)"
+    )
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    for title, section in main.SECTIONS.items():
+        assert f"\n{title}:\n  {next(iter(section))} " in done.stdout
+    assert "perdure.cli.main" in done.stderr.split()
+    assert not {f"perdure.cli.{name.replace('-', '_')}" for name in VERBS} & {*done.stderr.split()}
 
 
 @pytest.mark.parametrize("verb", VERBS)
@@ -72,18 +83,16 @@ def test_command_lists_have_full_summaries(terminal: Terminal, verb: str) -> Non
 
 def test_command_list_matches_summaries() -> None:
     context = click.Context(cli)
-    for name, (_, line) in VERBS.items():
+    for name, line in VERBS.items():
         command = cli.get_command(context, name)
         assert command is not None
         assert (command.help or "").splitlines()[0] == line
 
 
-def test_exit_codes_are_documented(terminal: Terminal) -> None:
+def test_help_lists_exit_codes(terminal: Terminal) -> None:
     help_text = " ".join(terminal.type("--help").out.split())
-    page = PAGE.read_text()
     for code, meaning in exit_codes.MEANINGS.items():
         assert f"{code} {meaning}" in help_text
-        assert f"| {code} | {meaning} |" in page
 
 
 @pytest.mark.parametrize(
@@ -135,7 +144,7 @@ def test_ids_may_not_be_empty(terminal: Terminal) -> None:
     ):
         done = terminal.type(*words)
         assert done.code == exit_codes.USAGE
-        assert "it is empty: a shell variable may be unset" in done.err
+        assert "the value is empty" in done.err
     assert identifier(" inv_1\r\n") == "inv_1"
 
 
@@ -143,7 +152,7 @@ def test_unreachable_node_has_advice(terminal: Terminal, free_port: int) -> None
     done = terminal.type("deployments", "list", "--admin-url", f"127.0.0.1:{free_port}")
     assert done.code == exit_codes.UNREACHABLE
     assert done.out == ""
-    assert f"[CLI0001] nothing answers at http://127.0.0.1:{free_port}" in done.err
+    assert f"[CLI0001] can't connect to http://127.0.0.1:{free_port}" in done.err
     assert "connection refused" in done.err
     assert "perdure up" in done.err
 
@@ -170,13 +179,13 @@ def test_admin_address_from_environment(
 def test_bad_admin_address_is_usage_error(terminal: Terminal, url: str) -> None:
     done = terminal.type("services", "list", "--admin-url", url)
     assert done.code == exit_codes.USAGE
-    assert "write a URL such as" in done.err
+    assert "is not a valid URL" in done.err
 
 
 def test_bug_is_reported_with_traceback(
     terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(VERBS, "broken", ("perdure.cli.nothing:here", ""))
+    monkeypatch.setitem(VERBS, "broken", "Its module is missing.")
     done = terminal.type("broken")
     assert done.code == exit_codes.BUG
     assert "Traceback" in done.err

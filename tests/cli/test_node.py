@@ -229,11 +229,11 @@ def test_lists_read_all_pages(shop: Shop) -> None:
     assert {row["id"] for row in shop.type(*words).json["invocations"]} == sent
     two = shop.type(*words, "--limit", "2")
     assert len(two.json["invocations"]) == 2
-    assert "--limit shows more" in two.err
+    assert "Raise --limit" in two.err
     last = sorted(sent)[-1]
     shop.wait_status(last, "completed")
     short = shop.type("invocations", "describe", last, "--journal", "2")
-    assert "--journal shows more" in short.err
+    assert "Raise --journal" in short.err
 
 
 def test_cancel_kill_and_purge(shop: Shop) -> None:
@@ -299,7 +299,7 @@ def test_change_all_matching_invocations(shop: Shop) -> None:
         shop.wait_status(invocation, "paused")
     done = shop.type("invocations", "resume", *words, "--deployment", "latest", "--yes")
     assert (done.code, "resume: 3 of 3 done" in done.err) == (0, True)
-    assert "No invocation matches." in shop.type("invocations", "resume", *words, "--yes").err
+    assert "No matching invocations." in shop.type("invocations", "resume", *words, "--yes").err
     assert shop.type("invocations", "kill", *words, "--yes").code == 0
     shop.wait(lambda: [shop.describe(id)["status"] for id in sent], ["completed"] * 3)
     assert shop.type("invocations", "purge-journal", sent[0], "--yes").code == 0
@@ -395,7 +395,7 @@ def test_destructive_commands_ask_for_confirmation(shop: Shop) -> None:
     for answer in ("n\n", "\n", ""):
         done = shop.type("invocations", "kill", waiting, answer=answer)
         assert done.code == exit_codes.INTERRUPTED
-        assert (done.out, f"Kill {waiting}, without any clean-up? [y/N]" in done.err) == ("", True)
+        assert (done.out, f"Kill {waiting} without cleanup? [y/N]" in done.err) == ("", True)
     assert shop.describe(waiting)["status"] != "completed"
     assert shop.type("invocations", "kill", waiting, answer="y\n").code == 0
     shop.wait_status(waiting, "completed")
@@ -451,23 +451,23 @@ def test_large_state_is_shown_partially(shop: Shop) -> None:
         ("c", True),
     ]
     assert document["is_partial"]
-    assert ["b", "5000003", "(left out)"] in shop.type("state", "get", "Till", "large").table
+    assert ["b", "5000003", "(omitted)"] in shop.type("state", "get", "Till", "large").table
     edit = shop.type("state", "edit", "Till", "large", "--set", "c=1", "--yes")
     assert edit.code == exit_codes.FAILED
-    assert "too large to be edited" in edit.err
+    assert "too large to edit" in edit.err
     one = shop.type("state", "get", "Till", "large", "b")
     assert one.code == exit_codes.FAILED
-    assert "too large to be shown" in one.err
+    assert "too large to show" in one.err
     assert shop.type("state", "clear", "Till", "large", "--yes").code == 0
 
 
 @pytest.mark.parametrize(
     ("words", "code", "message"),
     [
-        (["edit", "Till", "x", "--yes"], exit_codes.USAGE, "add a change"),
-        (["edit", "Till", "x", "--set", "a=b"], exit_codes.USAGE, "not JSON"),
-        (["edit", "Till", "x", "--set", "a=NaN"], exit_codes.USAGE, "not JSON"),
-        (["edit", "Till", "x", "--set", "a"], exit_codes.USAGE, "write name=value"),
+        (["edit", "Till", "x", "--yes"], exit_codes.USAGE, "at least one of"),
+        (["edit", "Till", "x", "--set", "a=b"], exit_codes.USAGE, "not valid JSON"),
+        (["edit", "Till", "x", "--set", "a=NaN"], exit_codes.USAGE, "not valid JSON"),
+        (["edit", "Till", "x", "--set", "a"], exit_codes.USAGE, "expected NAME=VALUE"),
         (["edit", "Till", "x", "--unset", "a", "--yes"], exit_codes.FAILED, "has no state 'a'"),
         (["get", "Till", "x", "a"], exit_codes.FAILED, "has no state 'a'"),
         (["edit", "Greeter", "x", "--set", "a=1", "--yes"], exit_codes.FAILED, "no state"),

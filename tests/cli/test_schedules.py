@@ -83,6 +83,6 @@ def test_mistakes_have_advice(terminal: Terminal, tmp_path: Path) -> None:
     file = tmp_path / "schedules.toml"
     file.write_text('call = "Probe/echo"\ncron = "@daily"\n')
     done = terminal.type("schedules", "apply", str(file))
-    assert "Write a table such as [call]" in done.err
+    assert "Expected a table such as [call]" in done.err
     done = terminal.type("schedules", "put", "x", "--call", "A/b", "--input", "hello")
-    assert "A text needs quotes" in done.err
+    assert "Strings need quotes" in done.err

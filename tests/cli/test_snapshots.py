@@ -87,7 +87,7 @@ def test_empty_destination_has_no_sets(terminal: Terminal, tmp_path: Path) -> No
     destination = f"file://{tmp_path}/none"
     done = terminal.type("snapshots", "list", "--destination", destination)
     assert (done.code, done.out) == (0, "")
-    assert "no set" in done.err
+    assert "no snapshot sets" in done.err
     verified = terminal.type("snapshots", "verify", "--destination", destination)
     assert verified.code == exit_codes.FAILED
     assert "SNAP0003" in verified.err

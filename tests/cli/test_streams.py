@@ -26,7 +26,7 @@ def test_tokens_are_printed_as_text(terminal: Terminal, admin: FakeAdminServer) 
     admin.documents["GET", f"/perdure/streams/{ID}/events?rewind=true"] = (200, ANSWER)
     done = terminal.type("invocations", "stream", ID, "--admin-url", admin.url)
     assert done.out == 'Hello \n{"done": 50}\nworWorld'
-    assert "replaces all after the first 3" in done.err
+    assert "replaces everything after the first 3" in done.err
     assert "succeeded" in done.err
 
 

@@ -47,5 +47,5 @@ def test_address_for_streams_must_be_reachable_in_a_cluster(tmp_path: Path) -> N
     members = "a=10.0.0.1:5123, b=10.0.0.2:5123, c=10.0.0.3:5123"
     far = {"NODE_NAME": "a", "CLUSTER__MEMBERS": members, "BIND_IP": "*"}
     (what,) = notes(**far)
-    assert "can't reach http://localhost:8080/, the address that they get for streams" in what
+    assert "can't reach http://localhost:8080/, the URL that they are given for streams" in what
     assert notes(**far, INGRESS__ADVERTISED_ADDRESS="http://10.0.0.1:8080") == []

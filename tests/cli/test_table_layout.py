@@ -63,7 +63,7 @@ def test_cut_table_names_json_option(capsys: pytest.CaptureFixture[str]) -> None
     emit_table(["ID", "NOTE"], [["1", PAGE]], cell_width_max=10)
     shown = capsys.readouterr()
     assert shown.out == "ID  NOTE\n1   <p>Bad ga…\n"
-    assert "--json shows them whole" in shown.err
+    assert "Use --json" in shown.err
     emit_table(["ID", "NOTE"], [["1", PAGE]])
     shown = capsys.readouterr()
     assert (shown.out.splitlines()[1], shown.err) == (f"1   {PAGE}", "")

@@ -79,7 +79,7 @@ def test_foreign_files_are_not_replaced(terminal: Terminal, tmp_path: Path) -> N
     certificate = tmp_path / "certificate.pem"
     certificate.write_text("precious")
     done = terminal.type("tls", "create", "--names", "a.example", "--out", str(tmp_path))
-    assert done.code == 1 and "exists already" in done.err
+    assert done.code == 1 and "already exists" in done.err
     assert [*tmp_path.iterdir()] == [certificate]
 
 
@@ -129,7 +129,7 @@ def test_reason_of_a_failed_handshake_is_named(
     with serving() as plain:
         url = plain.url.replace("http", "https")
         done = terminal.type("services", "list", "--admin-url", url)
-        assert "doesn't speak TLS: use http://" in done.err
+        assert "doesn't use TLS: use http://" in done.err
     done = terminal.type(
         "services", "list", "--admin-url", node[0], "--ca-file", other["authority"]
     )

@@ -94,7 +94,7 @@ def test_server_is_asked_for_what_is_in_flight(tmp_path: Path) -> None:
             fits = _write(tmp_path, _KEPT)
             code, text = await asyncio.to_thread(_check, fits, *server)
             assert code == 1 and "Shop/refund is no longer there" in text
-            assert "3 of 3 invocations in flight can continue" in text
+            assert "3 of 3 in-flight invocations can continue" in text
             noisy = "print(item); __import__('logging').error(item)"
             swapped = _write(tmp_path, f"{noisy}; await charge(900); await reserve(item)")
             code, text = await asyncio.to_thread(_check, swapped, *server)
@@ -126,7 +126,7 @@ def test_call_that_has_not_started_needs_a_readable_input(tmp_path: Path) -> Non
             runs = "raise KeyError('a check runs no handler that has not run')"
             fits = _write(tmp_path, runs, "item: str, count: int = 1")
             _, text = await asyncio.to_thread(_check, fits, *server)
-            assert "1 of 1 invocation in flight can continue" in text
+            assert "1 of 1 in-flight invocation can continue" in text
             code, text = await asyncio.to_thread(
                 _check, _write(tmp_path, runs, "item: int"), *server
             )
@@ -158,11 +158,11 @@ def test_large_journals_do_not_stop_the_check(
                 file.write("app = App(shop)\n")
             arguments = (program, "--server", engine.admin_url)
             code, text = await asyncio.to_thread(_check, *arguments)
-            assert code == 0 and "2 of 2 invocations in flight can continue" in text
+            assert code == 0 and "2 of 2 in-flight invocations can continue" in text
             monkeypatch.setattr(replay, "read_replay", read_without_pages)
             code, text = await asyncio.to_thread(_check, *arguments)
             assert code == 1 and f"{large.id} was not checked" in text
-            assert "1 of 2 invocations in flight can continue" in text
+            assert "1 of 2 in-flight invocations can continue" in text
             assert "1 could not be checked" in text and "--allow-skipped" in text
             code, text = await asyncio.to_thread(_check, *arguments, "--allow-skipped", "--json")
             assert code == 0

@@ -132,7 +132,7 @@ def test_import_that_blocks_is_named_and_begins_anew(tmp_path: Path, blocks: str
         watchdog.start()
         assert process.stderr is not None
         lines = iter(process.stderr.readline, "")
-        assert any("texts.py:2 in <module> takes long, so texts.py isn't" in line for line in lines)
+        assert any("texts.py is blocked at texts.py:2 in <module>" in line for line in lines)
         program.write_text(_PROGRAM.format(version=1, seconds=0))
         assert _call(port, "Ada") == '"hello Ada, version 1"'
         process.send_signal(signal.SIGINT)
@@ -302,7 +302,7 @@ def test_what_no_longer_fits_is_named(tmp_path: Path) -> None:
         assert process.stderr is not None
         lines = iter(process.stderr.readline, "")
         admin_url = next(line.split()[1] for line in lines if "Admin" in line)
-        assert "gone when this stops" in next(line for line in lines if "Data" in line)
+        assert "discarded on exit" in next(line for line in lines if "Data" in line)
         url = f"http://127.0.0.1:{port}/Texts/greet/send"
         urllib.request.urlopen(
             urllib.request.Request(url, b'"Ada"', {"content-type": "application/json"})
@@ -314,7 +314,7 @@ def test_what_no_longer_fits_is_named(tmp_path: Path) -> None:
         assert "texts.py:17 in greet" in next(lines)
         assert any("Reloaded" in line for line in lines)
         process.send_signal(signal.SIGINT)
-        assert "starts anew" in process.stderr.read()
+        assert "starts with no data" in process.stderr.read()
         assert process.wait(_DEADLINE_S) == 0
         watchdog.cancel()
     assert not (tmp_path / ".perdure").exists()

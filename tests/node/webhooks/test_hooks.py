@@ -185,7 +185,10 @@ def test_command_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Non
             assert (await perdure("remove", "pager", "--yes"))[0] == 0
             assert (await perdure("describe", "pager"))[0] == 1
         code, _, told = await perdure("create", "x", "--to", url, "--for", "")
-        assert (code, "may be unset" in told) == (2, True)  # it would get events of all handlers
+        assert (code, "the value is empty" in told) == (
+            2,
+            True,
+        )  # it would get events of all handlers
         code, _, told = await perdure("create", "x", "--to", url, "--secret", "hunter2")
         assert code == 1
         assert "hunter2" not in told
