@@ -111,7 +111,7 @@ class AdminClient:
             raise _error_of(request, status, document, content)
         if status >= 300:
             raise UnexpectedAnswer(
-                f"{request} returned a redirect ({status}): this isn't a node's admin API"
+                f"{request} returned {status}, a redirect: this isn't a node's admin API"
             )
         if document is None and (content or method == "GET"):
             raise UnexpectedAnswer(

@@ -95,6 +95,7 @@ def engine_processes_option(command: Command) -> Command:
         _ENGINE_PROCESSES,
         "--workers",
         "engine_processes",
+        metavar="N",
         type=click.IntRange(1, WORKERS_MAX),
         help="Number of engine processes to run on this machine. Each uses one CPU core. To "
         "set the number of workers, use --processes (--workers is a former name of this "

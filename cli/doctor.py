@@ -53,6 +53,7 @@ _COLOURS = {Level.CRITICAL: "red", Level.WARNING: "yellow", Level.OK: "green"}
     "--engine-processes",
     "--workers",
     "workers",
+    metavar="N",
     type=click.IntRange(1, WORKERS_MAX),
     help="Number of engine processes that the node runs with.  [default: from the data directory]",
 )

@@ -41,6 +41,7 @@ _OPTIONS = (
     ),
     click.option(
         "--processes",
+        metavar="N",
         type=click.IntRange(1, HANDLER_PROCESSES_MAX),
         help="Number of workers to run the program in.  [default: one per CPU, up to 4]",
     ),

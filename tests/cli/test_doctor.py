@@ -136,7 +136,7 @@ def test_folder_of_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     (found,) = machine.check_folder(settings)[1]
     assert (found.what, found.advice.partition(".")[0]) == (
         f"the current user can't open {folder}/LOCK",
-        "run this command as the node's user",
+        "run this command as the node's user, or make that user the owner of the directory",
     )
     monkeypatch.setattr(os, "access", lambda path, mode: False)
     folder.joinpath("LOCK").unlink()

@@ -12,7 +12,7 @@ def test_existing_files_stay(tmp_path: Path, terminal: Terminal) -> None:
     (tmp_path / "signup.py").write_text("mine = 1")
     done = terminal.type("init", str(tmp_path), "--skills", ".claude/skills")
     assert (tmp_path / "signup.py").read_text() == "mine = 1"
-    assert f"{tmp_path}/signup.py exists" in done.err
+    assert f"{tmp_path}/signup.py, which already exists" in done.err
     skill = (tmp_path / ".claude/skills/perdure/SKILL.md").read_text()
     assert skill.startswith("---\nname: perdure\ndescription: ")
 

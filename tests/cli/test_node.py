@@ -141,7 +141,7 @@ def test_register_unreachable_service(shop: Shop, free_port: int) -> None:
     assert done.code == exit_codes.FAILED
     assert done.out == ""
     assert "error: [META0003]" in done.err
-    assert f"where: POST {shop.node['admin_url']}deployments (answered 500)" in done.err
+    assert f"where: POST {shop.node['admin_url']}deployments (status 500)" in done.err
     assert "next:  check that the service is running" in done.err
 
 
@@ -468,8 +468,12 @@ def test_large_state_is_shown_partially(shop: Shop) -> None:
         (["edit", "Till", "x", "--set", "a=b"], exit_codes.USAGE, "not valid JSON"),
         (["edit", "Till", "x", "--set", "a=NaN"], exit_codes.USAGE, "not valid JSON"),
         (["edit", "Till", "x", "--set", "a"], exit_codes.USAGE, "expected NAME=VALUE"),
-        (["edit", "Till", "x", "--unset", "a", "--yes"], exit_codes.FAILED, "has no state 'a'"),
-        (["get", "Till", "x", "a"], exit_codes.FAILED, "has no state 'a'"),
+        (
+            ["edit", "Till", "x", "--unset", "a", "--yes"],
+            exit_codes.FAILED,
+            "has no state entry 'a'",
+        ),
+        (["get", "Till", "x", "a"], exit_codes.FAILED, "has no state entry 'a'"),
         (["edit", "Greeter", "x", "--set", "a=1", "--yes"], exit_codes.FAILED, "no state"),
     ],
 )
