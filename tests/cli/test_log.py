@@ -289,7 +289,7 @@ def test_restore_checks_metadata_location(terminal: Terminal, tmp_path: Path) ->
         f"--base-dir={tmp_path}",
     )
     done = terminal.type("metadata", "restore", str(file), *address, answer="n\n")
-    assert (done.code, "n1 alone" in done.err) == (exit_codes.INTERRUPTED, True)
+    assert (done.code, "n1 the only metadata voter" in done.err) == (exit_codes.INTERRUPTED, True)
     done = terminal.type("metadata", "restore", str(file), *address, "--yes")
     assert (done.code, "DIR0002" in done.err) == (exit_codes.START, True)
     done = terminal.type("cluster", "provision")
