@@ -180,7 +180,7 @@ def test_doctor_reports_member_that_waits_for_others(tmp_path: Path) -> None:
             config = replace(config, cluster=replace(config.cluster, members=members))
             (found,) = await check_members(config, SystemClock(), SystemEntropy())
             assert found.level is Level.NOTE
-            assert "waits for other nodes" in found.what
+            assert "waiting for other nodes" in found.what
         finally:
             await waiting.aclose()
 
