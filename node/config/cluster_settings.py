@@ -27,51 +27,54 @@ _WITH_ETCD = CLUSTERS.given("etcd.endpoints")
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Several nodes that work as one server and replicate the log. A node runs alone if neither
-    `cluster.members` nor `etcd.endpoints` is set."""
+    """A cluster is a group of nodes that replicate the log and act as one server. If neither
+    `cluster.members` nor `etcd.endpoints` is set, the node runs on its own."""
 
     members: tuple[tuple[str, str], ...] = setting(
         (),
         MEMBERS,
         CLUSTERS,
-        "Names and addresses of the first nodes. List an odd number, and the same on every node. "
-        "An address is the node's `cluster.bind-address` as the other nodes reach it. These nodes "
-        "store the cluster's metadata, and use the next port after it for that, until the "
-        "cluster or `perdure cluster voters` chooses others.",
+        "The names and addresses of the initial nodes. List an odd number of nodes, and use the "
+        "same list on every node. Each address is that node's `cluster.bind-address`, as seen "
+        "from the other nodes. These nodes store the cluster's metadata until other voters are "
+        "chosen, either automatically or with `perdure cluster voters`. For metadata traffic, "
+        "they also listen on the next higher port.",
     )
     bind_address: Address = setting(
         Address("127.0.0.1", 5123),
         ADDRESS,
         PROCESS_GROUPS,
-        "Address on which the node listens for other nodes.",
+        "The address on which the node listens for connections from other nodes.",
     )
     advertised_address: str | None = setting(
         None,
         optional(REACHABLE_ADDRESS, "auto"),
         CLUSTERS,
-        "Address at which the other nodes reach this one. `auto`: its address in "
-        "`cluster.members`, or else the bind address.",
+        "The address at which other nodes reach this node. `auto` uses the node's entry in "
+        "`cluster.members`, or the bind address if it has no entry.",
     )
     secret_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         CLUSTERS,
-        "File with a secret of at least 16 bytes, the same on every node. Only nodes with the "
-        "secret can connect, and what they send is encrypted.",
+        "A file containing a shared secret of at least 16 bytes, which must be the same on every "
+        "node. Only nodes that know the secret can connect, and the traffic between them is "
+        "encrypted.",
     )
     other_secret_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         CLUSTERS,
-        "File with a second secret that the node accepts from others but doesn't use itself. It "
-        "lets you replace the secret without a stop.",
+        "A file containing a second secret, which the node accepts from other nodes but doesn't "
+        "use for its own connections. This lets you rotate the secret without downtime.",
     )
     encryption: bool = setting(
         True,
         BOOLEAN,
         CLUSTERS.given("cluster.secret-file").without("cluster.tls-certificate-file"),
-        "Encrypt the connections between nodes. `false` saves CPU time in a network that you "
-        "trust. Set the same on every node: a change needs a stop of all nodes.",
+        "Encrypt connections between nodes. On a trusted network, you can set this to `false` to "
+        "save CPU time. The value must be the same on every node, so you have to stop all nodes "
+        "to change it.",
     )
     compression: bool = setting(
         True,
@@ -82,145 +85,152 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         "sizes of compressed messages reveal something about their content, even with encryption.",
     )
     tls_certificate_file: Path | None = setting(
-        None, optional(PATH, "none"), PROCESS_GROUPS, "PEM file with this node's certificate chain."
+        None,
+        optional(PATH, "none"),
+        PROCESS_GROUPS,
+        "A PEM file containing this node's certificate chain.",
     )
     tls_key_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         PROCESS_GROUPS,
-        "PEM file with the private key of the certificate.",
+        "A PEM file containing the private key for this node's certificate.",
     )
     tls_authority_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         PROCESS_GROUPS,
-        "PEM file with the certificate of the authority that signs the nodes' certificates.",
+        "A PEM file containing the certificate authority (CA) that signs the nodes' certificates.",
     )
     tls_allowed_names: tuple[str, ...] = setting(
         (),
         CERTIFICATE_NAMES,
         PROCESS_GROUPS,
-        "Names in the certificates of nodes that may connect. `*.` stands for one label. `none`: "
-        "all certificates of the authority are accepted.",
+        "The certificate names that are allowed to connect as nodes. A leading `*.` matches one "
+        "label. With `none`, any certificate signed by the CA is accepted.",
     )
     tls_server_name: str | None = setting(
         None,
         optional(TEXT, "none"),
         PROCESS_GROUPS,
-        "Name that the certificates of all nodes contain. `none`: a certificate must be for the "
-        "host that is called.",
+        "The name to expect in every node's certificate. With `none`, a certificate must match "
+        "the host being connected to.",
     )
     insecure: bool = setting(
         False,
         BOOLEAN,
         CLUSTERS.without("cluster.secret-file", "cluster.tls-certificate-file"),
-        "Allow connections from other machines although neither a secret nor certificates are set.",
+        "Accept connections from other machines even if neither a secret nor certificates are "
+        "configured.",
     )
     replication: int = setting(
         2,
         count(1, 5),
         CLUSTERS,
-        "Number of nodes that must store a record before it is committed. Read only when the "
-        "cluster is created.",
+        "Number of nodes that must store a record before it is committed. This setting is read "
+        "only when the cluster is created.",
     )
     partition_replicas: int = setting(
         3,
         count(1, 7),
         CLUSTERS,
-        "Number of nodes that hold the tables of a partition. Read only when the cluster is "
-        "created.",
+        "Number of nodes that store a copy of each partition's tables. This setting is read only "
+        "when the cluster is created.",
     )
     zone: str | None = setting(
         None,
         optional(NAME, "none"),
         ALL_NODES,
-        "Failure zone of the node, such as its data centre. Copies are spread over zones, and a "
-        "record is acknowledged only when it is in two of them ([details](high-availability.md)).",
+        "The node's failure zone, such as its data centre or availability zone. Replicas are "
+        "spread across zones, and a record is acknowledged only once it is stored in two zones. "
+        "See [High availability](high-availability.md).",
     )
     zone_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         ALL_NODES,
-        "File that contains the zone, for platforms that discover it at startup. It is used if "
-        "`cluster.zone` is not set. An empty file means no zone.",
+        "A file containing the node's zone, for platforms that discover the zone at startup. It "
+        "is used only if `cluster.zone` is not set. If the file is empty, the node has no zone.",
     )
     host: str | None = setting(
         None,
         optional(NAME, "none"),
         CLUSTERS,
-        "Name of the machine that the node runs on. Give nodes that share a machine the same "
-        "value, so that copies are spread over machines. `none`: the name of the node, which "
-        "all of its engine processes share.",
+        "The name of the machine that the node runs on. Give nodes on the same machine the same "
+        "value, so that replicas are spread across machines. With `none`, the node's name is used "
+        "for all of its engine processes.",
     )
     leader_zones: tuple[str, ...] = setting(
         (),
         ZONES,
         CLUSTERS,
-        "Preferred zones for partition leaders, best first. Each partition is led in the first of "
-        "these zones that has a usable replica. Set the same on every node: if they differ, the "
-        "most common list applies and `perdure cluster status` warns. `none`: leaders are spread "
-        "over all nodes.",
+        "The zones in which to run partition leaders, in order of preference. Each partition's "
+        "leader runs in the first zone that has a usable replica. Use the same list on every "
+        "node: if the lists differ, the most common one applies and `perdure cluster status` "
+        "shows a warning. With `none`, leaders are spread across all nodes.",
     )
     restore_from: str | None = setting(
         None,
         optional(DESTINATION, "none"),
         SERVERS.guarding(Risk.DATA),
-        "Create the node or cluster with the state of these snapshots: `s3://bucket/prefix` or "
-        "`file:///directory`, the same on every node. The settings under `snapshots` say how to "
-        "reach the store. Read only when there is no data yet. The result is a new cluster, so "
-        "`snapshots.destination` must differ.",
+        "Restore a new node or cluster from the snapshots at `s3://bucket/prefix` or "
+        "`file:///directory`. Use the same value on every node, and configure access to the store "
+        "under `snapshots`. This setting is read only if there is no data yet. Because the result "
+        "is a new cluster, `snapshots.destination` must be a different location.",
     )
     restore_set: str | None = setting(
         None,
         optional(NAME, "newest"),
         SERVERS.given("cluster.restore-from").guarding(Risk.DATA),
-        "Name of the set of snapshots that `cluster.restore-from` uses.",
+        "The name of the snapshot set that `cluster.restore-from` restores.",
     )
 
 
 class EtcdConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """An existing etcd cluster that stores the metadata instead of the nodes. Use the same values
-    on every node, and leave `cluster.members` empty. New nodes join when they start."""
+    """You can store the cluster's metadata in an existing etcd cluster instead of on the nodes.
+    Use the same values on every node, and leave `cluster.members` empty. New nodes join
+    automatically when they start."""
 
     endpoints: tuple[str, ...] = setting(
         (),
         ENDPOINTS,
         CLUSTERS,
-        "Client addresses of etcd, version 3.4 or later. `none`: etcd is not used.",
+        "The client addresses of an etcd cluster, version 3.4 or later. With `none`, etcd is not "
+        "used.",
     )
     prefix: str | None = setting(
         None,
         optional(TEXT, "auto"),
         _WITH_ETCD,
-        "Prefix of all keys in etcd. Two clusters must not share one. `auto`: `perdure/`, the "
-        "cluster's name and `/`.",
+        "The prefix for all of the cluster's keys in etcd. Clusters must not share a prefix. "
+        "`auto` means `perdure/`, followed by the cluster name and `/`.",
     )
     user: str | None = setting(
         None,
         optional(TEXT, "none"),
         _WITH_ETCD,
-        "User name, if etcd requires a login. The user needs the right to read and write keys with "
-        "the prefix.",
+        "The user name, if etcd requires authentication. The user needs permission to read and "
+        "write keys under the prefix.",
     )
     password_file: Path | None = setting(
-        None, optional(PATH, "none"), _WITH_ETCD, "File with the password of `etcd.user`."
+        None, optional(PATH, "none"), _WITH_ETCD, "A file containing the password for `etcd.user`."
     )
     tls_authority_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         _WITH_ETCD,
-        "PEM file with the certificate of the authority that signs etcd's certificates. `none`: "
-        "connections to etcd are not encrypted.",
+        "A PEM file containing the certificate authority (CA) that signs etcd's certificates. "
+        "With `none`, connections to etcd are not encrypted.",
     )
     tls_certificate_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         _WITH_ETCD,
-        "PEM file with a client certificate, if etcd requires one.",
+        "A PEM file containing a client certificate, if etcd requires one.",
     )
     tls_key_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         _WITH_ETCD,
-        "PEM file with the private key of the client certificate.",
+        "A PEM file containing the private key for the client certificate.",
     )

@@ -38,50 +38,51 @@ _COUNT_MAX = 1_000_000
 
 
 class InvokerConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Calls from the node to services. Services and handlers may override the timeouts."""
+    """How the node calls your services. Services and handlers can override the timeouts."""
 
     inactivity_timeout_ms: int = setting(
         _MINUTE_MS,
         duration(),
         ALL_NODES,
-        "An attempt that is silent for this long is asked to suspend. That happens sooner if it "
-        "awaits only later timers, or if its slot is needed. The invocation resumes when something "
-        "that it waits for arrives. `0s`: attempts are asked at once.",
+        "How long an attempt can be inactive before it is asked to suspend. It is asked sooner if "
+        "it is only waiting for timers that fire later, or if its slot is needed. The invocation "
+        "resumes when something that it is waiting for completes. With `0s`, attempts are asked "
+        "to suspend immediately.",
     )
     abort_timeout_ms: int = setting(
         10 * _MINUTE_MS,
         duration(),
         ALL_NODES,
-        "An attempt that was asked to suspend is aborted and retried if it stays silent for this "
-        "long.",
+        "How long an attempt can remain inactive after being asked to suspend. After this "
+        "timeout, it is aborted and retried.",
     )
     concurrent_invocations_max: int = setting(
         CONCURRENT_INVOCATIONS_MAX,
         count(1, _COUNT_MAX),
         ALL_NODES,
-        "Maximum number of invocations that one partition runs at once. Further ones wait. Each "
-        "handler may always run a tenth of this number, even if that exceeds the limit, so that a "
-        "slow handler can't block the others.",
+        "Maximum number of concurrent invocations per partition. Additional invocations are "
+        "queued. So that a slow handler can't block the others, every handler can always use a "
+        "tenth of this number, even if the total then exceeds the limit.",
     )
     journal_entries_max: int | None = setting(
         None,
         optional(count(2, 1_000_000_000), "unlimited"),
         ALL_NODES,
-        "An invocation is paused when its journal has this many entries. Running steps finish "
-        "first. A step, a sleep or a call adds two or three entries.",
+        "Pause an invocation when its journal reaches this many entries. Steps that are already "
+        "running finish first. Each step, sleep or call adds two or three entries.",
     )
     message_bytes_max: int = setting(
         MESSAGE_BYTES_MAX,
         size(1 * KIB, MESSAGE_BYTES_MAX),
         ALL_NODES,
-        "Largest message accepted from a service. An attempt that sends a larger one fails.",
+        "Maximum size of a message from a service. An attempt fails if it sends a larger message.",
     )
     eager_state_bytes_max: int = setting(
         EAGER_STATE_BYTES_MAX,
         size(0, EAGER_STATE_BYTES_MAX),
         ALL_NODES,
-        "How much of an object's state is sent at the start of an attempt. The service fetches "
-        "the rest when it needs it.",
+        "Maximum amount of an object's state to send at the start of an attempt. The service "
+        "fetches the rest on demand.",
     )
     connect_timeout_ms: int = setting(
         CONNECT_TIMEOUT_MS,
@@ -93,76 +94,79 @@ class InvokerConfig(msgspec.Struct, frozen=True, kw_only=True):
         False,
         BOOLEAN,
         ALL_NODES,
-        "Allow services at link-local addresses (169.254.0.0/16, fe80::/10). Clouds serve the "
-        "credentials of a machine there, so such addresses are refused by default.",
+        "Allow services at link-local addresses (169.254.0.0/16, fe80::/10). These addresses are "
+        "rejected by default, because cloud providers use them to serve instance credentials.",
     )
     tls_authority_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         ALL_NODES,
-        "PEM file with the certificates of authorities that sign those of your services. They are "
-        "trusted beside the system's.",
+        "A PEM file containing the certificate authorities (CAs) that sign your services' "
+        "certificates. They are trusted in addition to the system's CAs.",
     )
     tls_certificate_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         ALL_NODES,
-        "PEM file with the certificate that the node shows to services that ask for one.",
+        "A PEM file containing the client certificate that the node presents to services that "
+        "request one.",
     )
     tls_key_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         ALL_NODES,
-        "PEM file with the private key of that certificate, without a password.",
+        "A PEM file containing the private key for the client certificate. The key must not be "
+        "password-protected.",
     )
     keep_alive_interval_ms: int = setting(
         KEEP_ALIVE_INTERVAL_MS,
         duration(_SECOND_MS, _HOUR_MS),
         ALL_NODES,
-        "How often an HTTP/2 connection with running attempts is tested by a ping.",
+        "How often to send a ping on HTTP/2 connections that have running attempts.",
     )
     keep_alive_timeout_ms: int = setting(
         KEEP_ALIVE_TIMEOUT_MS,
         duration(_SECOND_MS, _HOUR_MS),
         ALL_NODES,
-        "Time to respond to a ping. After it, new attempts use other connections. Running attempts "
-        "fail if the service's machine doesn't respond either. If it does, the service is only "
-        "busy, and `invoker.abort-timeout` decides. Only Linux can distinguish the two: on other "
-        "systems, attempts fail in both cases.",
+        "How long to wait for the response to a ping. After this timeout, new attempts use other "
+        "connections, and running attempts fail if the service's machine is also unresponsive. If "
+        "the machine still responds, the service is assumed to be busy, and "
+        "`invoker.abort-timeout` applies. This distinction is only possible on Linux; on other "
+        "systems, the attempts fail in both cases.",
     )
     additional_request_headers: tuple[tuple[str, Secret[str]], ...] = setting(
-        (), HEADERS, ALL_NODES, "Additional headers of every request to services."
+        (), HEADERS, ALL_NODES, "Additional headers to send with every request to a service."
     )
     request_identity_private_key_pem_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         ALL_NODES,
-        "File with a private key that signs every request to services. `perdure identity create` "
-        "creates one. `none`: requests are not signed.",
+        "A file containing the private key used to sign requests to services. You can generate "
+        "one with `perdure identity create`. With `none`, requests are not signed.",
     )
     lambda_calls_max: int = setting(
         FUNCTION_CALLS_MAX,
         count(1, 10_000),
         ALL_NODES,
-        "Maximum number of concurrent calls to AWS Lambda functions. Further calls wait.",
+        "Maximum number of concurrent calls to AWS Lambda functions. Additional calls are queued.",
     )
     request_compression_threshold: int = setting(
         FUNCTION_COMPRESSION_BYTES_MIN,
         size(0, FUNCTION_BODY_BYTES_MAX),
         ALL_NODES,
-        "Requests to AWS Lambda functions are compressed from this size on, if the service's SDK "
-        "supports it.",
+        "Compress requests to AWS Lambda functions if they are at least this large and the "
+        "service's SDK supports compression.",
     )
     aws_profile: str | None = setting(
         None,
         optional(NAME, "none"),
         ALL_NODES,
-        "Profile in the AWS configuration files with the credentials for Lambda functions. `none`: "
-        "credentials come from the environment.",
+        "The AWS profile that provides credentials for calling Lambda functions. With `none`, "
+        "credentials are read from the environment.",
     )
     aws_assume_role_external_id: str | None = setting(
         None,
         optional(TEXT, "none"),
         ALL_NODES,
-        "External ID that is sent to AWS when a deployment names a role to assume.",
+        "The external ID to send to AWS when a deployment specifies a role to assume.",
     )

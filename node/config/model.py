@@ -108,268 +108,293 @@ def variable_stem(path: tuple[str, ...]) -> str:
 
 
 class IngressConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """The HTTP port through which clients call services."""
+    """The ingress is the HTTP port on which clients call your services."""
 
     bind_address: Address = setting(
         Address("127.0.0.1", 8080),
         ADDRESS,
         ALL_NODES,
-        "Address on which the ingress listens for calls. If the environment variable `PORT` is "
-        "set, it replaces the default port.",
+        "The address on which the ingress listens for calls. If the `PORT` environment variable "
+        "is set, it replaces the default port.",
     )
     advertised_address: str | None = setting(
         None,
         optional(URL, "auto"),
         ALL_NODES,
-        "URL at which clients reach the ingress. `/version` and OpenAPI documents show it. "
-        "`auto`: derived from the bind address.",
+        "The URL at which clients reach the ingress, as shown by `/version` and in OpenAPI "
+        "documents. With `auto`, it is derived from the bind address.",
     )
     concurrent_requests_max: int | None = setting(
         None,
         optional(count(1, _COUNT_MAX), "unlimited"),
         ALL_NODES,
-        "Maximum number of concurrent requests, including those that wait for a result. Further "
-        "requests get status 429.",
+        "Maximum number of concurrent requests, including requests that are waiting for a result. "
+        "Additional requests are rejected with status 429.",
     )
     request_bytes_max: int = setting(
         MESSAGE_BYTES_MAX,
         size(1 * KIB, MESSAGE_BYTES_MAX),
         ALL_NODES,
-        "Largest request body. Larger ones get status 413.",
+        "Maximum size of a request body. Larger requests are rejected with status 413.",
     )
     cors: bool = setting(
         True,
         BOOLEAN,
         ALL_NODES.guarding(Risk.INGRESS),
-        "Allow scripts of any web origin to call the ingress, with credentials (CORS).",
+        "Allow cross-origin requests (CORS) to the ingress from any origin, including requests "
+        "with credentials.",
     )
     access: Door = setting(
         Door.AUTO,
         choice(Door),
         ALL_NODES.guarding(Risk.INGRESS),
-        "`closed`: callers need an API key. `open`: they need none. `auto`: open, until `perdure "
-        "auth close ingress`.",
+        "Whether the ingress requires authentication. With `closed`, callers need an API key; "
+        "with `open`, they don't. With `auto`, the ingress is open until you run `perdure auth "
+        "close ingress`.",
     )
     headers_not_recorded: tuple[str, ...] = setting(
         (),
         HEADER_NAMES,
         ALL_NODES,
-        "Headers of calls and webhooks that are left out of journals, such as `cookie`. Handlers "
-        "don't get them either.",
+        "Request headers to remove from calls and webhooks, such as `cookie`. They are neither "
+        "recorded in journals nor passed to handlers.",
     )
 
 
 class AdminConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """The admin API: registration of services, management of invocations and state, SQL."""
+    """The admin API is used to register services, manage invocations and state, and run SQL."""
 
     bind_address: Address = setting(
-        Address("127.0.0.1", 9070), ADDRESS, ALL_NODES, "Address on which the admin API listens."
+        Address("127.0.0.1", 9070),
+        ADDRESS,
+        ALL_NODES,
+        "The address on which the admin API listens.",
     )
     advertised_address: str | None = setting(
         None,
         optional(URL, "auto"),
         ALL_NODES,
-        "URL at which operators and tools reach the admin API. It may have a path, which a proxy "
-        "passes on or removes. `auto`: derived from the bind address.",
+        "The URL at which operators and tools reach the admin API. It may include a path prefix, "
+        "which your proxy can either forward or strip. With `auto`, it is derived from the bind "
+        "address.",
     )
     concurrent_requests_max: int | None = setting(
         None,
         optional(count(1, _COUNT_MAX), "unlimited"),
         ALL_NODES,
-        "Maximum number of concurrent requests. Further requests get status 429.",
+        "Maximum number of concurrent requests. Additional requests are rejected with status 429.",
     )
     access: Door = setting(
         Door.AUTO,
         choice(Door),
         ALL_NODES.guarding(Risk.ADMIN),
-        "`closed`: callers need an API key. `open`: they need none, and may do everything. `auto`: "
-        "open on loopback, and closed on a network, until `perdure auth open admin` or `close "
-        "admin`. On a network it is also open if an earlier release has made the cluster.",
+        "Whether the admin API requires authentication. With `closed`, callers need an API key; "
+        "with `open`, anyone who can connect has full access. With `auto`, the API is open on a "
+        "loopback address and closed on any other address, until you run `perdure auth open "
+        "admin` or `perdure auth close admin`. Note that `auto` leaves it open on any address if "
+        "the cluster was created by an earlier release.",
     )
 
 
 class WorkerConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Partitions and their logs."""
+    """A node's partitions and their logs. Despite the name, this section doesn't configure the
+    workers that run your handlers."""
 
     partition_count: int | None = setting(
         None,
         optional(count(1, PARTITIONS_MAX), "auto"),
         ALL_NODES,
-        f"Number of partitions. `auto`: {PARTITIONS_CLUSTER} for a cluster, and "
-        f"{PARTITIONS_SINGLE_NODE} for a single machine. It is read only when a node or cluster is "
-        "created: existing, restored and promoted data keeps its number. To increase it later, use "
-        "`perdure snapshots split`.",
+        f"Number of partitions. `auto` means {PARTITIONS_CLUSTER} for a cluster and "
+        f"{PARTITIONS_SINGLE_NODE} for a single machine. The setting is read only when a node or "
+        "cluster is created, so it doesn't affect existing, restored or promoted data. To add "
+        "partitions later, use `perdure snapshots split`.",
     )
     durability_mode: DurabilityMode | None = setting(
         None,
         optional(choice(DurabilityMode), "auto"),
         PROCESS_GROUPS,
-        "In a cluster: when records may be deleted from the log.\n\n"
-        "- `replica-set-only`: when the tables of all replicas have them. A replica that has been "
-        "dead for a day doesn't count if `cluster.replication` replicas have the records.\n"
-        "- `snapshot-only`: when all retained snapshots have them.\n"
-        "- `snapshot-and-replica-set`: when the snapshots and all replicas have them.\n"
-        "- `balanced`: like the previous, but a replica that has been dead for a day doesn't "
-        "count. While the log takes more than 16 GiB, neither snapshots nor dead replicas count.\n"
-        "- `none`: never.\n"
-        "- `auto`: `balanced` with a `snapshots.destination`, otherwise `replica-set-only`.",
+        "Determines when a cluster may delete records from its log.\n\n"
+        "- `replica-set-only`: once the records are in the tables of every replica. A replica "
+        "that has been down for a day is ignored, provided that at least `cluster.replication` "
+        "replicas have the records.\n"
+        "- `snapshot-only`: once all retained snapshots contain the records.\n"
+        "- `snapshot-and-replica-set`: once the snapshots and every replica contain the records, "
+        "regardless of disk space.\n"
+        "- `balanced`: like `snapshot-and-replica-set`, except that a replica that has been down "
+        "for a day is ignored. While the log exceeds 16 GiB or the disk is full, it falls back to "
+        "the `replica-set-only` rule, and waits for neither snapshots nor replicas that are "
+        "down.\n"
+        "- `none`: never. This is intended for debugging.\n"
+        "- `auto`: `balanced` if `snapshots.destination` is set, and `replica-set-only` otherwise.",
     )
     trim_delay_ms: int | None = setting(
         None,
         optional(duration(), "auto"),
         PROCESS_GROUPS,
-        "How long records stay in the log after they may be deleted. A replica that was only "
-        "briefly away then still finds the records it needs. `auto`: 10 minutes in the modes that "
-        "use snapshots, otherwise 10 seconds. Less than 10 seconds acts as 10 seconds.",
+        "How long to retain log records after they become eligible for deletion, so that a "
+        "replica can catch up from the log after a short outage. `auto` means 10 minutes in the "
+        "durability modes that use snapshots, and 10 seconds otherwise. Values below 10 seconds "
+        "are treated as 10 seconds.",
     )
     log_verify_interval_ms: int | None = setting(
         _DAY_MS,
         optional(duration(_SECOND_MS), "never"),
         PROCESS_GROUPS,
-        "In a cluster: how often the leader of a partition compares the replicas of its log and of "
-        "its tables, by digest and in the background. `perdure log verify` compares them at once.",
+        "How often each partition leader in a cluster checks that the replicas of its log and "
+        "tables match. The check compares digests and runs in the background. To run it "
+        "immediately, use `perdure log verify`.",
     )
 
 
 class SnapshotsConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Snapshots: copies of all state in an object store, from which a node can be restored."""
+    """Snapshots are backups of all state in an object store. You can restore a node from them."""
 
     destination: str | None = setting(
         None,
         optional(DESTINATION, "none"),
         SERVERS,
-        "Where snapshots are stored: `s3://bucket/prefix`, in S3 or a compatible store (needs `pip "
-        "install 'perdure[s3]'`), or `file:///directory`. Each cluster needs a destination of its "
-        "own. `none`: no snapshots are taken.",
+        "Where to store snapshots: either `file:///directory`, or `s3://bucket/prefix` for S3 and "
+        "compatible stores (requires `pip install 'perdure[s3]'`). Clusters must not share a "
+        "destination. With `none`, no snapshots are taken.",
     )
     interval_ms: int | None = setting(
         15 * _MINUTE_MS,
         optional(duration(_SECOND_MS), "never"),
         _WRITING,
-        "A snapshot is taken this long after the last one, if there are new records. `never`: "
-        "snapshots are taken only because of `snapshots.records`, or on request.",
+        "Time between snapshots. No snapshot is taken if there are no new records. With `never`, "
+        "snapshots are taken only on request or when `snapshots.records` is reached.",
     )
     records: int | None = setting(
         100_000,
         optional(count(1, 1_000_000_000), "unlimited"),
         _WRITING,
-        "A snapshot is taken when a partition has this many records since its last one.",
+        "Take a snapshot once a partition has accumulated this many records since its last "
+        "snapshot.",
     )
     retain: int = setting(
         2,
         count(1, SNAPSHOTS_RETAINED_MAX),
         _WRITING,
-        "Number of snapshots that are kept. Older ones are deleted.",
+        "Number of snapshots to retain. Older snapshots are deleted.",
     )
     endpoint_url: str | None = setting(
         None,
         optional(URL, "auto"),
         _S3,
-        "URL of the object store. `auto`: AWS S3 in `snapshots.region`.",
+        "The URL of the object store. `auto` uses AWS S3 in `snapshots.region`.",
     )
     region: str | None = setting(
         None,
         optional(NAME, "auto"),
         _S3,
-        "AWS region of the bucket. `auto`: the region comes from the environment.",
+        "The AWS region of the bucket. With `auto`, the region is read from the environment.",
     )
     path_style: bool = setting(
         False,
         BOOLEAN,
         _S3,
-        "Send the bucket's name in the path of requests instead of the host name. Many stores "
-        "other than AWS need this.",
+        "Use path-style addressing, which puts the bucket name in the request path instead of the "
+        "host name. Many S3-compatible stores require this.",
     )
     aws_profile: str | None = setting(
         None,
         optional(NAME, "none"),
         _S3,
-        "Profile in the AWS configuration files with the store's credentials. `none`: credentials "
-        "come from the environment.",
+        "The AWS profile that provides credentials for the object store. With `none`, credentials "
+        "are read from the environment.",
     )
     key_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         SERVERS.given("snapshots.destination", "cluster.restore-from"),
-        "File with keys that encrypt snapshots before they leave the node: 32 bytes in base64 on "
-        "each line, as from `openssl rand -base64 32`. The first key encrypts, all of them "
-        "decrypt. `none`: snapshots are not encrypted.",
+        "A file containing the keys used to encrypt snapshots before they are uploaded. Each line "
+        "is a base64-encoded 32-byte key, which you can generate with `openssl rand -base64 32`. "
+        "The first key is used for encryption, and any of them can be used for decryption. With "
+        "`none`, snapshots are not encrypted.",
     )
 
 
 class QueryConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits of a single SQL query."""
+    """Resource limits for each SQL query."""
 
     timeout_ms: int = setting(
         QUERY_TIMEOUT_MS,
         duration(_SECOND_MS, QUERY_TIMEOUT_MS_MAX),
         ALL_NODES,
-        "Queries that take longer are cancelled. The time to send the result to the client counts.",
+        "Queries are cancelled after this timeout, which includes the time spent sending results "
+        "to the client.",
     )
     memory_bytes_max: int = setting(
         QUERY_MEMORY_BYTES,
         size(QUERY_MEMORY_BYTES_MIN, QUERY_MEMORY_BYTES_MAX),
         ALL_NODES,
-        "Memory that a query may use to sort, group and join rows. A query that needs more fails.",
+        "Maximum amount of memory that a query can use to sort, group and join rows. A query "
+        "fails if it exceeds the limit.",
     )
 
 
 class RetentionConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Retention of ended invocations. Services and handlers may override it, up to the limits."""
+    """How long completed invocations are retained. Services and handlers can override these
+    defaults, up to the maximums set here."""
 
     journal_ms: int = setting(
         _DAY_MS,
         duration(),
         ALL_NODES,
-        "How long an invocation's journal is kept. `0s`: it is deleted when the invocation ends.",
+        "How long to retain the journal of a completed invocation. With `0s`, the journal is "
+        "deleted as soon as the invocation completes.",
     )
     idempotency_ms: int = setting(
         _DAY_MS,
         duration(),
         ALL_NODES,
-        "How long the result of a call with an idempotency key is kept. Repeated calls get the "
-        "same result during this time.",
+        "How long to retain the result of a call with an idempotency key. During this time, "
+        "repeating the call returns the same result.",
     )
     workflow_completion_ms: int = setting(
         _DAY_MS,
         duration(),
         ALL_NODES,
-        "How long the result, state and promises of a workflow are kept.",
+        "How long to retain the result, state and promises of a completed workflow.",
     )
     journal_ms_max: int | None = setting(
         None,
         optional(duration(), "unlimited"),
         ALL_NODES,
-        "Upper limit for the journal retention that services and handlers set.",
+        "Maximum journal retention that a service or handler can set.",
     )
     idempotency_ms_max: int | None = setting(
         None,
         optional(duration(), "unlimited"),
         ALL_NODES,
-        "Upper limit for the idempotency retention that services and handlers set.",
+        "Maximum idempotency retention that a service or handler can set.",
     )
     workflow_completion_ms_max: int | None = setting(
         None,
         optional(duration(), "unlimited"),
         ALL_NODES,
-        "Upper limit for the workflow retention that services and handlers set.",
+        "Maximum workflow retention that a service or handler can set.",
     )
 
 
 class RetryConfig(InvocationRetryPolicy, frozen=True, kw_only=True):
-    """Retries of failed attempts. Services and handlers may override these values."""
+    """The default retry policy for failed attempts. Services and handlers can override it."""
 
     initial_interval_ms: int = setting(
         500, duration(1, _DAY_MS), ALL_NODES, "Delay before the first retry."
     )
     exponentiation_factor: float = setting(
-        2.0, factor(1, 100), ALL_NODES, "Each delay is the previous one, multiplied by this factor."
+        2.0,
+        factor(1, 100),
+        ALL_NODES,
+        "The multiplier for exponential backoff: each delay is this many times as long as the "
+        "previous one.",
     )
     interval_ms_max: int | None = setting(
         _MINUTE_MS,
         optional(duration(1), "unlimited"),
         ALL_NODES,
-        "Longest delay between two attempts.",
+        "Maximum delay between attempts.",
     )
     attempts_max: int | None = setting(
         70,
@@ -381,84 +406,86 @@ class RetryConfig(InvocationRetryPolicy, frozen=True, kw_only=True):
         OnMaxAttempts.PAUSE,
         choice(OnMaxAttempts),
         ALL_NODES,
-        "What happens when the last attempt fails. `pause`: the invocation waits for an operator. "
-        "`kill`: it ends with the failure.",
+        "What to do when the last attempt fails. `pause` pauses the invocation until an operator "
+        "resumes it, and `kill` fails the invocation with the last error.",
     )
 
 
 class AuthConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Callers of the ingress and the admin API. [Security](security.md) explains it."""
+    """[Authentication and permissions](security.md) for the ingress and the admin API."""
 
     access_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         ALL_NODES.guarding(Risk.INGRESS | Risk.ADMIN),
-        "A TOML file with API keys, as digests, and doors. Its entries win over those that "
-        "`perdure auth` commands make. Changes have an effect within 10 seconds.",
+        "A TOML file that defines API keys (as digests) and which ports require authentication. "
+        "Its entries take precedence over those created with `perdure auth`. Changes to the file "
+        "take effect within 10 seconds.",
     )
     key_lifetime_ms_max: int | None = setting(
         None,
         optional(duration(_HOUR_MS), "unlimited"),
         ALL_NODES,
-        "Longest lifetime of new API keys. Keys that are made or rolled without an expiry get it.",
+        "Maximum lifetime of new API keys. It also applies to keys that are created or rotated "
+        "without an expiry time.",
     )
 
 
 class AuditConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """The log of what callers do through the admin API. [Audit log](audit-log.md) explains it."""
+    """The [audit log](audit-log.md) records what callers do through the admin API."""
 
     destination: AuditDestination = setting(
         AuditDestination.FILE,
         choice(AuditDestination),
         SERVERS,
-        "`file`: the log is in the node's folder. `stderr`: the node also writes its lines to "
-        "stderr, for a program that collects them.",
+        "Where to write the audit log. `file` stores it in the node's directory. `stderr` also "
+        "writes each entry to stderr, where a log collector can pick it up.",
     )
 
 
 class UiConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """The web UI, which the admin port serves at `/ui/`."""
+    """The web UI, which is served on the admin port at `/ui/`."""
 
     mode: UiMode = setting(
         UiMode.FULL,
         choice(UiMode),
         ALL_NODES,
-        "`full`: pages can do what the admin API can. `read-only`: pages show everything, and "
-        "change nothing. `off`: there are no pages.",
+        "What users can do in the web UI. `full` allows everything that the admin API allows, "
+        "`read-only` shows everything but allows no changes, and `off` disables the UI.",
     )
     label: str | None = setting(
         None,
         optional(TEXT, "none"),
         _PAGES,
-        "Text beside the name of the cluster on every page, such as `production`.",
+        "A label to show next to the cluster name on every page, such as `production`.",
     )
     colour: UiColour = setting(
         UiColour.GREY,
         choice(UiColour),
         _PAGES.given("ui.label"),
-        "Colour of the label, which distinguishes clusters.",
+        "The colour of the label. Use different colours to make clusters easy to distinguish.",
     )
     hosts: tuple[str, ...] = setting(
         (),
         CERTIFICATE_NAMES,
         ALL_NODES,
-        "Further names under which browsers reach the admin port, such as a proxy's. Changes from "
-        "pages of other sites are refused with REQ0014.",
+        "Additional host names that browsers use to reach the admin port, such as the name of a "
+        "proxy. Requests from other sites that would make changes are rejected with REQ0014.",
     )
     links: tuple[tuple[str, str], ...] = setting(
         (),
         LINKS,
         _PAGES,
-        "Links to other tools, as names and URLs. These words in a URL are replaced: "
-        "`{invocation}`, `{service}`, `{handler}`, `{key}`, `{deployment}`, `{trace}`, `{from}`, "
-        "`{to}`.",
+        "Links to other tools, given as names and URLs. A URL can contain the placeholders "
+        "`{invocation}`, `{service}`, `{handler}`, `{key}`, `{deployment}`, `{trace}`, `{from}` "
+        "and `{to}`.",
     )
     decoder_url: str | None = setting(
         None,
         optional(URL, "none"),
         _PAGES,
-        "URL of a service of yours that decodes encrypted values. Browsers call it, so the node "
-        "never sees decoded values.",
+        "The URL of a service that you provide to decode encrypted values. The browser calls it "
+        "directly, so the node never sees the decoded values.",
     )
 
 
@@ -469,58 +496,66 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         "node-1",
         NAME,
         Applies(Mode.SINGLE | Mode.CLUSTER),
-        "Name of the node, and of its folder in the data directory. The default isn't the host "
-        "name, so that a replaced container finds its data again.",
+        "The name of the node, which is also the name of its subdirectory in the data directory. "
+        "The default is fixed, rather than based on the host name, so that a replacement "
+        "container finds the existing data.",
     )
     cluster_name: str = setting(
         "localcluster",
         NAME,
         SERVERS,
-        "Name of the cluster. A node refuses to start on the data directory of another cluster. "
-        "Services receive the name with each request.",
+        "The name of the cluster, which is sent to services with each request. A node refuses to "
+        "start if its data directory belongs to a different cluster.",
     )
     base_dir: Path = setting(
         Path("perdure-data"),
         PATH,
         ALL_NODES,
-        "The data directory. A relative path starts at the working directory.",
+        "The data directory. Relative paths are resolved against the working directory.",
     )
     engine_processes: int = setting(
         1,
         count(1, WORKERS_MAX),
         SERVERS,
-        "Number of processes that `perdure server` and `perdure up` run on this machine. Each uses "
-        "one CPU core. In a cluster, you can raise it with a restart, and lower it after a drain. "
-        "Otherwise it can't change once the data directory exists.",
+        "Number of engine processes that `perdure server` and `perdure up` run on this machine. "
+        "Each process uses one CPU core. In a cluster, you can increase the number by restarting, "
+        "or decrease it after draining the extra processes. Outside a cluster, it can't be "
+        "changed once the data directory exists.",
     )
     lock_timeout_ms: int | None = setting(
         None,
         optional(duration(0, _DAY_MS), "auto"),
         SERVERS,
-        "How long a starting node waits for another process to release the data directory. "
-        "`auto`: 90 seconds, or not at all if stderr is a terminal.",
+        "How long a node waits at startup for another process to release the data directory. With "
+        "`auto`, it waits for 90 seconds, or not at all if stderr is a terminal.",
     )
     bind_ip: str | None = setting(
         None,
         optional(HOST, "none"),
         ALL_NODES,
-        "Host for all ports without a bind address of their own. In containers: `*`, for all.",
+        "The host to listen on for every port whose bind address isn't set explicitly. In a "
+        "container, use `*` to listen on all interfaces.",
     )
     bind_address: Address = setting(
-        Address("127.0.0.1", 5122), ADDRESS, SERVERS, "Address of health checks and metrics."
+        Address("127.0.0.1", 5122),
+        ADDRESS,
+        SERVERS,
+        "The address on which the node serves health checks and metrics.",
     )
     metrics_access: MetricsAccess = setting(
         MetricsAccess.OPEN,
         choice(MetricsAccess),
         SERVERS,
-        "`closed`: `/metrics` needs an API key with the right `look`. Health checks never do.",
+        "With `closed`, `/metrics` requires an API key with the `look` permission. Health checks "
+        "never require authentication.",
     )
     shutdown_timeout_ms: int = setting(
         _MINUTE_MS,
         duration(0, _DAY_MS),
         Applies(SERVERS.modes, with_program=False),
-        "How long a shutdown waits for running requests to finish. Half a minute more is needed to "
-        "hand over partitions and write tables: let service managers wait for both.",
+        "How long to wait for in-flight requests during shutdown. The node needs another 30 "
+        "seconds to hand over its partitions and flush its tables, so allow for both in your "
+        "service manager's stop timeout.",
     )
     read_only: bool = setting(
         False,
@@ -534,49 +569,51 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         LogLevel.INFO,
         choice(LogLevel),
         ALL_NODES,
-        "Events of this level and above are written to stderr.",
+        "The minimum level of the log events that are written to stderr.",
     )
     log_format: LogFormat = setting(
         LogFormat.PRETTY,
         choice(LogFormat),
         ALL_NODES,
-        "Format of log events. `json`: a JSON object per line. `compact`: a line of text for each. "
-        "`pretty`: the same, with exceptions on lines of their own.",
+        "The log format. `json` writes one JSON object per line, and `compact` writes one line of "
+        "text per event. `pretty` is like `compact`, but prints exceptions on separate lines.",
     )
     log_colours: LogColours = setting(
         LogColours.AUTO,
         choice(LogColours),
         ALL_NODES.without("log-format=json"),
-        "Whether log lines are coloured. `auto`: on a terminal, unless `NO_COLOR` is set.",
+        "Whether to colour log output. With `auto`, colours are used on a terminal unless "
+        "`NO_COLOR` is set.",
     )
     tracing_endpoint: str | None = setting(
         None,
         optional(COLLECTOR, "none"),
         ALL_NODES,
-        "URL of the OpenTelemetry collector that receives traces. `http://` and `https://` leave "
-        "the protocol open: the node tries OTLP over HTTP and gRPC, and logs which one works. "
-        "`grpc://` and `grpcs://` mean gRPC. `otlp+http://` and a path such as `/v1/traces` mean "
-        "HTTP. Needs `pip install 'perdure[traces]'`. `none`: no traces are sent.",
+        "The URL of the OpenTelemetry collector to send traces to. For `http://` and `https://` "
+        "URLs, the node tries OTLP over both HTTP and gRPC, and logs which protocol works. To "
+        "select gRPC, use `grpc://` or `grpcs://`. To select HTTP, use `otlp+http://` or include "
+        "a path such as `/v1/traces`. Tracing requires `pip install 'perdure[traces]'`. With "
+        "`none`, no traces are sent.",
     )
     tracing_headers: tuple[tuple[str, Secret[str]], ...] = setting(
         (),
         HEADERS,
         ALL_NODES.given("tracing-endpoint"),
-        "Headers of requests to the collector, such as credentials.",
+        "Headers to send with each request to the collector, for example for authentication.",
     )
     http_core: HttpCore = setting(
         HttpCore.AUTO,
         choice(HttpCore),
         ALL_NODES,
-        "The HTTP implementation: `zttp` (native code, faster) or `hyper` (pure Python). `auto`: "
-        "`zttp` if it is installed.",
+        "The HTTP implementation: `zttp` (native code, faster) or `hyper` (pure Python). `auto` "
+        "uses `zttp` if it is installed.",
     )
     http_idle_timeout_ms: int = setting(
         SERVER_IDLE_MS,
         duration(_SECOND_MS),
         ALL_NODES,
-        "HTTP connections without requests are closed after this time. Choose more than the load "
-        "balancer in front of the node has for its connections.",
+        "Idle HTTP connections are closed after this timeout. If the node is behind a load "
+        "balancer, set it higher than the load balancer's idle timeout.",
     )
     auth: AuthConfig = AuthConfig()
     ingress: IngressConfig = IngressConfig()

@@ -14,16 +14,15 @@ _HEAD = f"""# Configuration
 
 <!-- Generated: python -m perdure.node.config.reference_page > docs/configuration.md -->
 
-A node starts without any configuration. Values come from four sources; later ones win:
+Every setting has a default, so you can start a node without any configuration. Settings are read
+from the following sources, with later sources overriding earlier ones:
 
-1. the defaults below;
-2. a TOML file, named by `--config-file` or `PERDURE_CONFIG`;
-3. environment variables: `PERDURE_` and the key, with `__` between table and name, and `_` for `-`;
-4. flags of `perdure server`, `perdure up` and `perdure dev`.
+1. The defaults listed on this page.
+2. A TOML file, specified with `--config-file` or `PERDURE_CONFIG`.
+3. Environment variables.
+4. Command-line flags of `perdure server`, `perdure up` and `perdure dev`.
 
-`perdure config` prints every value in effect and its source. With an unknown key or a value that
-isn't allowed, the node doesn't start: the error names the key, the file, the line and the allowed
-values. Changes of the file take effect at the next start. Names may be written with `-` or `_`.
+A configuration file looks like this:
 
 ```toml
 # perdure.toml
@@ -41,43 +40,55 @@ additional-request-headers = {{ x-tenant = "blue" }}
 attempts-max = "unlimited"
 ```
 
-The same settings as variables: `PERDURE_BASE_DIR=/var/lib/perdure`,
-`PERDURE_INGRESS__ADVERTISED_ADDRESS=https://calls.example.com`,
+Keys can be written with either `-` or `_`. Changes to the file take effect when you restart the
+node. Run `perdure config` to see the effective value of every setting and where it came from.
+
+## Environment variables
+
+To get the variable for a setting, write its key in upper case, add the prefix `PERDURE_`, and
+replace `.` with `__` and `-` with `_`. For example: `PERDURE_BASE_DIR=/var/lib/perdure`,
+`PERDURE_INGRESS__ADVERTISED_ADDRESS=https://calls.example.com` or
 `PERDURE_INVOKER__ADDITIONAL_REQUEST_HEADERS='x-tenant=blue'`.
-Values in quotes, brackets or braces are read as TOML.
+Values enclosed in quotes, brackets or braces are parsed as TOML.
 
-Files may be in UTF-8, or in UTF-16 with a byte order mark. This includes keys, certificates and
-any other file that a setting refers to.
+## Invalid and ignored settings
 
-A setting that has no effect, such as `cluster.replication` on a single node, causes a warning at
-startup. Each entry below lists the cases. If ignoring a setting would lose data or leave a port
-unprotected, the node refuses to start instead. `perdure run` and `Embedded` apply no settings, and
-warn about any that they find in the environment.
+If a key is unknown or a value is invalid, the node refuses to start, and reports the key, the file
+and line, and the allowed values.
 
-Types of values:
+If a setting has no effect, such as `cluster.replication` on a single node, the node logs a warning
+at startup. Each entry below lists the cases in which this happens. If ignoring the setting would
+lose data or leave a port unprotected, the node refuses to start instead. `perdure run` and
+`Embedded` don't use these settings, and warn about any that they find in the environment.
+
+## Value formats
 
 - **duration**: {durations.SYNTAX}. A number without a unit is rejected.
 - **size**: {values.SIZE_SYNTAX}. kB and MB are powers of ten, KiB and MiB powers of two.
-- **address**: {values.ADDRESS_SYNTAX}. Port 0 stands for any free port.
+- **address**: {values.ADDRESS_SYNTAX}. Use port 0 to pick any free port.
 - **boolean**: `true` or `false`.
 
-Values of headers may be credentials, so every output shows `***` instead of them.
+Header values can contain credentials, so they are always displayed as `***`.
+
+Files must be encoded in UTF-8, or in UTF-16 with a byte order mark. This also applies to keys,
+certificates and any other file that a setting refers to.
 """
 
 _FOREIGN_HEAD = """
 ## Configuration of a Restate server
 
-perdure also accepts the configuration of a Restate server, in the file and as `RESTATE_…`
-variables. If the same source has both keys, perdure's own key wins. This table lists keys with
-another name here. Other keys, such as `base-dir` and `bind-ip`, are the same.
+perdure also accepts the configuration of a Restate server, both in the file and as `RESTATE_…`
+variables. If one source sets both Restate's key and perdure's, perdure's key takes precedence. The
+following keys have different names in perdure. Others, such as `base-dir` and `bind-ip`, are the
+same in both.
 
 | Restate | perdure |
 | --- | --- |
 """
 
 _IGNORED_HEAD = """
-All other settings of a Restate server are ignored, and the node logs a notice for each at the
-start. Note these differences:
+All other Restate settings are ignored, and the node logs a notice for each of them at startup.
+Note the following differences:
 
 | Restate | perdure |
 | --- | --- |
@@ -87,7 +98,7 @@ start. Note these differences:
 def text() -> str:
     """Returns the whole page as Markdown."""
     rows = list(settings())
-    parts = [_HEAD, _section("Node", "Top level of the file.", [r for r in rows if not r.path[1:]])]
+    parts = [_HEAD, _section("Node", "These keys go at the top level.", [r for r in rows if not r.path[1:]])]
     for name, table in TABLES.items():
         meaning = cleandoc(table.__doc__ or "")
         parts.append(_section(f"[{name}]", meaning, [r for r in rows if r.path[0] == name]))

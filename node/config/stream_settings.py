@@ -10,39 +10,41 @@ from perdure.node.config.value_types import BOOLEAN, ORIGINS, choice, optional, 
 
 
 class StreamsConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Streams that are read while they are written. [Streams](streams.md) explains them."""
+    """[Streams](streams.md) let clients read output while it is still being written."""
 
     bytes_max: int = setting(
         STREAM_BYTES_MAX,
         size(64 * KIB, 64 * STREAM_BYTES_MAX),
         ALL_NODES,
-        "Largest size of a stream. Each append counts 32 bytes more than its content.",
+        "Maximum size of a stream. Each append counts as the size of its content plus 32 bytes.",
     )
     keep: StreamKeep = setting(
         StreamKeep.ALL,
         choice(StreamKeep),
         ALL_NODES,
-        "What happens when a stream reaches that size. `all`: it takes no more (status 413). "
-        "`latest`: its oldest content goes. Streams of invocations always keep all.",
+        "What to do when a stream reaches `streams.bytes-max`. `all` rejects further appends with "
+        "status 413, and `latest` discards the oldest content. Streams that belong to an "
+        "invocation always use `all`.",
     )
     create: bool | None = setting(
         None,
         optional(BOOLEAN, "auto"),
         ALL_NODES,
-        "Allow callers to make streams that belong to no invocation. `auto`: only while the "
-        "ingress listens on loopback, or needs API keys. So strangers can't fill the disk.",
+        "Allow callers to create standalone streams, which don't belong to an invocation. To "
+        "prevent anonymous callers from filling the disk, `auto` allows this only if the ingress "
+        "listens on a loopback address or requires authentication.",
     )
     public_cache: bool = setting(
         False,
         BOOLEAN,
         ALL_NODES,
-        "Allow shared caches, such as a CDN, to keep the content of streams that belong to no "
-        "invocation. Then one request of the cache serves many readers.",
+        "Allow shared caches, such as a CDN, to store the content of standalone streams. The "
+        "cache can then serve many readers with a single request to the node.",
     )
     webhooks: tuple[str, ...] = setting(
         (),
         ORIGINS,
         ALL_NODES,
-        "Servers that subscriptions to streams may call. While the ingress listens on loopback, "
-        "they may also call all servers on this machine.",
+        "The origins that stream subscriptions are allowed to send webhooks to. If the ingress "
+        "listens on a loopback address, servers on the same machine are also allowed.",
     )

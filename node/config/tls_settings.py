@@ -10,33 +10,35 @@ from perdure.node.config.value_types import BOOLEAN, PATH, optional
 
 
 class TlsConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """TLS on the ports for clients: ingress, admin API, and health and metrics. Connections between
-    nodes have settings under `cluster`."""
+    """TLS for the client-facing ports: the ingress, the admin API, and health checks and metrics.
+    Connections between nodes are configured under `cluster`."""
 
     certificate_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         ALL_NODES.guarding(Risk.INGRESS | Risk.ADMIN),
-        "PEM file with the certificate chain of this node. New connections use changed files "
-        "without a restart. `none`: the ports have no TLS.",
+        "A PEM file containing this node's certificate chain. If you replace the files, new "
+        "connections use them without a restart. With `none`, TLS is disabled.",
     )
     key_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         ALL_NODES,
-        "PEM file with the private key of the certificate, without a password.",
+        "A PEM file containing the private key for the certificate. The key must not be "
+        "password-protected.",
     )
     client_authority_file: Path | None = setting(
         None,
         optional(PATH, "none"),
         ALL_NODES,
-        "PEM file with the authorities that sign client certificates. Rules in `auth.access-file` "
-        "say what their owners may do. Clients without a certificate can still connect.",
+        "A PEM file containing the certificate authorities (CAs) that sign client certificates. "
+        "Rules in `auth.access-file` determine each client's permissions. Clients without a "
+        "certificate can still connect.",
     )
     required: bool = setting(
         False,
         BOOLEAN,
         ALL_NODES.guarding(Risk.INGRESS | Risk.ADMIN),
-        "Refuse requests without TLS with status 400, except health checks. `false`: the ports "
-        "accept both.",
+        "Reject plain HTTP requests with status 400, except for health checks. By default, each "
+        "port accepts both HTTP and HTTPS.",
     )
