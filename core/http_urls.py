@@ -34,7 +34,7 @@ def complete_http_url(text: str) -> str:
     url = text.strip()
     has_scheme = "://" in url or _BROKEN_SCHEME.match(url) is not None
     if not has_scheme and _WITHOUT_PORT.match(url) is not None:
-        raise ValueError(f"expected {SYNTAX}, and here the port is missing after the colon")
+        raise ValueError(f"expected {SYNTAX}, but the port is missing after the colon")
     return check_http_url(url if has_scheme else f"http://{url}")
 
 
@@ -64,13 +64,15 @@ def check_host(host: str) -> None:
     except UnicodeError:  # for example an empty or too long part
         name = ""
     if not _HOST.fullmatch(name):
-        raise ValueError(f"{host} is no host name")
+        raise ValueError(f"{host} is not a valid host name")
     try:
         address = socket.inet_ntoa(socket.inet_aton(name))
     except OSError:
         return
     if address != name:
-        raise ValueError(f"{host} is no host name, and would be read as the IP address {address}")
+        raise ValueError(
+            f"{host} is not a valid host name, and would be read as the IP address {address}"
+        )
 
 
 def _problem(url: str) -> str | None:

@@ -83,7 +83,7 @@ def parse_json(body: bytes) -> object:
 
 
 def _refuse(constant: str) -> NoReturn:
-    raise ValueError(f"{constant} is no JSON")
+    raise ValueError(f"{constant} is not valid JSON")
 
 
 def _can_be_stored(text: str) -> bool:

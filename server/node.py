@@ -630,6 +630,6 @@ class Node:
             raise Draining("this node is stopping: retry later, or use another node")
         if runtime.is_unwritable:
             raise DiskFull(
-                "the disk is full, so this node accepts nothing new: free some space. Nothing "
-                "acknowledged is lost"
+                "the disk is full, so this node is rejecting new work: free some space. No "
+                "acknowledged data has been lost"
             )

@@ -62,7 +62,10 @@ def report_ready(
     )
     for gate in doors.gates:
         if gate.is_exposed:
-            advice = f"make API keys, then close it: `perdure auth close {gate.port.value}`"
+            advice = (
+                "create API keys, then require authentication: `perdure auth close "
+                f"{gate.port.value}`"
+            )
             log.warning("node.port.open", port=gate.port.value, advice=advice)
     if boot.torn_at is not None:
         log.warning("wal.tail.torn", at=boot.torn_at, lost="nothing acknowledged")

@@ -145,7 +145,7 @@ def read_marker(disk: Disk) -> Marker | None:
         version = document["format"]
         if isinstance(version, int) and version > DIRECTORY_FORMAT_VERSION:
             raise DataDirectoryTooNew(
-                f"the data directory has format {version}, this release reads up to "
+                f"the data directory has format {version}, but this release reads up to "
                 f"{DIRECTORY_FORMAT_VERSION}: start the release that wrote it, or a later one"
             )
         checksum = document.pop("checksum")
@@ -181,7 +181,7 @@ def check_owner(marker: Marker, cluster: str, node: str) -> None:
     if (marker.cluster, marker.node) != (cluster, node):
         raise DataDirectoryForeign(
             f"the data directory belongs to node {marker.node!r} of cluster {marker.cluster!r}, "
-            f"this process is node {node!r} of cluster {cluster!r}: check node-name and "
+            f"but this process is node {node!r} of cluster {cluster!r}: check node-name and "
             "cluster-name, or choose another --base-dir"
         )
 

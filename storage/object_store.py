@@ -180,8 +180,8 @@ class DirectoryStore:
                 os.close(descriptor)
         except PermissionError as error:
             raise ObjectStoreRefused(
-                f"can't write to {self._root} ({error.strerror}): give this user the permission, "
-                "or choose another destination"
+                f"can't write to {self._root} ({error.strerror}): grant this user write "
+                "permission, or choose another destination"
             ) from error
         except OSError as error:
             raise self._failed(error) from error

@@ -38,7 +38,7 @@ from perdure.storage.object_store import (
     StoredObject,
 )
 
-_NO_LIBRARY = "snapshots in S3 need the package boto3: pip install 'perdure[s3]'"
+_NO_LIBRARY = "snapshots in S3 require the boto3 package: pip install 'perdure[s3]'"
 _ATTEMPTS_MAX = 4
 _MISSING = frozenset({"NoSuchKey", "404", "NotFound"})
 _BUSY = frozenset({"SlowDown", "Throttling", "RequestTimeout", "RequestTimeTooSkewed"})

@@ -234,7 +234,7 @@ class _LogScan:
             raise log_damaged(seq, 0, "the file header is not intact")
         if header.format > WAL_FORMAT_VERSION:
             raise DataDirectoryTooNew(
-                f"{file_name(seq)} has log format {header.format}, this release reads up to "
+                f"{file_name(seq)} has log format {header.format}, but this release reads up to "
                 f"{WAL_FORMAT_VERSION}: start the release that wrote it"
             )
         if header.fingerprint != self._identity.fingerprint:

@@ -90,8 +90,8 @@ def load_pair(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
             context.load_cert_chain(own, secret, password="")  # otherwise it asks for one
     except ssl.SSLError as failure:
         raise InvalidConfiguration(
-            f"{certificate} can't be used with the key {key} ({failure.reason}): "
-            "set the key of this certificate, without a password"
+            f"{certificate} can't be used with the key {key} ({failure.reason}): use the key that "
+            "belongs to this certificate, without password protection"
         ) from failure
 
 
@@ -106,8 +106,8 @@ def load_authority(context: ssl.SSLContext, authority: Path) -> None:
             context.load_verify_locations(trusted)
     except ssl.SSLError as failure:
         raise InvalidConfiguration(
-            f"{authority} can't be used as the certificate of an authority ({failure.reason}): "
-            "check that it is complete"
+            f"{authority} can't be used as a CA certificate ({failure.reason}): check that it is "
+            "complete"
         ) from failure
 
 
@@ -153,7 +153,7 @@ def _open_pem(path: Path, section: str) -> Iterator[Path]:
         content = to_utf8(original)
     if b"-----BEGIN" not in content or section.encode() not in content:
         raise InvalidConfiguration(
-            f"{path} holds no {section.lower()} in PEM form: check that it is the right file"
+            f"{path} contains no {section.lower()} in PEM format: check that it is the right file"
         )
     if content == original:
         yield path

@@ -200,7 +200,7 @@ class ControlPlane:
         if to not in meta.replicas.current:
             replicas = ", ".join(map(str, meta.replicas.current)) or "none yet"
             raise MembershipRefused(
-                f"node {to} is no replica of partition {partition}: the replicas are {replicas}"
+                f"node {to} is not a replica of partition {partition}: the replicas are {replicas}"
             )
         if self.detector.state(to) is not NodeState.ALIVE:
             raise MembershipRefused(

@@ -148,8 +148,8 @@ async def _find_cluster(store: Registers, name: str, marker: Marker | None) -> C
         )
     if cluster.name != name:
         raise MembershipRefused(
-            f"this metadata is of cluster {cluster.name!r}, not {name!r}: check cluster-name and "
-            "the metadata addresses"
+            f"this metadata belongs to cluster {cluster.name!r}, not {name!r}: check cluster-name "
+            "and the metadata addresses"
         )
     if marker is not None and marker.fingerprint != cluster.fingerprint:
         raise DataDirectoryForeign(
@@ -163,7 +163,7 @@ async def _check_name_is_free(plan: StartPlan, known: NodeMeta, is_running: IsRu
     """Refuses an empty disk under a known name while the earlier process of that name runs."""
     if await is_running(plan.node, known):
         raise MembershipRefused(
-            f"node {plan.node} runs as {known.name!r} already, at {known.addresses.fabric}: "
+            f"node {plan.node} is already running as {known.name!r} at {known.addresses.fabric}: "
             "choose another --node-name"
         )
 

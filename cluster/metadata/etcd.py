@@ -174,7 +174,7 @@ class EtcdMetadata:
             check_size(key, found.value)
         if await self.scan(""):
             raise MetadataNotEmpty(
-                f"there are keys below {self._prefix!r} already: choose another etcd.prefix, or "
+                f"keys already exist under {self._prefix!r}: choose another etcd.prefix, or "
                 "delete them with etcdctl if nothing uses them"
             )
         for key in sorted(registers, key=lambda key: (key == _LAST_KEY, key)):

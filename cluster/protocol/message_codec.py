@@ -146,7 +146,7 @@ def decode_alone(kind: type[Message], data: bytes) -> Message | BadMessage:
     try:
         part.ParseFromString(data)
     except DecodeError:
-        return BadMessage(f"the content is no {kind.__name__}")
+        return BadMessage(f"the content is not a {kind.__name__}")
     return _read(envelope)
 
 

@@ -129,7 +129,7 @@ def _with_refusal(found: Examination, applied_lsn: int) -> Examination:
         nodes = ", ".join(str(member.node) for member in found.unreachable)
         refusal = (
             f"replicas on nodes {nodes} don't respond and may return: start these nodes, or mark "
-            "a disk that is gone for good with `perdure nodes mark-lost`"
+            "a disk that is permanently lost with `perdure nodes mark-lost`"
         )
     elif applied_lsn + 1 < found.begins_lsn:
         refusal = (

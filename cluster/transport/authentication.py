@@ -130,8 +130,8 @@ def read_secret(path: Path) -> ClusterSecret:
     verbatim = content.strip()
     if len(verbatim) < limits.FABRIC_SECRET_BYTES_MIN:
         raise InvalidConfiguration(
-            f"the cluster secret in {path} has {len(verbatim)} bytes, the minimum is "
-            f"{limits.FABRIC_SECRET_BYTES_MIN}: make one with `openssl rand -base64 32`"
+            f"the cluster secret in {path} has {len(verbatim)} bytes, but the minimum is "
+            f"{limits.FABRIC_SECRET_BYTES_MIN}: generate one with `openssl rand -base64 32`"
         )
     try:
         value = to_utf8(content).replace(b"\r\n", b"\n").strip()

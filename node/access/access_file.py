@@ -185,7 +185,7 @@ def _read_key(name: str, entry: _Key) -> ApiKey:
     check_name(name)
     digests = [entry.digest] if isinstance(entry.digest, str) else entry.digest
     if not digests:
-        raise ValueError("digest: the list is empty, so the key would let no caller in")
+        raise ValueError("digest: the list is empty, so nobody could authenticate with this key")
     return ApiKey(
         digests=tuple(
             KeyDigest(

@@ -171,7 +171,9 @@ class Verifier:
         try:
             line = msgspec.json.decode(data, type=Line)
         except msgspec.DecodeError:
-            self._faults.append(f"the line after line {self.head.seq} was changed: it has no JSON")
+            self._faults.append(
+                f"the line after line {self.head.seq} was changed: it is not valid JSON"
+            )
             self.head = Head(seq=self.head.seq + 1)
             return
         if self.first is None:

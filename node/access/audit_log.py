@@ -93,7 +93,7 @@ class AuditLog:
             AuditUnwritable: it can't be recorded, so it must not be made.
         """
         if self._is_closed:
-            raise AuditUnwritable("the node is stopping: try again later, or use another node")
+            raise AuditUnwritable("the node is stopping: retry later, or use another node")
         written: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._append(self._event(audited), written)
         return await written

@@ -26,7 +26,7 @@ def read_page(folder: Path, start: str, size: int = AUDIT_PAGE_BYTES) -> Page:
     """
     number, colon, position = (start or "0:0").partition(":")
     if not (colon and number.isdecimal() and position.isdecimal()):
-        raise BadRequest(f"after={start!r}: expected `next` of the previous page")
+        raise BadRequest(f"after={start!r}: expected the `next` value from the previous page")
     offset = int(position)
     for path in list_files(folder):
         if int(path.stem) < int(number):

@@ -54,7 +54,7 @@ def begin(issuer: str, page: str, origin: str, entropy: Entropy) -> Attempt:
     """
     parts = urlsplit(page)
     if f"{parts.scheme}://{parts.netloc}" != origin or _PAGES not in parts.path:
-        raise BadRequest("`page` has to be the address of the page of the web UI that sends this")
+        raise BadRequest("`page` must be the URL of the web UI page that sends this request")
     state, nonce, verifier = (f"{entropy.bits(_SECRET_BITS):064x}" for _ in range(3))
     return Attempt(issuer, state, nonce, verifier, page)
 
@@ -113,7 +113,7 @@ def remember(issuer: str, rules: Sequence[Rule], claims: Claims) -> bytes:
         content = msgspec.json.encode(SignedIn(issuer, str(claims.get("sub", "")), kept))
         if len(content) <= SIGNED_IN_BYTES_MAX:
             return content
-    raise CredentialsRefused("the claims that rules look at are too long for a cookie")
+    raise CredentialsRefused("the claims used by the rules are too large to store in a cookie")
 
 
 def _needed(rules: Iterable[Rule], claims: Claims) -> dict[str, Any]:

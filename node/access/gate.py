@@ -322,8 +322,8 @@ class Gate:
                     "this API key is unknown here: it was removed, or belongs to another cluster"
                 )
             raise CredentialsRefused(
-                f"this API key is incomplete or has a typing error: it has {len(key)} characters, "
-                f"and a whole one has {LENGTH}"
+                f"this API key is incomplete or mistyped: it has {len(key)} characters, and a "
+                f"complete key has {LENGTH}"
             )
         if not known.is_valid(self._clock.now_ms()):
             raise CredentialsRefused(
@@ -366,7 +366,7 @@ def _read_authorization(value: str) -> tuple[str | None, str | None, str]:
     if scheme.startswith(PREFIX):
         return value, None, ""
     if scheme.lower() != _BEARER:
-        return None, None, f"credentials of the kind {scheme!r}" if scheme else ""
+        return None, None, f"credentials with the scheme {scheme!r}" if scheme else ""
     token = token.strip()
     return (token, None, "") if token.startswith(PREFIX) else (None, token, "another bearer token")
 
@@ -397,8 +397,8 @@ def check_right(
     check_somewhere(caller, right)
     where = "/".join(part for part in (service, key, handler) if part is not None)
     raise RightMissing(
-        f"{caller.name} has the right {right.value!r} only for some services, handlers or object "
-        f"keys, and not for {where or 'all of them'}"
+        f"{caller.name} has the permission {right.value!r} only for some services, handlers or "
+        f"object keys, and not for {where or 'all of them'}"
     )
 
 
@@ -411,4 +411,4 @@ def check_somewhere(caller: Caller, right: Right) -> None:
     if right not in caller.rights:
         roles = ", ".join(role for role in Role if right in RIGHTS[role])
         advice = f": use a key with one of the roles {roles}" if roles else ""
-        raise RightMissing(f"{caller.name} lacks the right {right.value!r}{advice}")
+        raise RightMissing(f"{caller.name} lacks the permission {right.value!r}{advice}")

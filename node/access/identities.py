@@ -113,7 +113,7 @@ class IdentityRules:
             return proxy
         if _is_cross_site(exchange):
             raise CredentialsRefused(
-                "a page of another site has sent this request with the user's session at the proxy"
+                "this request was sent by a page on another site, using the user's proxy session"
             )
         groups = exchange.header(settings.groups_header.encode()) or b""
         claims = {

@@ -37,7 +37,7 @@ def rules_of(access: Access, source: str) -> tuple[Rule, ...]:
     if source == PROXY:
         return access.proxy.rules if access.proxy is not None else ()
     if source not in access.issuers:
-        raise NotFound(f"there is no issuer {source!r}: `perdure auth trust` adds one")
+        raise NotFound(f"there is no issuer {source!r}: add it with `perdure auth trust`")
     return access.issuers[source].rules
 
 
@@ -58,7 +58,7 @@ def set_issuer(access: Access, name: str, issuer: Issuer) -> Access:
         raise Unprocessable(str(error)) from error
     known = access.issuers.get(name)
     if known is None and len(access.issuers) >= ISSUERS_MAX:
-        raise Conflict(f"there are {ISSUERS_MAX} issuers, which is the limit: remove unused ones")
+        raise Conflict(f"the limit of {ISSUERS_MAX} issuers has been reached: remove unused ones")
     issuer = replace(issuer, rules=known.rules if known is not None else ())
     return replace(access, issuers={**access.issuers, name: issuer})
 
@@ -94,10 +94,14 @@ def add_rule(access: Access, source: str, rule: Rule) -> Access:
     if rule in rules:
         return access
     if len(_encode(rule)) > IDENTITY_RULE_BYTES_MAX:
-        raise Unprocessable(f"a rule has at most {IDENTITY_RULE_BYTES_MAX} bytes: write several")
+        raise Unprocessable(
+            f"a rule is limited to {IDENTITY_RULE_BYTES_MAX} bytes: split it into several rules"
+        )
     sources = (CERTIFICATES, PROXY, *access.issuers)
     if sum(len(rules_of(access, each)) for each in sources) >= IDENTITY_RULES_MAX:
-        raise Conflict(f"there are {IDENTITY_RULES_MAX} rules, which is the limit: merge some")
+        raise Conflict(
+            f"the limit of {IDENTITY_RULES_MAX} rules has been reached: merge some of them"
+        )
     return _with_rules(access, source, (*rules, rule))
 
 
@@ -110,7 +114,7 @@ def remove_rule(access: Access, source: str, id: str) -> Access:
     rules = rules_of(access, source)
     left = tuple(rule for rule in rules if rule_id(rule) != id)
     if len(left) == len(rules):
-        raise NotFound(f"{source} has no rule {id!r}: `perdure auth rules` shows all")
+        raise NotFound(f"{source} has no rule {id!r}: list the rules with `perdure auth rules`")
     return _with_rules(access, source, left)
 
 

@@ -56,8 +56,8 @@ class IssuerClient:
         document = _read_document(await self._request("GET", url))
         if document.get("issuer") != self._issuer.url:
             raise ValueError(
-                f"{url} is the document of {document.get('issuer')!r}: use exactly this text as "
-                "the url of the issuer"
+                f"{url} identifies the issuer as {document.get('issuer')!r}: use exactly this "
+                "value as the issuer's URL"
             )
         return document
 
@@ -96,7 +96,7 @@ class IssuerClient:
         if isinstance(answer, StreamFailure):
             raise OSError(answer.message)
         if answer.status != 200:
-            raise OSError(f"{url} answered with status {answer.status}")
+            raise OSError(f"{url} responded with status {answer.status}")
         return answer.body
 
     def _make_tls(self) -> ssl.SSLContext:
@@ -109,5 +109,5 @@ class IssuerClient:
 def _read_document(content: bytes) -> Document:
     found = read_json(content)
     if not isinstance(found, dict):
-        raise ValueError("the issuer answered with something else than a JSON object")
+        raise ValueError("the issuer's response is not a JSON object")
     return cast(Document, found)

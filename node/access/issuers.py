@@ -206,13 +206,15 @@ class Issuers:
             except UnknownKey:
                 if is_older(found, (self._clock.now_ms() - age_ms) / 1000):
                     raise CredentialsRefused(
-                        f"issuer {source.name} doesn't have the key of this token: get a new one"
+                        f"issuer {source.name} doesn't publish the key that signed this token: "
+                        "get a new token"
                     ) from None
         source.is_wanted = True
         self._changed.set()
         reason = source.failure or "the node is fetching them now"
         raise IssuerUnavailable(
-            f"the key of this token isn't among those known of issuer {source.name}: {reason}"
+            f"the key that signed this token is not among the known keys of issuer {source.name}: "
+            f"{reason}"
         )
 
     def _count_check(self, address: str) -> None:
@@ -223,7 +225,7 @@ class Issuers:
             self._checks.clear()
         is_much = self._checks[address] >= TOKEN_CHECKS_PER_ADDRESS
         if is_much or self._checks.total() >= TOKEN_CHECKS_PER_SECOND:
-            raise TooManyRequests("too many new tokens within a second: try again")
+            raise TooManyRequests("too many new tokens within a second: retry shortly")
         self._checks[address] += 1
 
     def check_sign_in(self, name: str, token: str, nonce: str) -> Claims:
@@ -267,7 +269,7 @@ class Issuers:
         except (PerdureError, OSError, ValueError) as error:
             if source.failure is None:
                 log.warning("access.issuer.unavailable", issuer=source.name, reason=error)
-            source.failure = str(error) or "it doesn't answer in time"
+            source.failure = str(error) or "the request timed out"
         else:
             source.failure, source.fetched_at = None, source.tried_at
         finally:

@@ -142,9 +142,11 @@ def add_key(access: Access, name: str, key: ApiKey) -> Access:
     except ValueError as error:
         raise BadRequest(str(error)) from error
     if name in access.keys:
-        raise Conflict(f"there is a key {name} already: roll or remove it, or choose another name")
+        raise Conflict(
+            f"a key named {name} already exists: roll or remove it, or choose another name"
+        )
     if len(access.keys) >= API_KEYS_MAX:
-        raise Conflict(f"there are {API_KEYS_MAX} keys, which is the limit: remove unused ones")
+        raise Conflict(f"the limit of {API_KEYS_MAX} keys has been reached: remove unused ones")
     return replace(access, keys={**access.keys, name: key})
 
 
@@ -156,8 +158,8 @@ def check_name(name: str) -> None:
     """
     if len(name) > API_KEY_NAME_MAX or not _NAME.fullmatch(name):
         raise ValueError(
-            f"{name!r} can't be a name here: use up to {API_KEY_NAME_MAX} characters of A-Z "
-            "a-z 0-9 _ . @ - with a letter or digit first"
+            f"{name!r} is not a valid name: use up to {API_KEY_NAME_MAX} characters from A-Z a-z "
+            "0-9 _ . @ -, starting with a letter or digit"
         )
 
 
@@ -178,8 +180,8 @@ def roll_key(access: Access, name: str, digest: KeyDigest, overlap_ms: int) -> A
     digests = (digest, *(each for each in former if each.is_valid(now_ms)))
     if len(digests) > API_KEY_DIGESTS_MAX:
         raise Conflict(
-            f"{len(digests) - 1} secrets of key {name} are still valid: wait until one expires, or "
-            "roll the key without an overlap, which ends them all"
+            f"{len(digests) - 1} secrets of key {name} are still valid: wait until one expires, "
+            "or roll the key without an overlap, which revokes them all"
         )
     return replace(access, keys={**access.keys, name: replace(key, digests=digests)})
 
@@ -201,5 +203,5 @@ def find_key(access: Access, name: str) -> ApiKey:
         NotFound: there is no such key.
     """
     if name not in access.keys:
-        raise NotFound(f"there is no key {name!r}: `perdure auth list` shows all")
+        raise NotFound(f"there is no key {name!r}: list the keys with `perdure auth list`")
     return access.keys[name]

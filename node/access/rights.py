@@ -127,11 +127,14 @@ def make_grant(
         keys=_limits("keys", keys),
     )
     if grant.role is None and not grant.rights:
-        raise ValueError(f"name a role ({', '.join(Role)}), or list rights ({', '.join(Right)})")
+        raise ValueError(
+            f"specify a role ({', '.join(Role)}) or a list of permissions ({', '.join(Right)})"
+        )
     if grant.is_limited and (wide := UNLIMITED_ONLY.intersection(grant.rights)):
         raise ValueError(
-            f"{', '.join(sorted(wide))}: this concerns the whole cluster, and can't be limited to "
-            "services, handlers or keys. Leave out the right or the limits"
+            f"{', '.join(sorted(wide))}: this permission applies to the whole cluster, and can't "
+            "be limited to services, handlers or keys. Remove either the permission or the "
+            "restrictions"
         )
     return grant
 
@@ -149,21 +152,25 @@ def _word(kind: type[W], what: str, text: str) -> W:
     try:
         return kind(text.strip().lower())
     except ValueError:
-        raise ValueError(f"{text!r} is no {what}: choose from {', '.join(kind)}") from None
+        raise ValueError(f"{text!r} is not a valid {what}: choose from {', '.join(kind)}") from None
 
 
 def _patterns(what: str, texts: Iterable[str]) -> tuple[str, ...]:
     found = _limits(what, [text.strip() for text in texts])
     for pattern in found:
         if _WILDCARD in pattern[:-1]:
-            raise ValueError(f"{what}: {pattern!r} has a * that isn't at its end")
+            raise ValueError(
+                f"{what}: {pattern!r} is not a valid pattern, because * is only allowed at the end"
+            )
     return found
 
 
 def _limits(what: str, texts: Iterable[str]) -> tuple[str, ...]:
     found = tuple(dict.fromkeys(texts))
     if "" in found:
-        raise ValueError(f"{what}: an empty text is no limit. Leave {what} out to allow all")
+        raise ValueError(f"{what}: a pattern can't be empty. Omit {what} to allow all")
     if len(found) > GRANT_PATTERNS_MAX:
-        raise ValueError(f"{what}: {len(found)} are too many, {GRANT_PATTERNS_MAX} are allowed")
+        raise ValueError(
+            f"{what}: too many patterns ({len(found)}); the limit is {GRANT_PATTERNS_MAX}"
+        )
     return found

@@ -106,12 +106,14 @@ def find_grants(rules: Iterable[Rule], claims: Claims, name: str) -> list[Grant]
     if found:
         return found
     if not known:
-        raise NoRuleFits(f"{name} is known, but no rule gives it any right: add one")
+        raise NoRuleFits(
+            f"{name} is authenticated, but no rule grants it any permissions: add a rule"
+        )
     wanted = sorted({claim for rule in known for claim in rule.when})
     missing = [claim for claim in wanted if claim not in claims]
     detail = f", and {', '.join(missing)} is missing" if missing else ""
     raise NoRuleFits(
-        f"{name} is known, but none of {len(known)} rules fits. They look at "
+        f"{name} is authenticated, but none of the {len(known)} rules matches. The rules check "
         f"{', '.join(wanted[:_SHOWN_MAX])}{detail}"
     )
 
@@ -137,7 +139,9 @@ def check_issuer_url(url: str) -> None:
     """
     parts = urlsplit(check_http_url(url))
     if parts.scheme != "https" and not _is_loopback(parts.hostname or ""):
-        raise ValueError(f"{url} needs https: otherwise others could send their own keys")
+        raise ValueError(
+            f"{url} must use https, because an attacker could otherwise substitute their own keys"
+        )
 
 
 def _is_loopback(host: str) -> bool:
@@ -171,12 +175,12 @@ def _equals(found: object, wanted: object) -> bool:
 def _check_conditions(when: dict[str, Any], path: str = "when") -> None:
     """Checks that the conditions are texts, whole numbers, booleans, or tables of them."""
     if not when:
-        raise ValueError(f"{path} is empty, so it would fit every caller: name a claim")
+        raise ValueError(f"{path} is empty, so it would match every caller: specify a claim")
     for name, wanted in when.items():
         if isinstance(wanted, dict):
             _check_conditions(cast("dict[str, Any]", wanted), f"{path}.{name}")
         elif wanted == "" or not isinstance(wanted, str | int):
             raise ValueError(
-                f"{path}.{name} needs a text, a whole number, true or false. For several values, "
-                "write a rule for each"
+                f"{path}.{name} must be a string, an integer, true or false. To match several "
+                "values, write one rule for each"
             )

@@ -178,7 +178,7 @@ class AccessStore:
             Conflict: it is.
         """
         if self._file is not None and self.is_in_file(name):
-            raise Conflict(f"key {name} is in {self._file.path}: change it there")
+            raise Conflict(f"key {name} is defined in {self._file.path}: change it there")
 
     def _read_file(self) -> Access | None:
         """Returns the content of the access file if it has changed."""

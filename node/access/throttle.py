@@ -41,7 +41,8 @@ class Throttle:
         usage.at = now
         if usage.allowance < 1:
             raise KeyLimitReached(
-                f"{caller.name} may send {rate} requests a second to this node: try again shortly"
+                f"{caller.name} is limited to {rate} requests per second on this node: retry "
+                "shortly"
             )
         usage.allowance -= 1
 
@@ -57,7 +58,8 @@ class Throttle:
         usage = self._usage(caller)
         if usage.open >= limit:
             raise KeyLimitReached(
-                f"{caller.name} may have {limit} open requests at this node: wait for a response"
+                f"{caller.name} is limited to {limit} concurrent requests on this node: wait for "
+                "one to finish"
             )
         usage.open += 1
 

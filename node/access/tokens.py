@@ -81,7 +81,7 @@ def read_key_set(document: bytes) -> KeySet:
     content = read_json(document)
     keys = cast("dict[str, Any]", content).get("keys") if isinstance(content, dict) else None
     if not isinstance(keys, list):
-        raise ValueError("it isn't a set of keys")
+        raise ValueError("it is not a JSON Web Key Set")
     found = KeySet(each for each in keys if isinstance(each, dict))
     if not len(found):
         raise ValueError(f"it has no keys for signatures with {', '.join(_KEYS_FOR)}")
@@ -104,12 +104,12 @@ def read_unchecked(token: str) -> Unchecked:
     algorithm, issuer = header.get("alg"), claims.get("iss")
     if not isinstance(algorithm, str) or algorithm not in _KEYS_FOR:
         raise CredentialsRefused(
-            f"this token has an algorithm that is not accepted: use {', '.join(_KEYS_FOR)}"
+            f"this token uses an unsupported algorithm: use {', '.join(_KEYS_FOR)}"
         )
     if "crit" in header:
-        raise CredentialsRefused("this token has a header `crit`, which is not supported")
+        raise CredentialsRefused("this token has a `crit` header, which is not supported")
     if not isinstance(issuer, str):
-        raise CredentialsRefused("this token names no issuer")
+        raise CredentialsRefused("this token doesn't specify an issuer")
     return Unchecked(algorithm, header.get("kid"), issuer, claims)
 
 
@@ -127,7 +127,7 @@ def check_token(token: str, found: Unchecked, keys: KeySet) -> Claims:
     try:
         payload = PyJWS().decode(token, key, algorithms=[found.algorithm])
     except PyJWTError as error:
-        raise CredentialsRefused("the signature of this token is wrong") from error
+        raise CredentialsRefused("this token has an invalid signature") from error
     return cast(Claims, read_json(payload))
 
 
@@ -138,18 +138,18 @@ def check_claims(claims: Claims, issuer: str, audience: str, now_s: float) -> No
         CredentialsRefused: it is for another audience, has expired, or isn't valid yet.
     """
     if claims.get("iss") != issuer:
-        raise CredentialsRefused("this token has another issuer")
+        raise CredentialsRefused("this token is from a different issuer")
     named = claims.get("aud")
     if audience != named and not (isinstance(named, list) and audience in named):
-        raise CredentialsRefused(f"this token is for another audience than {audience!r}")
+        raise CredentialsRefused(f"this token is not intended for the audience {audience!r}")
     expires, begins, issued = (_time(claims, name) for name in ("exp", "nbf", "iat"))
     if expires is None:
-        raise CredentialsRefused("this token never expires: the issuer has to set `exp`")
+        raise CredentialsRefused("this token never expires: the issuer must set `exp`")
     if now_s >= expires + TOKEN_LEEWAY_S:
         raise CredentialsRefused("this token has expired: get a new one")
     if max(begins or 0, issued or 0) > now_s + TOKEN_LEEWAY_S:
         raise CredentialsRefused(
-            "this token isn't valid yet: compare the clocks of the issuer and of this node"
+            "this token isn't valid yet: check that the clocks of the issuer and this node agree"
         )
 
 

@@ -83,6 +83,6 @@ def check_ports(config: Config) -> None:
     for key, address in listeners.items():
         if address.port == bind.port + 1 and address.overlaps(bind):
             raise InvalidConfiguration(
-                f"{key} {address} is taken by this node's metadata, which uses the port after "
+                f"{key} {address} is used by this node's metadata, which uses the port after "
                 f"cluster.bind-address {bind}: choose another port"
             )

@@ -33,16 +33,17 @@ def read_settings(config: Config) -> EtcdSettings:
     etcd = config.etcd
     if config.cluster.members:
         raise InvalidConfiguration(
-            "etcd.endpoints and cluster.members both say where the metadata is: remove one of "
-            "them, the same one on every node"
+            "etcd.endpoints and cluster.members are mutually exclusive: remove one of them, the "
+            "same one on every node"
         )
     if (etcd.user is None) != (etcd.password_file is None):
         raise InvalidConfiguration(
-            "etcd.user and etcd.password-file belong together: set both, or neither"
+            "etcd.user and etcd.password-file must be used together: set both, or neither"
         )
     if (etcd.tls_certificate_file is None) != (etcd.tls_key_file is None):
         raise InvalidConfiguration(
-            "etcd.tls-certificate-file and etcd.tls-key-file belong together: set both, or neither"
+            "etcd.tls-certificate-file and etcd.tls-key-file must be used together: set both, or "
+            "neither"
         )
     if etcd.tls_certificate_file is not None and etcd.tls_authority_file is None:
         raise InvalidConfiguration(

@@ -31,8 +31,8 @@ def tls_files(config: Config) -> TlsFiles | None:
     certificate, key, authority = files
     if certificate is None or key is None or authority is None:
         raise InvalidConfiguration(
-            "cluster.tls-certificate-file, tls-key-file and tls-authority-file belong together: "
-            "set all three, or none"
+            "cluster.tls-certificate-file, tls-key-file and tls-authority-file must be used "
+            "together: set all three, or none"
         )
     return TlsFiles(
         certificate=certificate,

@@ -135,10 +135,10 @@ def check_metadata_location(config: Config) -> None:
     """
     members = dict(config.cluster.members)
     if not config.etcd.endpoints and config.node_name not in members:
-        named = f"it names {', '.join(members)}" if members else "it is empty"
+        named = f"it lists {', '.join(members)}" if members else "it is empty"
         raise InvalidConfiguration(
             f"{config.node_name} is not in cluster.members, where nodes look for the metadata "
-            f"({named}): add it there on all nodes, or name an etcd with etcd.endpoints"
+            f"({named}): add it there on all nodes, or set etcd.endpoints"
         )
 
 
@@ -247,7 +247,7 @@ async def check_nodes_stopped(config: Config, nodes: Iterable[NodeMeta]) -> None
     running = [name for name, is_running in zip(names, results, strict=True) if is_running]
     if running:
         listed = ", ".join(f"{name} at {addresses[name]}" for name in running)
-        raise MembershipRefused(f"these nodes still run: {listed}. First stop all nodes")
+        raise MembershipRefused(f"these nodes are still running: {listed}. Stop all nodes first")
 
 
 async def _is_reachable(address: str) -> bool:
@@ -274,12 +274,14 @@ def check_member(folder: Path, *, is_replacing: bool) -> None:
         return
     lock = FolderLock(folder)
     if not lock.try_acquire():
-        raise MembershipRefused(f"process {lock.holder()} still uses {folder}: wait until it ends")
+        raise MembershipRefused(
+            f"process {lock.holder()} is still using {folder}: wait for it to exit"
+        )
     lock.release()
     if not is_replacing:
         raise MetadataNotEmpty(
-            f"{folder} holds metadata. If a majority of the metadata members can be started, start "
-            "them: nothing is lost. If the others are lost for good, add --replace"
+            f"{folder} holds metadata. If a majority of the metadata members can be started, "
+            "start them: nothing is lost. If the others are permanently lost, add --replace"
         )
 
 

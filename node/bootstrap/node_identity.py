@@ -111,7 +111,7 @@ async def _read(
     if cluster is None and marker is not None and disk.exists("wal"):
         raise DataDirectoryDamaged(
             "the data directory has a log but no metadata: restore the folder metadata/ from a "
-            "backup, or wipe the data directory (its data is lost then)"
+            "backup, or wipe the data directory (which deletes its data)"
         )
     return marker, cluster
 

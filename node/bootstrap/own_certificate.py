@@ -36,7 +36,7 @@ def find_certificate_fault(files: TlsFiles, now_ms: int) -> str | None:
     if not is_signed(chain, authorities):
         return (
             f"this node's certificate {files.certificate} isn't signed by {files.authority}, so "
-            "other nodes reject it: let the cluster's authority sign it"
+            "other nodes reject it: have it signed by the cluster's certificate authority"
         )
     return None
 

@@ -94,8 +94,9 @@ async def promote(config: Config, entropy: Entropy) -> PromotionPlan:
     members = [name for name, _ in config.cluster.members]
     if not members or members[0] != config.node_name:
         raise InvalidConfiguration(
-            "the promoted node comes first in cluster.members: give this command the settings of "
-            f"its next start, such as cluster.members='{config.node_name}=10.0.0.1:5123, …'"
+            "the promoted node must be listed first in cluster.members: run this command with the "
+            "settings that the node will start with, such as "
+            f"cluster.members='{config.node_name}=10.0.0.1:5123, …'"
         )
     folder = find_data_directory(config)
     lock = lock_folder(folder)
@@ -131,8 +132,8 @@ def undo(config: Config) -> None:
             raise DataDirectoryForeign(f"{folder} was not promoted")
         if disk.exists(MEMBER_FOLDER) and read_identity(OsDisk(folder / MEMBER_FOLDER)) is not None:
             raise DataDirectoryForeign(
-                f"{folder} is in a cluster already, which may have changed its data: to get a "
-                "single node again, restore a snapshot"
+                f"{folder} is already part of a cluster, which may have changed its data: to get "
+                "a single node again, restore a snapshot"
             )
         disk.remove(PROMOTION_PLAN)
         disk.sync_folder("")
@@ -178,7 +179,7 @@ def find_data_directory(config: Config) -> Path:
     folder = config.base_dir / config.node_name
     if not folder.is_dir():
         raise DataDirectoryForeign(
-            f"there is no data directory {folder}: name the right one with --base-dir and "
+            f"there is no data directory {folder}: specify the correct one with --base-dir and "
             "--node-name"
         )
     return folder
@@ -215,7 +216,7 @@ def _check_has_leader(partition: int, registers: Mapping[str, Versioned]) -> Non
     if segment_chain.open_segment(meta) is None:
         raise DataDirectoryDamaged(
             f"partition {partition} has never had a leader: start the single node, wait until it "
-            "serves, stop it, and promote it then"
+            "is ready, stop it, and then promote it"
         )
 
 

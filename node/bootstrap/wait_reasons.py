@@ -105,7 +105,7 @@ async def _probe(transport: Transport, name: str, address: str) -> str | None:
         if is_silent and not any(word in failure.message.lower() for word in _TLS_WORDS):
             return None
         return (
-            f"{name} at {address} and this node reject each other ({failure}): `perdure doctor` "
-            "has the next step"
+            f"{name} at {address} and this node reject each other ({failure}): run `perdure "
+            "doctor` for advice"
         )
     return None

@@ -65,7 +65,7 @@ def continue_on_node(config: Config, zone: str, clock: Clock, entropy: Entropy) 
     continued = continue_registers(stored.registers, zone)
     if config.node_name in continued.removed:
         raise MembershipRefused(
-            f"{config.node_name} is not in zone {zone!r}: run this command on a node that is"
+            f"{config.node_name} is not in zone {zone!r}: run this command on a node in that zone"
         )
     if not continued.removed:
         raise MembershipRefused(f"the cluster has no nodes outside zone {zone!r}: start its nodes")
@@ -126,7 +126,7 @@ def _read_own_copy(config: Config, entropy: Entropy) -> Backup:
         lock.release()
     if identity is None or CLUSTER_KEY not in registers:
         raise MembershipRefused(
-            f"{config.node_name} holds no metadata: run this command on a node of the zone that "
-            "does"
+            f"{config.node_name} holds no metadata: run this command on a metadata voter in this "
+            "zone"
         )
     return Backup(identity.cluster, registers)

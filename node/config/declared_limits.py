@@ -85,7 +85,7 @@ def _read(handler: Handler) -> dict[str, Rule]:
         declared = msgspec.json.decode(handler.metadata[METADATA], type=dict[str, _Limits])
         for text, limits in declared.items():
             if not is_shared(pattern := parse_pattern(text)):
-                raise BadRequest(f"{text!r} is not a shared pool, whose name begins with @")
+                raise BadRequest(f"{text!r} is not a shared pool: shared pool names start with @")
             rate = None if limits.rate is None else parse_rate(limits.rate)
             rules[pattern] = Rule(
                 limits.concurrency, rate=rate, burst=limits.burst, queue=limits.queue

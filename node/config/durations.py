@@ -20,7 +20,7 @@ def parse_duration(text: str) -> int:
     """
     total = exact_milliseconds(text)
     if total != total.to_integral_value():
-        raise ValueError("expected whole milliseconds, this is finer")
+        raise ValueError("expected a whole number of milliseconds")
     if total > DURATION_MS_MAX:
         raise ValueError("expected at most a thousand years")
     return int(total)

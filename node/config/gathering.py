@@ -50,30 +50,30 @@ def read_settings(settings: GatherSettings) -> Gathering:
     """
     if settings.off:
         if settings != GatherSettings(off=True):
-            raise BadRequest("off: leave out the other settings")
+            raise BadRequest("off: can't be combined with other settings")
         return Gathering()
     Template(settings.by)
     is_last, is_batch = bool(settings.quiet), bool(settings.within or settings.count)
     if is_last == is_batch:
         raise BadRequest(
-            "say either `quiet`, to run only the last call, or `within` and `count`, to run all "
+            "set either `quiet`, to run only the last call, or `within` and `count`, to run all "
             "calls as one batch"
         )
     if is_last:
         if settings.lists:
-            raise BadRequest("lists: only batches join lists")
+            raise BadRequest("lists: this option only applies to batches")
         quiet_ms = _duration("quiet", settings.quiet)
         wait_ms = _duration("at_most", settings.at_most) if settings.at_most else GATHERING_MS_MAX
         if wait_ms < quiet_ms:
-            raise BadRequest("at_most: it is shorter than `quiet`")
+            raise BadRequest("at_most: must not be shorter than `quiet`")
         return Gathering(by=settings.by, quiet_ms=quiet_ms, wait_ms=wait_ms)
     if settings.at_most:
-        raise BadRequest("at_most: a batch has `within` instead")
+        raise BadRequest("at_most: use `within` for batches")
     if not settings.within:
-        raise BadRequest("within: say how long the first call of a batch waits for others")
+        raise BadRequest("within: specify how long the first call in a batch waits for more calls")
     count = settings.count or GATHERED_COUNT_MAX
     if not COUNT_MIN <= count <= GATHERED_COUNT_MAX:
-        raise BadRequest(f"count: a batch has {COUNT_MIN} to {GATHERED_COUNT_MAX} inputs")
+        raise BadRequest(f"count: a batch must have {COUNT_MIN} to {GATHERED_COUNT_MAX} inputs")
     return Gathering(
         by=settings.by,
         wait_ms=_duration("within", settings.within),
@@ -106,12 +106,12 @@ def check_handler(service: Service, handler: Handler, gathering: Gathering) -> N
         return
     if handler.kind != HandlerKind.SERVICE:
         raise Unprocessable(
-            f"{name} belongs to {'a workflow' if handler.kind in _WORKFLOWS else 'an object'}, and "
-            "only handlers of plain services can gather calls"
+            f"{name} belongs to {'a workflow' if handler.kind in _WORKFLOWS else 'an object'}, "
+            "and only handlers of plain services can debounce or batch calls"
         )
     content_type = handler.input.content_type or "application/json"
     if gathering.count and "json" not in content_type and "*" not in content_type:
-        raise Unprocessable(f"{name} takes {content_type}, and batches are JSON arrays")
+        raise Unprocessable(f"{name} accepts {content_type}, but batches are JSON arrays")
 
 
 def declared_settings(handler: Handler) -> Gathering | None:
@@ -184,5 +184,5 @@ def _duration(name: str, text: str) -> int:
     except ValueError as error:
         raise BadRequest(f"{name}: {error}") from error
     if not 1 <= found <= GATHERING_MS_MAX:
-        raise BadRequest(f"{name}: a call waits from 1 ms up to an hour for others")
+        raise BadRequest(f"{name}: the wait must be between 1 ms and one hour")
     return found

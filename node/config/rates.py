@@ -6,7 +6,7 @@ from perdure.core.errors import Unprocessable
 from perdure.node.config.durations import format_duration, parse_duration
 
 _RATE = re.compile(r"\s*([0-9]{1,10})\s*/\s*(.+)", re.ASCII)
-_RATE_SYNTAX = "write a rate like 300/1m: so many starts, and the time for them"
+_RATE_SYNTAX = "expected a number of starts per period, such as 300/1m"
 
 
 def parse_rate(text: str) -> tuple[int, int]:
@@ -17,12 +17,12 @@ def parse_rate(text: str) -> tuple[int, int]:
     """
     found = _RATE.fullmatch(text)
     if found is None:
-        raise Unprocessable(f"rate {text!r} can't be read: {_RATE_SYNTAX}")
+        raise Unprocessable(f"rate {text!r} is invalid: {_RATE_SYNTAX}")
     starts, period = found.groups()
     try:
         return int(starts), parse_duration(period if period[0] in "P0123456789" else f"1{period}")
     except ValueError as error:
-        raise Unprocessable(f"rate {text!r} can't be read: {_RATE_SYNTAX}") from error
+        raise Unprocessable(f"rate {text!r} is invalid: {_RATE_SYNTAX}") from error
 
 
 def format_rate(rate: tuple[int, int]) -> str:

@@ -249,7 +249,7 @@ def _apply_environment(layers: _Layers, environment: Mapping[str, str]) -> None:
                 )
     for name in sorted(environment):
         if re.fullmatch(_PORT_VARIABLE, name) and environment[name].isdigit():
-            layers.notices.append(f"{name} is ignored: a port is part of a bind-address setting")
+            layers.notices.append(f"{name} is ignored: set the port in a bind-address setting")
         meant = name.upper()
         if name.startswith(OWN_PREFIX) or not meant.startswith(OWN_PREFIX):
             continue

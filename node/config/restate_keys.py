@@ -162,7 +162,7 @@ CONSEQUENCES: dict[KeyPath, str] = {
     ("metadata-client",): "set cluster.members or etcd.endpoints instead",
     ("default-replication",): "set cluster.replication instead",
     ("roles",): "a node has all roles",
-    ("ingress", "kafka-clusters"): "create them by `perdure kafka-clusters create`",
+    ("ingress", "kafka-clusters"): "create them with `perdure kafka-clusters create`",
     ("listen-mode",): "all ports are TCP",
 }
 

@@ -195,7 +195,9 @@ def _host(raw: object) -> str:
 def _reachable_address(raw: object, syntax: str) -> str:
     address = values.parse_address(_text(raw))
     if address.port == 0 or address.reachable_host != address.host:
-        raise ValueError(f"{raw} is not an address to connect to: expected {syntax}")
+        raise ValueError(
+            f"{raw} is not an address that other nodes can connect to: expected {syntax}"
+        )
     check_host(address.host)
     return str(address)
 
@@ -222,7 +224,7 @@ def _origins(raw: object) -> tuple[str, ...]:
     for text in found:
         parts = urlsplit(check_http_url(text))
         if parts.path or parts.query or parts.fragment or "@" in parts.netloc:
-            raise ValueError(f"{text!r} has more than scheme, host and port")
+            raise ValueError(f"{text!r} must consist of only a scheme, host and port")
     return tuple(text.lower() for text in found)
 
 
@@ -282,7 +284,7 @@ def _pairs(raw: object, syntax: str) -> list[tuple[object, object]]:
 
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
-_NAME_SYNTAX = "1 to 63 letters, digits, '.', '_' or '-', the first a letter or digit"
+_NAME_SYNTAX = "1 to 63 letters, digits, '.', '_' or '-', starting with a letter or digit"
 _LINE = re.compile(r"[!-~](?:[ -~]{0,1222}[!-~])?", re.ASCII)
 _TEXT_SYNTAX = "a line of printable ASCII text"
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,255}", re.ASCII)
@@ -296,12 +298,12 @@ _CERTIFICATE_NAMES_SYNTAX = "a list of names; as a variable, 'n1.example, *.node
 _ZONES_SYNTAX = "a list of zones; as a variable, 'eu-west-1a, eu-west-1b'"
 _HEADER_NAMES_SYNTAX = "a list of header names; as a variable, 'cookie, x-session'"
 _LINKS_SYNTAX = "a table of names and URLs; as a variable, 'Logs=https://logs.example/{invocation}'"
-_HEADERS_SYNTAX = "a table of names and texts; as a variable, 'name=value, name=value'"
+_HEADERS_SYNTAX = "a table of names and values; as a variable, 'name=value, name=value'"
 
 
 def _text(raw: object) -> str:
     if not isinstance(raw, str):
-        raise ValueError("expected text in quotes")
+        raise ValueError("expected a quoted string")
     return raw
 
 

@@ -80,7 +80,7 @@ def parse_host(text: str) -> str:
         if ":" not in host:
             raise ValueError(f"expected {ADDRESS_SYNTAX}")
     elif ":" in host:
-        raise ValueError(f"expected {ADDRESS_SYNTAX}; IPv6 goes in brackets")
+        raise ValueError(f"expected {ADDRESS_SYNTAX}; enclose IPv6 addresses in brackets")
     if not (_IPV6 if ":" in host else _HOST).fullmatch(host):
         raise ValueError(f"expected {ADDRESS_SYNTAX}")
     return host
@@ -123,7 +123,7 @@ def parse_collector_url(text: str) -> str:
     return scheme.lower() + parse_url(f"{plain}:{rest}").removeprefix(plain)
 
 
-DESTINATION_SYNTAX = "'s3://bucket/prefix', or 'file:///directory' with its whole path"
+DESTINATION_SYNTAX = "'s3://bucket/prefix', or 'file:///directory' with an absolute path"
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]", re.ASCII)
 
 

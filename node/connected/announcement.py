@@ -72,7 +72,7 @@ def uri_of(announcement: Announcement, *variant: str) -> str:
     """
     name, version = announcement.name, announcement.version
     if not _NAME.fullmatch(name):
-        raise BadRequest(f"name {name!r}: use up to 63 characters of a-z, 0-9 and -")
+        raise BadRequest(f"name {name!r}: use up to 63 characters from a-z, 0-9 and -")
     if not version or len(version) > _VERSION_MAX or not version.isprintable():
         raise BadRequest(f"version {version!r}: use 1 to {_VERSION_MAX} printable characters")
     digest = sha256("\0".join([version, *variant]).encode()).hexdigest()[:_DIGITS]

@@ -87,7 +87,7 @@ if TYPE_CHECKING:  # loaded with the first request that needs them
 
 log = logger("ingress")
 
-_STOPPING = "this node is stopping: try again, or use another node"
+_STOPPING = "this node is stopping: retry, or use another node"
 
 P = TypeVar("P", bound=Pending)
 
@@ -191,7 +191,7 @@ class IngressApplication:
         elif limit is not None and len(self._pending) >= limit:
             self._stats.count(Status.RATE_LIMITED)
             error = TooManyRequests(
-                f"the limit of {limit} concurrent requests is reached: try again shortly"
+                f"the limit of {limit} concurrent requests has been reached: retry shortly"
             )
             self._respond(exchange, responses.refusal(error))
         else:
@@ -203,7 +203,7 @@ class IngressApplication:
             except Exception as error:  # bulkhead: fails one request, not its connection
                 log.error("ingress.request.failed", cause=error, path=exchange.target)
                 clean_up = exchange.on_disconnect
-                self._refuse(exchange, PerdureError("internal error: see the log of the node"))
+                self._refuse(exchange, PerdureError("internal error: see the node's log"))
                 if clean_up is not None:
                     clean_up()
 
@@ -239,8 +239,8 @@ class IngressApplication:
         for pending in list(self._pending):
             pending.refuse(
                 Draining(
-                    "this node is stopping, which doesn't end the invocation: repeat the request "
-                    "with the same idempotency key, or attach to the invocation's id"
+                    "this node is stopping, but the invocation will continue: retry the request "
+                    "with the same idempotency key, or attach to the invocation by its id"
                 )
             )
 
@@ -325,7 +325,7 @@ class IngressApplication:
                 check_right(caller, Right.CALL, name)
             service = catalogue.service(name)
             if service is None and self.find_missing_handlers():  # the missing workers may serve it
-                raise HandlersMissing("the server's program is not connected yet: try again")
+                raise HandlersMissing("the server's program is not connected yet: retry shortly")
             return service.type if service is not None else None
 
         request: Request = parse_path(exchange.target, type_of)
@@ -385,7 +385,7 @@ class IngressApplication:
             raise PartitionUnavailable("another engine process of this machine is not serving")
         halted = self._gateway.halted()
         if len(halted) == self._gateway.partition_count:
-            raise PartitionUnavailable("every partition is halted: see the log of the node")
+            raise PartitionUnavailable("every partition is halted: see the node's log")
         return responses.health(catalogue.registry.latest, caller, halted)
 
     def _call(self, exchange: Exchange, call: Call, catalogue: Catalogue) -> None:
@@ -405,7 +405,7 @@ class IngressApplication:
         if command.gather is not None or command.flow is not None:
             has_options |= command.gather is not None and command.gather.on_conflict > 0
             self._gateway.check_version(
-                needed_version(command), "limits, gathered calls and unique keys"
+                needed_version(command), "limits, debouncing, batching and unique keys"
             )
         assert route is not None  # ``make_invoke`` has rejected unknown handlers
         pending: PendingCall | PendingSend
@@ -454,7 +454,8 @@ class IngressApplication:
         if found.result is None and verb is Verb.OUTPUT:
             pending.refuse(
                 NotReady(
-                    f"{format_invocation_id(invocation)} has not completed: try again, or attach"
+                    f"{format_invocation_id(invocation)} has not completed: retry later, or "
+                    "attach to it"
                 )
             )
             return
@@ -479,7 +480,9 @@ class IngressApplication:
             if isinstance(found, PerdureError):
                 pending.refuse(found)
             elif found is None or not _may(exchange, Right.COMPLETE, found.target):
-                pending.refuse(NotFound("there is no such awakeable, or its invocation has ended"))
+                pending.refuse(
+                    NotFound("there is no such awakeable, or its invocation has completed")
+                )
             else:
                 self._propose(command, invocation, pending, pending.on_applied)
 

@@ -14,8 +14,8 @@ from perdure.proto import service_pb2 as pb
 
 _REJECTED_CODE = 500
 _NO_JSON = (
-    "the body is declared as JSON, but isn't valid JSON: {}. Text needs quotes around it. For a "
-    "handler that reads other formats, send their content type"
+    "the body is declared as JSON, but isn't valid JSON: {}. Strings must be enclosed in double "
+    "quotes. If the handler expects another format, send the matching content type"
 )
 
 

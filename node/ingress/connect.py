@@ -100,7 +100,7 @@ class ConnectEndpoint:
             self._take(exchange, gate)
         else:
             raise MethodNotAllowed(
-                f"this path takes GET and POST, not {exchange.method}", "GET, POST"
+                f"this path accepts GET and POST, not {exchange.method}", "GET, POST"
             )
 
     def _start(self, exchange: Exchange, work: Coroutine[Any, Any, None]) -> None:
@@ -114,7 +114,7 @@ class ConnectEndpoint:
                 found = responses.refusal(error)
             except Exception as error:  # bulkhead: or the process would wait for an answer
                 logger("ingress").error("ingress.request.failed", cause=error, path=exchange.target)
-                found = responses.refusal(PerdureError("internal error: see the log of the node"))
+                found = responses.refusal(PerdureError("internal error: see the node's log"))
             exchange.respond(found.status, found.headers, found.body)
 
         task = asyncio.create_task(answer(), name="handlers.connect")
@@ -124,7 +124,7 @@ class ConnectEndpoint:
     def _refuse_stranger(self, exchange: Exchange, gate: Gate) -> None:
         """Asks for a key. On this machine, its user can use the node's socket instead."""
         error = CredentialsMissing(
-            "handlers need an API key with the right `connect`: set PERDURE_AUTH_TOKEN"
+            "workers need an API key with the `connect` permission: set PERDURE_AUTH_TOKEN"
         )
         found, place = responses.refusal(error), self._socket() if gate.is_local else ""
         headers = [*found.headers]
@@ -136,7 +136,7 @@ class ConnectEndpoint:
         try:
             announcement = msgspec.json.decode(exchange.body, type=Announcement)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise BadRequest(f"this is no announcement of a program: {error}") from error
+            raise BadRequest(f"the body is not a valid program announcement: {error}") from error
         announced = await self._announce(announcement, exchange.caller)
         exchange.respond(200, [_JSON], msgspec.json.encode(announced))
 
@@ -279,7 +279,7 @@ def _read_process(
     # instead of sending it new work.
     id = details.get("process") or details.get("draining")
     if not id:
-        raise BadRequest("the request names no process")
+        raise BadRequest("the request doesn't identify a process")
     pid = details.get("pid", "")[:_PID_DIGITS_MAX]
     return Process(
         id=id,

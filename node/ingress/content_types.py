@@ -57,13 +57,13 @@ def _refusal(rules: InputRules, content_type: str | None, body: bytes) -> str | 
         # Many clients send a content type always, so without a body it means nothing.
         return "takes no input: send no body" if body else None
     if not content_type:
-        return f"needs a content-type header: it takes {pattern}"
+        return f"needs a content-type header: it accepts {pattern}"
     if not matches(content_type, pattern):
         # The same clients call handlers without input, which TypeScript's SDK declares as optional.
         if not body and not rules.required:
             return None
-        return f"takes {pattern}, not {content_type!r}"
+        return f"accepts {pattern}, not {content_type!r}"
     if rules.json_schema is not None and not body:
         advice = "" if rules.required else "; to send no input, omit the content-type header"
-        return f"takes {pattern}: an empty body is not JSON{advice}"
+        return f"accepts {pattern}: an empty body is not JSON{advice}"
     return None

@@ -84,7 +84,8 @@ class InvocationChanges:
         is_exposed = not (self._gate.is_local or self._gate.is_closed)
         if caller is ANONYMOUS and is_exposed and right is Right.ACT:
             raise RightMissing(
-                "strangers could end what others have begun: send an API key with the right `act`"
+                "anonymous callers can't do this, because they could cancel other callers' "
+                "invocations: send an API key with the `act` permission"
             )
         check_somewhere(caller, right)
 

@@ -47,11 +47,13 @@ def parse_target(body: bytes) -> InvocationId:
     try:
         target = _DECODER.decode(body.removeprefix(BOM_UTF8))
     except msgspec.DecodeError as error:
-        raise BadRequest(f"the body doesn't name an invocation: {error}") from error
+        raise BadRequest(f"the body doesn't identify an invocation: {error}") from error
     except UnicodeDecodeError as error:
-        raise BadRequest("the body doesn't name an invocation: it is not UTF-8") from error
+        raise BadRequest("the body doesn't identify an invocation: it is not UTF-8") from error
     except RecursionError as error:
-        raise BadRequest("the body doesn't name an invocation: it is nested too deep") from error
+        raise BadRequest(
+            "the body doesn't identify an invocation: it is nested too deeply"
+        ) from error
     if isinstance(target, _ById):
         return parse_id(target.invocation_id)
     scope = target.scope or None

@@ -45,7 +45,9 @@ _NOT_FORWARDED = frozenset(
 )
 _RESERVED_PREFIXES = ("x-restate-", "x-perdure-schedule", "x-perdure-planned-at")
 """Handlers trust these headers, so only the server may set them."""
-_ONLY_SENDS_DELAY = "delay is for sends only: a call waits for its result, so it starts at once"
+_ONLY_SENDS_DELAY = (
+    "delay is for sends only: a call waits for its result, so it always starts immediately"
+)
 _REQUEST_BITS = 48
 _SOURCE = Source(SourceKind.INGRESS)
 _NO_QUERY: dict[str, str] = {}
@@ -182,7 +184,7 @@ def _check_callable(call: Call, route: Route, has_idempotency_key: bool) -> None
             "version that is no longer supported: register it with a newer SDK"
         )
     if has_idempotency_key and route.handler.kind == HandlerKind.WORKFLOW_RUN:
-        raise BadRequest("a workflow runs once per key, so it accepts no idempotency-key")
+        raise BadRequest("a workflow runs once per key, so it doesn't accept an idempotency-key")
     if call.scope is not None:
         try:
             check_scope(call.scope)

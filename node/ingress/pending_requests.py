@@ -84,8 +84,7 @@ class Pending:
         self.id = None
         self.refuse(
             QueueFull(
-                f"rule {outcome.pattern} lets no further call wait in {outcome.pool}: repeat it "
-                "later",
+                f"the queue of {outcome.pool} is full (rule {outcome.pattern}): retry later",
                 max(-(-outcome.retry_after_ms // 1000), 1),
             )
         )

@@ -120,7 +120,7 @@ def check_method(method: str, *methods: str) -> None:
     """
     if method not in methods:
         allowed = ", ".join(methods)
-        raise MethodNotAllowed(f"this path takes {allowed}, not {method}", allowed)
+        raise MethodNotAllowed(f"this path accepts {allowed}, not {method}", allowed)
 
 
 def parse_path(target: str, type_of: TypeOf) -> Request:
@@ -185,7 +185,7 @@ def _segments(path: str) -> list[str]:
     if not INGRESS_PATH_SLASHES_MIN <= path.count("/") <= INGRESS_PATH_SLASHES_MAX:
         raise BadRequest(
             "bad path: call a handler at /{service}/{handler} or /{service}/{key}/{handler}, or "
-            f"use one of the routes below /{RESERVED}"
+            f"use one of the routes under /{RESERVED}"
         )
     return path[1:].split("/")
 
@@ -210,7 +210,7 @@ def _short_call(segments: list[str], type_of: TypeOf) -> Call:
     is_send = len(segments) == size + 1 and segments[-1] == "send"
     if len(segments) != size and not is_send:
         form = f"/{service}/{{key}}/{{handler}}" if is_keyed else f"/{service}/{{handler}}"
-        raise BadRequest(f"bad path: expected {form}, or the same with /send after it")
+        raise BadRequest(f"bad path: expected {form}, or the same followed by /send")
     key = decode_segment(segments[1]) if is_keyed else None
     return Call(service, segments[size - 1], key, is_send)
 
@@ -227,14 +227,14 @@ def _scoped(rest: list[str], type_of: TypeOf) -> Call:
     if len(rest) < 2:
         raise BadRequest(f"bad path: expected /{RESERVED}/scope/{{scope}}/call|send/…")
     if rest[1] not in ("call", "send"):
-        raise BadRequest(f"bad path: {rest[1]!r} is not possible in a scope, use call or send")
+        raise BadRequest(f"bad path: {rest[1]!r} is not supported in a scope; use call or send")
     return _long_call(rest[2:], type_of, rest[1] == "send", rest[0])
 
 
 def _long_call(rest: list[str], type_of: TypeOf, is_send: bool, scope: str | None) -> Call:
     """Parses the rest of the long form of a call: ``{service}[/{key}]/{handler}``."""
     if not rest:
-        raise BadRequest("bad path: a service and a handler are expected after the verb")
+        raise BadRequest("bad path: expected a service and a handler after the verb")
     is_keyed = _require_type(rest[0], type_of).is_keyed
     if len(rest) != (3 if is_keyed else 2):
         form = "{service}/{key}/{handler}" if is_keyed else "{service}/{handler}"
@@ -303,7 +303,9 @@ def _by_id_or_body(rest: list[str], verb: Verb) -> Fetch | FetchByBody:
 def _parse_verb(text: str) -> Verb:
     if text in ("attach", "output", "status"):
         return Verb(text)
-    raise NotFound(f"{text!r} is not possible for an invocation: use attach, output or status")
+    raise NotFound(
+        f"{text!r} is not a valid operation for an invocation: use attach, output or status"
+    )
 
 
 # --- Other routes -------------------------------------------------------------------------------
@@ -313,13 +315,15 @@ def _awakeable(rest: list[str], type_of: TypeOf) -> CompleteAwakeable:
     if len(rest) != 2:
         raise BadRequest(f"bad path: expected /{RESERVED}/awakeables/{{id}}/resolve|reject")
     if rest[1] not in ("resolve", "reject"):
-        raise NotFound(f"{rest[1]!r} is not possible for an awakeable: use resolve or reject")
+        raise NotFound(
+            f"{rest[1]!r} is not a valid operation for an awakeable: use resolve or reject"
+        )
     try:
         target = parse_awakeable_id(rest[0])
     except IdError as error:
-        raise BadRequest(f"{rest[0]!r} is not the id of an awakeable: {error}") from error
+        raise BadRequest(f"{rest[0]!r} is not a valid awakeable id: {error}") from error
     if target is not None and target[1] < _SIGNAL_INDEX_MIN:
-        raise BadRequest(f"{rest[0]!r} names signal {target[1]}, which is not an awakeable")
+        raise BadRequest(f"{rest[0]!r} refers to signal {target[1]}, which is not an awakeable")
     return CompleteAwakeable(target, rest[1] == "resolve")
 
 

@@ -59,11 +59,11 @@ def parse_name(target: str) -> str:
     try:
         name = unquote_to_bytes(raw).decode()
     except UnicodeDecodeError as error:
-        raise BadRequest("the name of the stream is not UTF-8 after percent-decoding") from error
+        raise BadRequest("the stream name is not UTF-8 after percent-decoding") from error
     if not name or "\0" in name:
         raise BadRequest(f"bad path: expected {PREFIX}{{name}}")
     if len(name.encode()) > STREAM_NAME_BYTES_MAX:
-        raise BadRequest(f"the name of the stream exceeds {STREAM_NAME_BYTES_MAX} bytes")
+        raise BadRequest(f"the stream name exceeds {STREAM_NAME_BYTES_MAX} bytes")
     return name
 
 
@@ -154,7 +154,7 @@ def parse_create(name: str, headers: Headers, body: bytes) -> Create:
         content_type = _DEFAULT_TYPE
     closes = _is_closing(fields)
     if origin is not None and closes:
-        raise BadRequest("a fork begins open: close it with a second request")
+        raise BadRequest("a fork can't be created closed: close it with a second request")
     if "stream-ttl" in fields and "stream-expires-at" in fields:
         raise BadRequest("send either Stream-TTL or Stream-Expires-At")
     seconds = _number("Stream-TTL", fields["stream-ttl"]) if "stream-ttl" in fields else 0
@@ -191,7 +191,7 @@ def parse_write(name: str, headers: Headers, body: bytes) -> Write:
         return Write(name, "", b"", 0, producer, "", True)
     content_type = parse_type(fields.get("content-type", ""))
     if not content_type:
-        raise BadRequest("send the content-type of the stream")
+        raise BadRequest("the content-type header is missing: send the stream's content type")
     payload, count = read_items(content_type, body)
     sequence = fields.get("stream-seq", "")
     return Write(name, content_type, payload, count, producer, sequence, closes, "", *piece)
@@ -222,7 +222,9 @@ def read_items(content_type: str, body: bytes, *, is_create: bool = False) -> tu
         BodyTooLarge: the body exceeds the limit.
     """
     if len(body) > STREAM_REQUEST_BYTES_MAX:
-        raise BodyTooLarge(f"the body exceeds {STREAM_REQUEST_BYTES_MAX} bytes: send several")
+        raise BodyTooLarge(
+            f"the body exceeds {STREAM_REQUEST_BYTES_MAX} bytes: split it into several requests"
+        )
     if media_type(content_type) != JSON or not body:
         return body, len(body)
     try:
@@ -247,7 +249,10 @@ def _parse_piece(text: str) -> tuple[str, int, str]:
     piece, *parameters = map(str.strip, text.split(";"))
     found = dict(each.partition("=")[::2] for each in parameters)
     if len(text) > STREAM_NAME_BYTES_MAX or not found.keys() <= {"try", "id"}:
-        raise BadRequest("x-perdure-piece: expected a name, and perhaps `; try=2; id=9f` after it")
+        raise BadRequest(
+            "x-perdure-piece: expected a name, optionally followed by parameters such as `; "
+            "try=2; id=9f`"
+        )
     return piece, _number("x-perdure-piece", found.get("try", "0")), found.get("id", "")
 
 
@@ -261,7 +266,7 @@ def _parse_producer(fields: dict[str, str]) -> Producer | None:
     if name is None and epoch is None and sequence is None:
         return None
     if not name or epoch is None or sequence is None:
-        raise BadRequest("Producer-Id, Producer-Epoch and Producer-Seq belong together")
+        raise BadRequest("Producer-Id, Producer-Epoch and Producer-Seq must be sent together")
     return Producer(name, _number("Producer-Epoch", epoch), _number("Producer-Seq", sequence))
 
 
@@ -293,5 +298,7 @@ def _moment(text: str) -> int:
     except ValueError:
         moment = None
     if moment is None or moment.tzinfo is None:
-        raise BadRequest(f"Stream-Expires-At: {text!r} is no time like 2027-01-31T12:00:00Z")
+        raise BadRequest(
+            f"Stream-Expires-At: {text!r} is not a valid timestamp, such as 2027-01-31T12:00:00Z"
+        )
     return max(int(moment.timestamp() * 1000), 1)

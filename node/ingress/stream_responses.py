@@ -35,23 +35,27 @@ _CLOSED = (b"stream-closed", b"true")
 _TIME_MS_MAX = 253_402_300_799_000
 
 _REFUSALS: dict[StreamResult, PerdureError] = {
-    StreamResult.MISSING: NotFound("there is no such stream: make it with PUT"),
-    StreamResult.DELETED: Gone("the stream was deleted, and is kept for its forks only"),
+    StreamResult.MISSING: NotFound("there is no such stream: create it with PUT"),
+    StreamResult.DELETED: Gone("the stream was deleted, and is retained only for its forks"),
     StreamResult.CLOSED: Conflict("the stream is closed"),
-    StreamResult.TAKEN: Conflict("there is a stream of this name with other properties"),
-    StreamResult.EPOCH_START: BadRequest("a new Producer-Epoch begins with Producer-Seq 0"),
-    StreamResult.SEQUENCE_GAP: Conflict("requests of this producer before this one are missing"),
-    StreamResult.SEQUENCE_OLD: Conflict("Stream-Seq isn't greater than that of the last append"),
-    StreamResult.STALE_ATTEMPT: Conflict("a later attempt of the invocation writes the stream"),
-    StreamResult.OTHER_TYPE: Conflict("the stream has another content type"),
+    StreamResult.TAKEN: Conflict(
+        "a stream with this name already exists with different properties"
+    ),
+    StreamResult.EPOCH_START: BadRequest("a new Producer-Epoch must start with Producer-Seq 0"),
+    StreamResult.SEQUENCE_GAP: Conflict("earlier requests from this producer are missing"),
+    StreamResult.SEQUENCE_OLD: Conflict("Stream-Seq must be greater than in the previous append"),
+    StreamResult.STALE_ATTEMPT: Conflict(
+        "a later attempt of the invocation has taken over the stream"
+    ),
+    StreamResult.OTHER_TYPE: Conflict("the stream has a different content type"),
     StreamResult.BAD_OFFSET: Gone(
-        "the text before this offset is no longer the same: clear it, and read from offset=-1"
+        "the content before this offset has changed: discard it, and read again from offset=-1"
     ),
     StreamResult.STILL_OPEN: Conflict(
-        "the stream of an invocation can be forked when the invocation has ended"
+        "an invocation's stream can't be forked until the invocation has completed"
     ),
     StreamResult.STALE_EPOCH: StreamWriterReplaced(
-        "a later epoch of this producer writes the stream"
+        "a later epoch of this producer has taken over the stream"
     ),
 }
 
@@ -79,7 +83,7 @@ def created(answer: Answer, location: str) -> Response:
     """Returns the response to a request that makes a stream."""
     result = StreamResult(answer.result)
     if result is StreamResult.DELETED:  # the source of a fork
-        return refusal(Conflict("the source was deleted, and is kept for its other forks only"))
+        return refusal(Conflict("the source was deleted, and is retained only for its other forks"))
     if result is StreamResult.BAD_OFFSET:
         return refusal(BadRequest("the source has no such offset"))
     if result not in (StreamResult.DONE, StreamResult.EXISTS):

@@ -107,7 +107,7 @@ class StreamEndpoint:
             NotImplementedHere: this node serves none.
         """
         if self._options.subscriptions is None:
-            raise NotImplementedHere("this node serves no subscriptions to streams")
+            raise NotImplementedHere("this node doesn't serve stream subscriptions")
         return self._options.subscriptions
 
     def _check_subscribe(self) -> None:
@@ -181,7 +181,7 @@ class StreamEndpoint:
         elif exchange.method == "PUT":
             wanted = parse_create(name, headers, body)
             if wanted.origin is not None:
-                raise BadRequest("the stream of an invocation is no fork")
+                raise BadRequest("an invocation's stream can't be a fork")
             write = Write(
                 name, wanted.content_type, wanted.payload, wanted.count, token=token, is_create=True
             )
@@ -189,14 +189,14 @@ class StreamEndpoint:
             self._ask(exchange, write, lambda answer: responses.created(answer, location))
         else:
             methods = "GET, HEAD, PUT, POST"
-            raise MethodNotAllowed(f"an attempt sends {methods}, not {exchange.method}", methods)
+            raise MethodNotAllowed(f"an attempt must use {methods}, not {exchange.method}", methods)
 
     def _handle(self, exchange: Exchange, name: str) -> None:
         headers, body = exchange.headers, exchange.body
         if exchange.method not in ("GET", "HEAD") and split_stream_name(name) is not None:
             raise RightMissing(
-                "only the invocation itself writes its streams, at the address in the header "
-                "x-perdure-streams of its requests"
+                "only the invocation itself can write to its streams, using the address in the "
+                "x-perdure-streams request header"
             )
         match exchange.method:
             case "GET":
@@ -212,7 +212,7 @@ class StreamEndpoint:
                 self._ask(exchange, Delete(name), responses.deleted)
             case _:
                 raise MethodNotAllowed(
-                    f"a stream takes {_METHODS}, not {exchange.method}", _METHODS
+                    f"a stream accepts {_METHODS}, not {exchange.method}", _METHODS
                 )
 
     def _create(self, exchange: Exchange, request: Create) -> None:
@@ -231,8 +231,9 @@ class StreamEndpoint:
             may_create = self._gate.is_local or self._gate.is_closed
         if not may_create:
             raise RightMissing(
-                "strangers could fill the disk: close this port (`perdure auth close ingress`), or "
-                "set streams.create = true"
+                "anonymous callers can't create streams, because they could fill the disk: "
+                "require authentication (`perdure auth close ingress`), or set streams.create = "
+                "true"
             )
 
     @staticmethod
@@ -298,7 +299,8 @@ class StreamEndpoint:
             return
         if len(self._readers) >= limits.STREAM_READERS_MAX:
             raise TooManyRequests(
-                f"{limits.STREAM_READERS_MAX} readers wait at this node: use another one"
+                f"this node has reached its limit of {limits.STREAM_READERS_MAX} waiting readers: "
+                "use another node"
             )
         cursor = next_cursor(self._clock.now_ms(), wanted.cursor, self._entropy)
         wait_ms = 0 if self._is_draining else limits.STREAM_POLL_MS

@@ -59,9 +59,9 @@ def read_spec(
     """
     pattern = (given.pattern or "").strip("/")
     if not pattern and not given.streams:
-        raise Refusal(INVALID, "name streams, or give a pattern for their names")
+        raise Refusal(INVALID, "specify either a list of streams or a pattern")
     if len(pattern.encode()) > STREAM_NAME_BYTES_MAX:
-        raise Refusal(INVALID, f"pattern: it exceeds {STREAM_NAME_BYTES_MAX} bytes")
+        raise Refusal(INVALID, f"pattern: exceeds {STREAM_NAME_BYTES_MAX} bytes")
     if not SUBSCRIPTION_LEASE_MS_MIN <= given.lease_ttl_ms <= SUBSCRIPTION_LEASE_MS_MAX:
         bounds = f"{SUBSCRIPTION_LEASE_MS_MIN} to {SUBSCRIPTION_LEASE_MS_MAX}"
         raise Refusal(INVALID, f"lease_ttl_ms: expected {bounds}")
@@ -71,14 +71,14 @@ def read_spec(
     if given.type == WEBHOOK:
         url = given.webhook.url if given.webhook is not None else ""
         if not url:
-            raise Refusal(INVALID, "webhook.url: name the URL to call")
+            raise Refusal(INVALID, "webhook.url: specify the URL to call")
         problem = find_problem(url)
         if problem is not None:
             raise Refusal("WEBHOOK_URL_REJECTED", problem)
     else:
         assert given.type == PULL_WAKE
         if not given.wake_stream:
-            raise Refusal(INVALID, "wake_stream: name the stream that workers read")
+            raise Refusal(INVALID, "wake_stream: specify the stream that consumers read")
         wake_stream = check_path(root, given.wake_stream)
         check("write", root + wake_stream)
     return SubscriptionSpec(
@@ -115,9 +115,9 @@ def check_path(root: str, path: str) -> str:
     path = path.strip("/")
     name = root + path
     if not path or "__ds" in path.split("/") or "\0" in path:
-        raise Refusal(INVALID, f"{path!r} is no name of a stream")
+        raise Refusal(INVALID, f"{path!r} is not a valid stream name")
     if len(name.encode()) > STREAM_NAME_BYTES_MAX:
-        raise Refusal(INVALID, f"the name of a stream exceeds {STREAM_NAME_BYTES_MAX} bytes")
+        raise Refusal(INVALID, f"a stream name exceeds {STREAM_NAME_BYTES_MAX} bytes")
     if split_stream_name(name) is not None:
-        raise Refusal(INVALID, f"{path} belongs to an invocation: attach to that instead")
+        raise Refusal(INVALID, f"{path} belongs to an invocation: attach to the invocation instead")
     return path

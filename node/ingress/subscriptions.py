@@ -92,7 +92,7 @@ class SubscriptionEndpoint:
             self._respond(exchange, add_browser_headers(response))
             return
         if len(path.parts) < 2 or path.parts[0] != "subscriptions":
-            raise NotFound("there is nothing here: expected __ds/subscriptions/{id}")
+            raise NotFound("unknown path: expected __ds/subscriptions/{id}")
         key = subscription_key(path.root + path.parts[1])
         try:
             handler, body = self._read(exchange, path, key, address)
@@ -113,7 +113,7 @@ class SubscriptionEndpoint:
             self._fail(exchange, error)
         except Exception as error:  # bulkhead: fails one request, not the node
             log.error("ingress.request.failed", cause=error, path=exchange.target)
-            self._fail(exchange, PerdureError("internal error: see the log of the node"))
+            self._fail(exchange, PerdureError("internal error: see the node's log"))
         else:
             self._answer(exchange, answer)
 
@@ -149,27 +149,27 @@ class SubscriptionEndpoint:
                 _check_right(exchange, "subscribe", key)
                 claim = _decode(exchange, Claim)
                 if not claim.worker:
-                    raise Refusal(INVALID, "worker: name the worker")
+                    raise Refusal(INVALID, "worker: specify the consumer's name")
                 return "claim", claim
             case ["streams"]:
                 _check_method(exchange, "POST")
                 _check_right(exchange, "subscribe", key)
                 paths = _decode(exchange, Paths).streams
                 if not paths:
-                    raise Refusal(INVALID, "streams: name at least one")
+                    raise Refusal(INVALID, "streams: specify at least one")
                 return "add_streams", Paths(check_paths(path.root, paths, check))
             case ["streams", *names]:
                 _check_method(exchange, "DELETE")
                 _check_right(exchange, "subscribe", key)
                 return "remove_streams", Paths(["/".join(names)])
-        raise NotFound("there is nothing here: see the Durable Streams protocol for its routes")
+        raise NotFound("unknown path: see the Durable Streams protocol for its routes")
 
 
 def _read_ack(exchange: Exchange, *, is_release: bool) -> Acknowledgement:
     authorization = (exchange.header(b"authorization") or b"").decode("latin-1")
     token = authorization[len(_BEARER) :].strip()
     if not authorization.lower().startswith(_BEARER) or not token:
-        error = Refusal("TOKEN_INVALID", "send the token of the wake as authorization: Bearer …")
+        error = Refusal("TOKEN_INVALID", "send the wake token as authorization: Bearer …")
         error.answer.status = 401
         raise error
     given = _decode(exchange, AckBody)

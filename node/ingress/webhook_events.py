@@ -48,21 +48,21 @@ def check_readable(
     if "{input:" in webhook.key + webhook.to:
         if len(body) > TEMPLATE_INPUT_BYTES_MAX:
             raise BadRequest(
-                f"the body has more than {TEMPLATE_INPUT_BYTES_MAX} bytes, so no key can be read "
-                "from it: take the key from a header"
+                f"the body exceeds {TEMPLATE_INPUT_BYTES_MAX} bytes, so no key can be read from "
+                "it: take the key from a header"
             )
         if not _has_json(body):
             raise BadRequest(f"the key is read from JSON, but {_why_no_json(fields, body)}")
     rules = handler.input if handler is not None else None
     if handler is None or rules is None or rules.content_type is None:
         return
-    takes = f"handler {handler.name!r} takes {rules.content_type}"
+    takes = f"handler {handler.name!r} accepts {rules.content_type}"
     found = fields.get(_TYPE, "")
     if is_json(rules.content_type):
         if not (_has_json(body) if body else not rules.required):
             raise BadRequest(f"{takes}, but {_why_no_json(fields, body)}")
     elif found and not matches(found, rules.content_type):
-        advice = "choose another type at the sender"
+        advice = "configure the sender to use a different content type"
         raise BadRequest(f"{takes}, but the body is of type {found!r}: {advice}")
 
 
@@ -72,14 +72,17 @@ def _why_no_json(fields: dict[str, str], body: bytes) -> str:
     if not body:
         return "the body is empty"
     if encoding.strip().lower() != "identity":
-        return f"the body is compressed ({encoding}): turn this off at the sender"
+        return f"the body is compressed ({encoding}): disable compression in the sender"
     if not found or not is_json(found):
         shown = f"of type {found!r}" if found else "without a type"
-        return f"the body is none, {shown}: choose application/json at the sender"
+        return (
+            f"the body is not JSON (it was sent {shown}): configure the sender to use "
+            "application/json"
+        )
     try:
         body.decode()
     except UnicodeDecodeError:
-        return "the body isn't UTF-8, as JSON has to be: choose this encoding at the sender"
+        return "the body isn't UTF-8, which JSON requires: configure the sender to use UTF-8"
     return "the body can't be parsed"
 
 

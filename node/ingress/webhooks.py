@@ -164,9 +164,9 @@ def _complete(webhook: Webhook, values: TemplateValues, body: bytes, content_typ
     try:
         target = parse_awakeable_id(text)
     except IdError as error:
-        raise BadRequest(f"{text!r} is not the id of an awakeable: {error}") from error
+        raise BadRequest(f"{text!r} is not a valid awakeable id: {error}") from error
     if target is None:
-        raise BadRequest(f"{text!r} is from an old protocol version: nothing waits for it")
+        raise BadRequest(f"{text!r} is from an old protocol version: nothing is waiting for it")
     return make_signal(*target, True, read_value(body, content_type))
 
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from botocore.exceptions import BotoCoreError, ClientError
 
 _NO_LIBRARY = (
-    "calls of AWS Lambda functions need the package botocore: pip install 'perdure[lambda]'"
+    "calling AWS Lambda functions requires the botocore package: pip install 'perdure[lambda]'"
 )
 _THROTTLED = frozenset({"TooManyRequestsException", "ThrottlingException", "EC2ThrottledException"})
 _FUNCTION_ERROR_LENGTH_MAX = 1_000

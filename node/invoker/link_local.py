@@ -21,8 +21,8 @@ def without_link_local(resolve: Resolve = resolve_host) -> Resolve:
         allowed = [address for address in found if not is_link_local(address)]
         if found and not allowed:
             raise OSError(
-                f"{found[0]} is a link-local address, where clouds serve credentials. If a service "
-                "runs there, set invoker.allow-link-local = true"
+                f"{found[0]} is a link-local address, which cloud providers use to serve "
+                "credentials. If a service runs there, set invoker.allow-link-local = true"
             )
         return allowed
 

@@ -33,7 +33,9 @@ _SCHEME = (_SCHEME_HEADER, b"v1")
 _IDENTITY_HEADERS = frozenset({_SCHEME_HEADER, _TOKEN_HEADER})
 _PUBLIC_PREFIX = "publickeyv1_"
 _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
-_INSTALL = "signing needs the packages cryptography and pyjwt: pip install 'perdure[server]'"
+_INSTALL = (
+    "signing requests requires the cryptography and pyjwt packages: pip install 'perdure[server]'"
+)
 
 
 class SigningKey(msgspec.Struct, frozen=True):
@@ -118,13 +120,13 @@ def read_signing_key(path: Path) -> SigningKey:
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         # The library's message may quote the file, which may contain a secret.
         raise InvalidConfiguration(
-            f"{path} is no identity key: expected an unencrypted private key in PEM form, as "
-            "`perdure identity create` writes it"
+            f"{path} is not an identity key: expected an unencrypted private key in PEM format, "
+            "as written by `perdure identity create`"
         ) from error
     if not isinstance(key, Ed25519PrivateKey):
         raise InvalidConfiguration(
-            f"{path} contains another kind of key: identity keys are Ed25519; create one with "
-            "`perdure identity create`"
+            f"{path} contains the wrong type of key: identity keys must be Ed25519; create one "
+            "with `perdure identity create`"
         )
     return _signing_key(key)
 

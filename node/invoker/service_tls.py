@@ -20,7 +20,8 @@ class ServiceTls:
         self._certificate, self._key = config.tls_certificate_file, config.tls_key_file
         if (self._certificate is None) != (self._key is None):
             raise InvalidConfiguration(
-                "invoker.tls-certificate-file and invoker.tls-key-file belong together: set both"
+                "invoker.tls-certificate-file and invoker.tls-key-file must be used together: set "
+                "both"
             )
         files = (self._authority, self._certificate, self._key)
         self._files = [path for path in files if path is not None]

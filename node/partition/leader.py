@@ -248,7 +248,7 @@ class Leader:
             if self._is_leading and self.is_read_only:
                 raise ReadOnly("the server is in read-only mode for maintenance: retry later")
             raise PartitionUnavailable(
-                f"partition {processor.partition} has no leader here yet: try again shortly"
+                f"partition {processor.partition} has no leader here yet: retry shortly"
             )
         if self.check_space is not None:
             self.check_space(command)
@@ -329,7 +329,7 @@ class Leader:
         if not self._is_leading:
             self._processor.check_available()
             raise PartitionUnavailable(
-                f"partition {self._processor.partition} has no leader here: try again shortly"
+                f"partition {self._processor.partition} has no leader here: retry shortly"
             )
         check_waiting(self._processor.store, invocation)
         waiters = self.waiters.setdefault(invocation, {})
@@ -356,7 +356,7 @@ class Leader:
                 on_checked(None)
                 return
             place = f"partition {self._processor.partition}"
-            on_checked(PartitionUnavailable(f"{place} may have another leader: try again shortly"))
+            on_checked(PartitionUnavailable(f"{place} may have another leader: retry shortly"))
 
         if self._is_leading and self._log is not None:
             self._log.check(answer)
@@ -572,7 +572,7 @@ class _VersionGate:
         """
         if self._version < APPLY_VERSION and self._version < (needed := needed_version(command)):
             raise PartitionUnavailable(
-                f"partition {self._partition} can't use release {VERSIONS[needed]} yet: try again "
+                f"partition {self._partition} can't use release {VERSIONS[needed]} yet: retry "
                 "when all nodes are upgraded"
             )
 

@@ -236,7 +236,7 @@ class Processor:
         if self.flush_error is not None:
             raise DiskFull(
                 f"the tables of partition {self.partition} can't be written ({self.flush_error}): "
-                "free some space, then try again; nothing is lost"
+                "free some space, then retry; nothing is lost"
             )
 
     def pause(self) -> None:
@@ -502,7 +502,8 @@ class Processor:
             except OSError as error:
                 raise DiskFull(
                     f"the tables of partition {self.partition} can't be written ({error}): free "
-                    "some space, then start the node again; nothing is lost, the log has it"
+                    "some space, then start the node again; nothing is lost, because the changes "
+                    "are in the log"
                 ) from error
         self.store.finish(flush)
 

@@ -31,6 +31,6 @@ def check_waiting(store: PartitionStore, invocation: InvocationId) -> None:
 def explain(invocation: InvocationId) -> InvocationPaused:
     """Returns the error for callers. They may be strangers, so it says nothing about the code."""
     return InvocationPaused(
-        f"{format_invocation_id(invocation)} is paused until its code is corrected: an operator "
-        "then resumes it, and its result can be fetched"
+        f"{format_invocation_id(invocation)} is paused until its code is fixed: you can fetch its "
+        "result after an operator resumes it"
     )

@@ -67,7 +67,7 @@ def parse_handler_path(path: str, catalogue: Catalogue) -> tuple[str, str | None
     is_keyed = service.type.is_keyed
     if len(segments) != (3 if is_keyed else 2):
         form = "{service}/{key}/{handler}" if is_keyed else "{service}/{handler}"
-        raise BadRequest(f"{path!r} doesn't name a handler: expected {form}")
+        raise BadRequest(f"{path!r} doesn't identify a handler: expected {form}")
     return segments[0], unquote(segments[1]) if is_keyed else None, segments[-1]
 
 
@@ -95,7 +95,7 @@ def resolve(
         need = "has no keys" if is_plain else "needs a key"
         raise BadRequest(f"{call.service!r} {need}")
     if call.idempotency_key is not None and route.handler.kind == HandlerKind.WORKFLOW_RUN:
-        raise BadRequest("a workflow runs once per key, so it accepts no idempotency-key")
+        raise BadRequest("a workflow runs once per key, so it doesn't accept an idempotency-key")
     if (problem := find_long_key(call.key, call.idempotency_key)) is not None:
         raise BadRequest(problem)
     rule = catalogue.gather_rule(call.service, call.handler)

@@ -153,8 +153,8 @@ def check_response(endpoint: Endpoint, outcome: DiscoveryOutcome) -> ManifestFou
     match outcome:
         case StreamFailure(kind="broken") if _uses_prior_knowledge(endpoint):
             raise EndpointSpeaksHttp1(
-                f"{endpoint.address} doesn't respond in HTTP/2 ({outcome.message}): if it speaks "
-                'HTTP/1.1 only, register it with "use_http_11": true'
+                f"{endpoint.address} doesn't respond over HTTP/2 ({outcome.message}): if it "
+                'speaks HTTP/1.1 only, register it with "use_http_11": true'
             )
         case StreamFailure(kind="broken") if endpoint.function is not None:
             raise DiscoveryFailed(f"{endpoint.address}: {outcome.message}")
@@ -210,7 +210,7 @@ def _check_http_response(
     discovered = parse_manifest(response.body, sdk_version)
     if endpoint.function is not None and discovered.is_bidirectional:
         raise StreamModeUnsupported(
-            f"{endpoint.address} declares streaming in both directions, which AWS Lambda doesn't "
+            f"{endpoint.address} declares bidirectional streaming, which AWS Lambda doesn't "
             "support: serve it with the SDK's handler for AWS Lambda"
         )
     return ManifestFound(discovered=discovered, http_version=response.http_version)

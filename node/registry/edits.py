@@ -123,9 +123,12 @@ def normalize_uri(uri: str) -> str:
     except ValueError as error:
         raise BadRequest(f"uri {uri!r}: {error}") from error
     if (parts.hostname or "").endswith(CONNECTED_DOMAIN):
-        raise BadRequest("uri: programs register such addresses themselves, when they connect")
+        raise BadRequest(
+            "uri: this type of address is reserved for programs, which register automatically "
+            "when they connect"
+        )
     if parts.username is not None:
-        raise BadRequest("uri: put credentials into additional_headers (authorization)")
+        raise BadRequest("uri: put credentials in additional_headers (authorization)")
     return urlunsplit((parts.scheme, parts.netloc, parts.path or "/", parts.query, ""))
 
 
@@ -225,8 +228,9 @@ def update_deployment(
     expected = (known.protocol_version_min, known.protocol_version_max)
     if offered != expected:
         raise IncompatibleUpdate(
-            f"{update.address} speaks protocol versions {offered[0]} to {offered[1]}, deployment "
-            f"{deployment_id} {expected[0]} to {expected[1]}: register a new deployment instead"
+            f"{update.address} speaks protocol versions {offered[0]} to {offered[1]}, but "
+            f"deployment {deployment_id} speaks {expected[0]} to {expected[1]}: register a new "
+            "deployment instead"
         )
     services, moved_services = known.services, dict[str, str]()
     if update.overwrites:

@@ -102,4 +102,4 @@ def _check_input(body: bytes, takes_lists: bool) -> None:
             f"the handler takes batches, which are JSON arrays, and the input isn't JSON: {error}"
         ) from error
     if takes_lists and not isinstance(value, list):
-        raise BadRequest("the handler takes batches of lists, and the input is no JSON array")
+        raise BadRequest("the handler takes batches of lists, and the input is not a JSON array")

@@ -145,7 +145,7 @@ def parse_manifest(body: bytes, sdk_version: str | None) -> Discovered:
         upper = 1  # these releases declare versions that they do not speak
     if lower > PROTOCOL_VERSION_MAX or upper < PROTOCOL_VERSION_MIN:
         raise ProtocolRangeUnsupported(
-            f"the endpoint speaks protocol versions {lower} to {upper}, this server "
+            f"the endpoint speaks protocol versions {lower} to {upper}, but this server supports "
             f"{PROTOCOL_VERSION_MIN} to {PROTOCOL_VERSION_MAX}: upgrade the SDK"
         )
     services = tuple(_service(service) for service in manifest.services)
@@ -193,14 +193,18 @@ def _handler(
     place = f"{service.name}/{declared.name}"
     kind = _HANDLER_KINDS.get((service.ty, declared.ty))
     if kind is None:
-        raise InvalidRegistration(f"{place}: a {service.ty} can't have a handler of {declared.ty}")
+        raise InvalidRegistration(
+            f"{place}: a {service.ty} can't have a handler of type {declared.ty}"
+        )
     is_run = kind is HandlerKind.WORKFLOW_RUN
     if declared.workflow_completion_retention is not None and not is_run:
         raise InvalidRegistration(
-            f"{place}: only a workflow's run handler has a workflowCompletionRetention"
+            f"{place}: only a workflow's run handler can have a workflowCompletionRetention"
         )
     if declared.idempotency_retention is not None and is_run:
-        raise InvalidRegistration(f"{place}: a workflow's run handler has no idempotencyRetention")
+        raise InvalidRegistration(
+            f"{place}: a workflow's run handler can't have an idempotencyRetention"
+        )
     if declared.ingress_private is False and not service_public:
         raise InvalidRegistration(f"{place}: a private service can't have a public handler")
     return Handler(
@@ -281,7 +285,7 @@ def _schema(place: str, raw: msgspec.Raw) -> bytes | None:
     except _UNREADABLE as error:  # raw JSON was not fully checked before
         raise InvalidRegistration(f"{place}: the JSON schema can't be read: {error}") from error
     if not isinstance(schema, dict | bool):
-        raise InvalidRegistration(f"{place}: a JSON schema is an object or a boolean")
+        raise InvalidRegistration(f"{place}: a JSON schema must be an object or a boolean")
     pending: list[object] = [schema]
     while pending:
         item = pending.pop()

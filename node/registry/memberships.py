@@ -32,11 +32,13 @@ def put_membership(ruleset: Ruleset, membership: Membership, now_ms: int) -> Rul
     """
     handlers, pool = membership.handlers.strip(), membership.pool.strip()
     if not _HANDLERS.fullmatch(handlers):
-        raise Unprocessable(f"{handlers!r} names no handlers: write it like Agent/* or Agent/run")
+        raise Unprocessable(
+            f"{handlers!r} is not a valid handler pattern: use a form such as Agent/* or Agent/run"
+        )
     parse_pool(pool)
     urgency = membership.urgency
     if urgency is not None and not 0 <= urgency <= URGENCY_LAST:
-        raise Unprocessable(f"urgency is from 0 (first) to {URGENCY_LAST}")
+        raise Unprocessable(f"urgency must be from 0 (highest priority) to {URGENCY_LAST}")
     ranks = Ranks(ruleset)
     rank = ranks.choose(pool, membership.rank)
     name = name_of(handlers, pool)
@@ -51,7 +53,7 @@ def put_membership(ruleset: Ruleset, membership: Membership, now_ms: int) -> Rul
     if wanted == known:
         return ruleset
     if known is None and len(ruleset.memberships) >= MEMBERSHIPS_MAX:
-        raise Unprocessable(f"a cluster has at most {MEMBERSHIPS_MAX} memberships: remove some")
+        raise Unprocessable(f"a cluster is limited to {MEMBERSHIPS_MAX} memberships: remove some")
     wanted = msgspec.structs.replace(wanted, modified_at_ms=now_ms)
     memberships = {**ruleset.memberships, name: wanted}
     return ranks.settle(msgspec.structs.replace(ruleset, memberships=memberships))
@@ -65,7 +67,7 @@ def remove_membership(ruleset: Ruleset, handlers: str, pool: str) -> Ruleset:
     """
     name = name_of(handlers.strip(), pool.strip())
     if name not in ruleset.memberships:
-        raise NotFound(f"{handlers!r} is no member of {first_name(pool.strip())!r}")
+        raise NotFound(f"{handlers!r} is not a member of {first_name(pool.strip())!r}")
     left = {key: each for key, each in ruleset.memberships.items() if key != name}
     return msgspec.structs.replace(ruleset, memberships=left)
 
@@ -89,8 +91,8 @@ def parse_pool(pool: str) -> tuple[Template, ...]:
         or not is_shared_name(parts[0])
     ):
         raise Unprocessable(
-            f"{pool!r} names no shared pool: write it like @openai or @openai/{{header:x-tenant}}, "
-            "with one to three parts"
+            f"{pool!r} is not a valid shared pool: use a form such as @openai or "
+            "@openai/{header:x-tenant}, with one to three parts"
         )
     try:
         return tuple(map(Template, parts))

@@ -103,7 +103,7 @@ def check_declared(services: Iterable[Service]) -> None:
                 raise BadRequest(f"{where} can't be used: {error.message}") from error
             if len(pools) > SHARED_POOLS_PER_CALL_MAX:
                 raise BadRequest(
-                    f"{where} names {len(pools)} shared pools, and a call can enter "
+                    f"{where} lists {len(pools)} shared pools, but a call is limited to "
                     f"{SHARED_POOLS_PER_CALL_MAX}"
                 )
 

@@ -100,8 +100,8 @@ class RegistryStore:
                 return changed
             await self.load()
         if isinstance(outcome, Unknown):
-            raise MetadataUnavailable("no change of the registry was confirmed: try again")
-        raise MetadataConflict("the registry is being changed by other nodes: try again")
+            raise MetadataUnavailable("the change to the registry was not confirmed: retry it")
+        raise MetadataConflict("the registry is being changed by other nodes: retry shortly")
 
     def _replace(self, version: int, registry: Registry, value: bytes) -> None:
         if self._version is not None and version <= self._version:

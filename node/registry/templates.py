@@ -52,11 +52,11 @@ class Template:
         for position, part in enumerate(self._parts):
             if position % 2 == 0:
                 if "{" in part or "}" in part:
-                    raise BadRequest(f"template {text!r} has a brace without its counterpart")
+                    raise BadRequest(f"template {text!r} has an unmatched brace")
             elif not _is_known(part):
                 raise BadRequest(
-                    f"template {text!r} has the unknown part {{{part}}}: use service, handler, "
-                    "key, scope, header:NAME, or input:/pointer"
+                    f"template {text!r} has the unknown placeholder {{{part}}}: use service, "
+                    "handler, key, scope, header:NAME, or input:/pointer"
                 )
 
     @property

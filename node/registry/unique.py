@@ -27,7 +27,7 @@ NEEDS_UPGRADE = "unique keys can't be used until all nodes run release 0.6.0 or 
 _GROUP_BYTES = 16
 _MODES = {"join": OnConflict.JOIN, "replace": OnConflict.REPLACE}
 _WORKFLOW = "a workflow already runs once per key, so it can't have a unique key"
-GATHERS = "a handler that gathers calls can't have a unique key"
+GATHERS = "a handler that debounces or batches calls can't have a unique key"
 _template = lru_cache(maxsize=1024)(Template)
 
 

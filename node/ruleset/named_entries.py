@@ -21,7 +21,9 @@ def check_name(name: str) -> None:
         Unprocessable: it has characters that a name can't have.
     """
     if not _NAME.fullmatch(name):
-        raise Unprocessable(f"{name!r} is no name: use up to 63 characters of A-Z a-z 0-9 _ . -")
+        raise Unprocessable(
+            f"{name!r} is not a valid name: use up to 63 characters from A-Z a-z 0-9 _ . -"
+        )
 
 
 def with_entry(entries: Mapping[str, E], name: str, entry: E, count_max: int) -> dict[str, E]:
@@ -32,7 +34,7 @@ def with_entry(entries: Mapping[str, E], name: str, entry: E, count_max: int) ->
     """
     known = entries.get(name)
     if known is None and len(entries) >= count_max:
-        raise Unprocessable(f"there are {count_max} already, the most that are allowed: remove one")
+        raise Unprocessable(f"the limit of {count_max} entries has been reached: remove one")
     if known is not None and replace(entry, modified_at_ms=known.modified_at_ms) == known:
         return dict(entries)
     return {**entries, name: entry}

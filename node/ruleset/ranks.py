@@ -44,7 +44,7 @@ class Ranks:
         if wanted is None:
             return self._known.setdefault(first_name(pool), RANK_DEFAULT)
         if not 0 <= wanted <= RANK_MAX:
-            raise Unprocessable(f"{pool!r}: rank is from 0 to {RANK_MAX}")
+            raise Unprocessable(f"{pool!r}: rank must be from 0 to {RANK_MAX}")
         self._known[first_name(pool)] = wanted
         return wanted
 

@@ -45,8 +45,9 @@ def parse_pattern(text: str) -> str:
     pattern = text.strip().removesuffix("/")
     if not _PATTERN.fullmatch(pattern):
         raise Unprocessable(
-            f"pattern {text!r} is invalid: use one to three parts, separated by slashes; each is * "
-            "or 1 to 36 characters of A-Z a-z 0-9 _ . -; a shared pool is spelled out, with @"
+            f"pattern {text!r} is invalid: use one to three parts, separated by slashes; each is "
+            "* or 1 to 36 characters from A-Z a-z 0-9 _ . -; a shared pool must be given by name, "
+            "starting with @"
         )
     return pattern
 
@@ -75,7 +76,7 @@ def put_rules(ruleset: Ruleset, changes: Sequence[RuleChange], now_ms: int) -> R
         rule = msgspec.structs.replace(change.rule, rank=rank)
         rules[pattern] = _written(ruleset, known, rule, now_ms)
     if len(rules) > max(RULES_MAX, len(ruleset.rules)):
-        raise Unprocessable(f"a cluster has at most {RULES_MAX} rules: remove some, or use *")
+        raise Unprocessable(f"a cluster is limited to {RULES_MAX} rules: remove some, or use *")
     return ranks.settle(msgspec.structs.replace(ruleset, rules=rules))
 
 
@@ -100,9 +101,9 @@ def _check_version(pattern: str, known: Rule | None, expected: int | None) -> No
     if expected is None or found == expected:
         return
     if not expected:
-        raise Conflict(f"there is a rule {pattern!r} already, in version {found}")
-    state = f"is in version {found}" if found else "doesn't exist"
-    raise Conflict(f"rule {pattern!r} {state}, and not in version {expected}: read it again")
+        raise Conflict(f"rule {pattern!r} already exists (version {found})")
+    state = f"is at version {found}" if found else "doesn't exist"
+    raise Conflict(f"rule {pattern!r} {state}, but version {expected} was expected: fetch it again")
 
 
 def _check_values(pattern: str, rule: Rule) -> None:
@@ -116,18 +117,18 @@ def _check_values(pattern: str, rule: Rule) -> None:
         longest = POOL_RATE_PERIOD_MS_MAX
         is_slow = period_ms > longest * starts
         if starts < 1 or period_ms < 1 or is_slow:
-            raise Unprocessable(f"{pattern!r}: a rate is at least one start a day")
+            raise Unprocessable(f"{pattern!r}: the rate must be at least one start per day")
         if starts * 1000 > POOL_RATE_PER_SECOND_MAX * period_ms:
             fastest = f"{POOL_RATE_PER_SECOND_MAX:,}"
-            raise Unprocessable(f"{pattern!r}: a rate is at most {fastest} starts a second")
+            raise Unprocessable(f"{pattern!r}: the rate is limited to {fastest} starts per second")
     if rule.burst < 1 or (rule.burst > 1 and rule.rate is None):
-        raise Unprocessable(f"{pattern!r}: burst is at least 1, and needs a rate")
+        raise Unprocessable(f"{pattern!r}: burst must be at least 1, and requires a rate")
     if rule.queue is not None and rule.queue < 0:
-        raise Unprocessable(f"{pattern!r}: queue is a number of invocations, or 0")
+        raise Unprocessable(f"{pattern!r}: queue must be a number of invocations, or 0")
     if not 1 <= rule.weight <= POOL_WEIGHT_MAX:
-        raise Unprocessable(f"{pattern!r}: weight is from 1 to {POOL_WEIGHT_MAX}")
+        raise Unprocessable(f"{pattern!r}: weight must be from 1 to {POOL_WEIGHT_MAX}")
     if rule.idle_ms is not None and rule.idle_ms < 1:
-        raise Unprocessable(f"{pattern!r}: idle is at least a millisecond")
+        raise Unprocessable(f"{pattern!r}: idle must be at least one millisecond")
 
 
 def _written(ruleset: Ruleset, known: Rule | None, rule: Rule, now_ms: int) -> Rule:

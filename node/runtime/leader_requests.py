@@ -71,7 +71,7 @@ def as_outcome_unknown(error: PerdureError) -> PerdureError:
 def not_found(invocation: InvocationId) -> NotFound:
     """Returns the error for an invocation that the tables no longer have."""
     id_text = format_invocation_id(invocation)
-    return NotFound(f"there is no invocation {id_text}, or its result is no longer kept")
+    return NotFound(f"there is no invocation {id_text}, or its result is no longer retained")
 
 
 def is_repeatable(command: Command) -> bool:

@@ -43,18 +43,18 @@ def check_tables(
 def _check_compatible(found: Meta, partition: PartitionId, fingerprint: bytes) -> None:
     if found.format > STORE_FORMAT_VERSION:
         raise DataDirectoryTooNew(
-            f"the tables of partition {partition} have format {found.format}, this release "
+            f"the tables of partition {partition} have format {found.format}, but this release "
             f"reads up to {STORE_FORMAT_VERSION}: start the release that wrote them"
         )
     if found.format < STORE_FORMAT_OLDEST:
         raise DataDirectoryTooOld(
-            f"the tables of partition {partition} have format {found.format}, this release "
-            f"reads {STORE_FORMAT_OLDEST} or later: start the release that wrote them, or an empty "
-            "data directory"
+            f"the tables of partition {partition} have format {found.format}, but this release "
+            f"reads {STORE_FORMAT_OLDEST} or later: start the release that wrote them, or an "
+            "empty data directory"
         )
     if (found.fingerprint, found.partition) != (fingerprint, partition):
         raise DataDirectoryForeign(
             f"the folder of partition {partition} has the tables of partition {found.partition} "
-            f"of cluster {found.fingerprint.hex()}, this is cluster {fingerprint.hex()}: put the "
-            "right folder back"
+            f"of cluster {found.fingerprint.hex()}, but this is cluster {fingerprint.hex()}: "
+            "restore the correct folder"
         )

@@ -76,7 +76,7 @@ def check_workflow(definition: Definition, kind: int) -> None:
         if PLANNED_IN_KEY not in definition.call:
             raise BadRequest(
                 f"a workflow runs once per key: write {service}/{PLANNED_IN_KEY}/{handler}, so "
-                "that each run has its own"
+                "that each run gets a different key"
             )
 
 

@@ -65,7 +65,9 @@ class ScheduleChanges:
         if route is None:
             raise NotFound(f"there is no handler {service}/{handler}")
         if route.is_builtin:
-            raise BadRequest(f"{service} is a part of perdure: schedules call your own services")
+            raise BadRequest(
+                f"{service} is built into perdure: schedules can only call your own services"
+            )
         check_workflow(definition, route.handler.kind)
         content_type = dict(definition.headers).get("content-type") if definition.input else None
         try:
@@ -74,7 +76,7 @@ class ScheduleChanges:
             if definition.input:
                 raise
             raise BadRequest(
-                f"{service}/{handler} needs an input, and the schedule has none"
+                f"{service}/{handler} needs an input, but the schedule doesn't provide one"
             ) from error
 
     async def propose(self, name: str, command: ScheduleCommand) -> None:
@@ -87,7 +89,7 @@ class ScheduleChanges:
         self.gateway.check_version(SCHEDULES, "schedules")
         outcome = await propose_and_wait(self.gateway, command, key_partition_key(name))
         if outcome is OperatorResult.TOO_MANY:
-            raise Conflict(f"a partition has at most {SCHEDULES_MAX} schedules: remove some")
+            raise Conflict(f"a partition is limited to {SCHEDULES_MAX} schedules: remove some")
         if outcome is not OperatorResult.DONE and not isinstance(outcome, RunsAccepted):
             raise _unknown(name)
 

@@ -54,7 +54,7 @@ def check_declarations(discovered: Discovered) -> None:
                     check_name(name)
                     declared = read_declaration(text, service.name, handler.name)
                     if service.type.is_keyed and declared.call.count("/") == 1:
-                        raise BadRequest("an object's schedule needs its `key`")
+                        raise BadRequest("a schedule for an object needs a `key`")
                     check_workflow(declared, handler.kind)
             except BadRequest as error:
                 reason = f"the schedule of {name} can't be used: {error.message}"

@@ -93,15 +93,15 @@ def read_definition(fields: ScheduleFields, *, is_from_code: bool = False) -> De
     if not 0 <= fields.catch_up_most <= SCHEDULE_CATCH_UP_MAX:
         raise BadRequest(f"catch_up_most: use a number from 0 to {SCHEDULE_CATCH_UP_MAX}")
     if not 0 <= fields.pause_on_failure < 1 << 31:
-        raise BadRequest("pause_on_failure: use the number of failures in a row, or 0 for never")
+        raise BadRequest("pause_on_failure: use the number of consecutive failures, or 0 for never")
     headers = {name.lower(): value for name, value in fields.headers.items()}
     content = b"" if isinstance(fields.input, UnsetType) else bytes(fields.input)
     if content and _JSON not in headers.setdefault("content-type", _JSON):
         content = _plain_text(content)
     if len(content) > SCHEDULE_INPUT_BYTES_MAX:
         raise BadRequest(
-            f"the input has {len(content)} bytes, and a schedule keeps {SCHEDULE_INPUT_BYTES_MAX}: "
-            "store it elsewhere, and send its name"
+            f"the input is {len(content)} bytes, which exceeds the limit of "
+            f"{SCHEDULE_INPUT_BYTES_MAX} for schedules: store it elsewhere and pass a reference"
         )
     return Definition(
         call=fields.call.strip().strip("/"),
@@ -162,9 +162,9 @@ def check_name(name: str) -> str:
         BadRequest: the name is empty or too long, or has control characters.
     """
     if not name.isprintable() or name != name.strip() or not name:
-        raise BadRequest(f"{name!r} is no name of a schedule: use letters, digits, and - _ . /")
+        raise BadRequest(f"{name!r} is not a valid schedule name: use letters, digits, and - _ . /")
     if len(name.encode()) > SCHEDULE_NAME_BYTES_MAX:
-        raise BadRequest(f"the name is too long: {SCHEDULE_NAME_BYTES_MAX} bytes are the limit")
+        raise BadRequest(f"the name is too long: the limit is {SCHEDULE_NAME_BYTES_MAX} bytes")
     return name
 
 
@@ -188,10 +188,11 @@ def _one_or_more(texts: tuple[str, ...]) -> Texts:
 def _check_size(texts: Iterable[str]) -> None:
     known = [text for text in texts if text]
     if len(known) > SCHEDULE_TEXTS_MAX:
-        raise BadRequest(f"a schedule has at most {SCHEDULE_TEXTS_MAX} expressions and dates")
+        raise BadRequest(f"a schedule is limited to {SCHEDULE_TEXTS_MAX} expressions and dates")
     if max(map(len, known), default=0) > SCHEDULE_TEXT_CHARACTERS_MAX:
         raise BadRequest(
-            f"an expression has at most {SCHEDULE_TEXT_CHARACTERS_MAX} characters: write several"
+            f"an expression is limited to {SCHEDULE_TEXT_CHARACTERS_MAX} characters: split it "
+            "into several"
         )
 
 
@@ -201,7 +202,7 @@ def _milliseconds(name: str, text: str, most: int | None) -> int:
     except ValueError as error:
         raise BadRequest(f"{name}: {error}") from error
     if most is not None and found > most:
-        raise BadRequest(f"{name}: {format_duration(most)} is the longest")
+        raise BadRequest(f"{name}: the maximum is {format_duration(most)}")
     return found
 
 
@@ -209,5 +210,5 @@ def _plain_text(content: bytes) -> bytes:
     """Returns the characters of a JSON string, for handlers that don't take JSON."""
     value: Any = msgspec.json.decode(content)
     if not isinstance(value, str):
-        raise BadRequest("input: with a content-type other than JSON, write it as a text")
+        raise BadRequest("input: must be a string if the content-type is not JSON")
     return value.encode()

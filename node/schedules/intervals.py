@@ -24,7 +24,10 @@ _REPETITION = re.compile(r"R(\d{0,9})", re.ASCII)
 _DAY_SECONDS = 86_400
 _MONTH_SECONDS = 2_629_746  # on average
 _LENGTH_SECONDS_MAX = 100 * 12 * _MONTH_SECONDS
-_SYNTAX = "write 15m, PT1H or P1M, or with a start R5/2026-01-01T00:00:00Z/PT1H"
+_SYNTAX = (
+    "use a form such as 15m, PT1H or P1M, or include a start time, as in "
+    "R5/2026-01-01T00:00:00Z/PT1H"
+)
 
 
 class Interval(msgspec.Struct, frozen=True):
@@ -83,7 +86,7 @@ def read_interval(text: str, start: str, zone: tzinfo) -> Interval:
         count = int(repetition[1]) if repetition[1] else None
         parts = parts[1:]
     if len(parts) > 2 or (count is not None and len(parts) < 2):
-        raise ValueError(f"every {text!r} is no interval: {_SYNTAX}")
+        raise ValueError(f"every {text!r} is not a valid interval: {_SYNTAX}")
     months, days, seconds = _read_length(parts[-1], text)
     first = read_time(parts[0] if len(parts) == 2 else start or "1970-01-01", zone)
     local = datetime.fromtimestamp(first / 1000, zone).replace(tzinfo=None, fold=0)
@@ -102,11 +105,11 @@ def read_time(text: str, zone: tzinfo) -> int:
         found = datetime.fromisoformat(text.strip())
     except ValueError:
         raise ValueError(
-            f"{text!r} is no time: write 2026-01-31T12:00:00Z, or without the Z for the "
-            "schedule's time zone"
+            f"{text!r} is not a valid time: use a form such as 2026-01-31T12:00:00Z, or omit the "
+            "Z to use the schedule's time zone"
         ) from None
     if not 1970 <= found.year <= 9000:
-        raise ValueError(f"{text!r}: the year has to be between 1970 and 9000")
+        raise ValueError(f"{text!r}: the year must be between 1970 and 9000")
     return to_ms(found if found.tzinfo is not None else found.replace(tzinfo=zone))
 
 
@@ -129,12 +132,14 @@ def _read_length(text: str, whole: str) -> tuple[int, int, int]:
         try:
             milliseconds = parse_duration(text)
         except ValueError:
-            raise ValueError(f"every {whole!r} is no interval: {_SYNTAX}") from None
+            raise ValueError(f"every {whole!r} is not a valid interval: {_SYNTAX}") from None
         if milliseconds % 1000:
-            raise ValueError(f"every {whole!r} is too fine: intervals have whole seconds")
+            raise ValueError(f"every {whole!r} is too precise: intervals must be whole seconds")
         months, days, seconds = 0, 0, milliseconds // 1000
     if not 0 < _length(months, days, seconds) <= _LENGTH_SECONDS_MAX:
-        raise ValueError(f"every {whole!r}: an interval has from one second to a hundred years")
+        raise ValueError(
+            f"every {whole!r}: an interval must be between one second and a hundred years"
+        )
     return months, days, seconds
 
 

@@ -31,7 +31,7 @@ _OMITTED_IN_A_ROW_MAX = 2_000
 _LATEST_MS = 250_000_000_000_000  # the year 9892; dates end with 9999
 _CHANGE_OF_CLOCKS_MS = 3 * 3600 * 1000
 _FIELDS = (
-    "write five fields (minute, hour, day, month, weekday) such as '0 2 * * MON-FRI', or six with "
+    "use five fields (minute, hour, day, month, weekday) such as '0 2 * * MON-FRI', or six with "
     "seconds first"
 )
 
@@ -71,7 +71,7 @@ class Timetable:
                 _Moments(sorted(_read_part("at", text, zone) for text in times.at))
             )
         if not self._sources:
-            raise ValueError("say when it runs: with cron, every or at")
+            raise ValueError("specify when the schedule runs, using cron, every or at")
         self._omissions = [_read_omission(text, zone) for text in times.omitted]
 
     def after(self, ms: int) -> int | None:
@@ -229,7 +229,7 @@ def _read_omission(text: str, zone: tzinfo) -> Omission:
         try:
             return _cron_omission(text, zone)
         except ValueError as error:
-            reason = f"except: write dates such as 2026-12-24 or 2026-12-24/2027-01-01, or {error}"
+            reason = f"except: use dates such as 2026-12-24 or 2026-12-24/2027-01-01, or {error}"
             raise ValueError(reason) from error
     if dates[1] < dates[0]:
         raise ValueError(f"except {text!r}: the first day comes after the last one")
@@ -278,13 +278,13 @@ def _expression(text: str) -> str:
 
 def _simulate(text: str, start: datetime, *, reverse: bool = False) -> CronSim:
     if "?" in text:
-        raise ValueError(f"cron {text!r}: write * instead of ?, and weekdays as names")
+        raise ValueError(f"cron {text!r}: use * instead of ?, and write weekdays as names")
     try:
         return CronSim(_expression(text), start, reverse)
     except CronSimError as error:
         fields = text.split()
         if len(fields) > 5 and is_meant_as_zone(fields[-1]):
-            raise ValueError(f"cron {text!r}: write the time zone into `zone`") from error
+            raise ValueError(f"cron {text!r}: set the time zone with `zone`") from error
         raise ValueError(f"cron {text!r}: {_reason(text, str(error).lower())}") from error
 
 
@@ -292,7 +292,7 @@ def _reason(text: str, problem: str) -> str:
     """Returns what is wrong with an expression in which cronsim has found a problem."""
     *earlier, day, month, weekday = ["", "", "", *_expression(text).split()]
     if text.strip().startswith("@"):
-        return "there is no such word; write @hourly, @daily, @weekly, @monthly or @yearly"
+        return "unknown shortcut; use @hourly, @daily, @weekly, @monthly or @yearly"
     if "day-of-month" in problem:
         with suppress(CronSimError):
             CronSim(" ".join([*earlier, day, "*", weekday]).strip(), datetime(2000, 1, 1))
@@ -302,6 +302,6 @@ def _reason(text: str, problem: str) -> str:
 
 def _omits_too_much() -> ValueError:
     return ValueError(
-        f"`except` leaves out more than {_OMITTED_IN_A_ROW_MAX} times in a row: leave them out of "
-        "the plan itself"
+        f"`except` excludes more than {_OMITTED_IN_A_ROW_MAX} consecutive runs: change the "
+        "schedule itself to skip them"
     )

@@ -175,7 +175,9 @@ def _check_call(gateway: Gateway, call: Call) -> None:
     id = parse_invocation_id(call.id)
     row = gateway.store(partition_key_of(id)).invocations.get(id)
     if row is None or row.spec.source.kind not in FROM_SERVICES:
-        raise RightMissing(f"only handlers can call {SERVICE}: others use the admin API")
+        raise RightMissing(
+            f"only handlers can call {SERVICE}: other callers must use the admin API"
+        )
     count = gateway.partition_count
     own = partition_of(key_partition_key(check_name(call.key)), count)
     if own != partition_of(partition_key_of(id), count):
@@ -202,4 +204,6 @@ def _decode(call: Call, type: type[T]) -> T:
     try:
         return msgspec.json.decode(call.input, type=type)
     except msgspec.DecodeError as error:
-        raise BadRequest(f"the input: {error}. docs/schedules.md has the fields") from error
+        raise BadRequest(
+            f"the input is invalid: {error}. See docs/schedules.md for the fields"
+        ) from error

@@ -131,8 +131,8 @@ def restore(
     folder = target.folder.absolute()
     if folder.exists() and any(path.name != _LOCK for path in folder.iterdir()):
         raise DataDirectoryForeign(
-            f"there is data in {folder}: a restored node needs an empty directory; move it away, "
-            "or choose another --base-dir or --node-name"
+            f"there is data in {folder}: restoring requires an empty directory. Move the data "
+            "elsewhere, or choose another --base-dir or --node-name"
         )
     partial = folder.with_name(folder.name + ".restoring")
     lock = lock_folder(partial)
@@ -156,7 +156,7 @@ def restore(
             _empty(partial)  # or the disk would stay full
         raise DataDirectoryUnwritable(
             f"{folder} can't be written: {error.strerror or error}. Nothing was restored; free "
-            "some space if there was too little, or choose another --base-dir"
+            "some space if the disk is full, or choose another --base-dir"
         ) from error
     finally:
         lock.release()

@@ -61,8 +61,8 @@ def check_destinations(restore_from: str, destination: str | None) -> None:
     """
     if restore_from == destination:
         raise InvalidConfiguration(
-            "snapshots.destination and cluster.restore-from are the same: a restored cluster is a "
-            "new one, and its snapshots need a destination of their own"
+            "snapshots.destination and cluster.restore-from are the same: restoring creates a new "
+            "cluster, which needs a separate snapshot destination"
         )
 
 

@@ -35,9 +35,9 @@ LEFT_OUT = {
 
 
 PORTS_CLOSED = (
-    "both ports are closed, because the set is from an earlier release, which didn't save API keys "
-    "and rules. On the machine of a node, make keys with `perdure auth create`, or open the ports "
-    "with `perdure auth open ingress admin`"
+    "both ports are closed, because the set is from an earlier release, which didn't save API "
+    "keys and rules. On a node's machine, create keys with `perdure auth create`, or open the "
+    "ports with `perdure auth open ingress admin`"
 )
 """What operators have to know after the restore of a set without ``registers``."""
 

@@ -160,7 +160,7 @@ def put_manifest(store: ObjectStore, manifest: Manifest) -> Retained:
     failpoint("snapshot.manifest.written")
     found = store.get(key)
     if found is None or found.content != content:
-        raise SnapshotDamaged(f"{key} has other content than was written")
+        raise SnapshotDamaged(f"{key} differs from what was written")
     return retained_of(manifest, content)
 
 
@@ -247,7 +247,7 @@ def read_manifest(
     if found is None:
         raise SnapshotDamaged(f"{key} is missing, although latest.json or a set lists it")
     if sha256(found.content) != retained.manifest_sha256:
-        raise SnapshotDamaged(f"{key} has another checksum than the snapshot that was published")
+        raise SnapshotDamaged(f"{key} doesn't match the checksum of the published snapshot")
     manifest = decode(found.content, Manifest, key)
     check_owner(manifest, fingerprint, key)
     claimed = (manifest.partition, manifest.lsn, manifest.id)
@@ -273,7 +273,7 @@ def _get_data(store: ObjectStore, key: str, chunk: Chunk) -> bytes:
     if found is None:
         raise SnapshotDamaged(f"{key} is missing")
     if len(found.content) != chunk.stored_size or sha256(found.content) != chunk.sha256:
-        raise SnapshotDamaged(f"{key} has another checksum than its manifest says")
+        raise SnapshotDamaged(f"{key} doesn't match the checksum in its manifest")
     content = found.content
     try:
         if chunk.encoding == "zlib":
@@ -286,7 +286,7 @@ def _get_data(store: ObjectStore, key: str, chunk: Chunk) -> bytes:
     except zlib.error as error:
         raise SnapshotDamaged(f"{key} can't be decompressed: {error}") from error
     if len(content) != chunk.size:
-        raise SnapshotDamaged(f"{key} has another size than its manifest says")
+        raise SnapshotDamaged(f"{key} doesn't match the size in its manifest")
     return content
 
 
@@ -325,10 +325,9 @@ def read_usable_manifest(
     manifest = read_manifest(store, partition, retained, fingerprint)
     if not STORE_FORMAT_OLDEST <= manifest.tables_format <= STORE_FORMAT_VERSION:
         raise SnapshotForeign(
-            f"the snapshot of partition {partition} has tables of format {manifest.tables_format}, "
-            f"this release reads {STORE_FORMAT_OLDEST} to {STORE_FORMAT_VERSION}: use the release "
-            "that took it "
-            f"({manifest.software})"
+            f"the snapshot of partition {partition} has tables of format "
+            f"{manifest.tables_format}, but this release reads {STORE_FORMAT_OLDEST} to "
+            f"{STORE_FORMAT_VERSION}: use the release that took it ({manifest.software})"
         )
     return manifest
 

@@ -166,8 +166,8 @@ def decode(content: bytes, kind: type[D], key: str) -> D:
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise SnapshotDamaged(f"{key} can't be read: {error}") from error
     raise SnapshotForeign(
-        f"{key} has format {version}, this release reads up to {SNAPSHOT_FORMAT_VERSION}: use the "
-        "release that wrote it, or a later one"
+        f"{key} has format {version}, but this release reads up to {SNAPSHOT_FORMAT_VERSION}: use "
+        "the release that wrote it, or a later one"
     )
 
 
@@ -179,8 +179,8 @@ def check_owner(document: Document, fingerprint: str, key: str) -> None:
     """
     if document.fingerprint != fingerprint:
         raise SnapshotForeign(
-            f"{key} belongs to the cluster with fingerprint {document.fingerprint}, this one has "
-            f"{fingerprint}: give each cluster a destination of its own"
+            f"{key} belongs to the cluster with fingerprint {document.fingerprint}, but this "
+            f"cluster has {fingerprint}: use a separate destination for each cluster"
         )
 
 

@@ -165,13 +165,15 @@ class SnapshotSource:
         if self._free_bytes() - manifest.size < DISK_FREE_BYTES_MIN:
             # It would fill the disk, and the log could not be written, at each attempt.
             raise SnapshotsUnavailable(
-                f"there is no room for a snapshot of partition {partition}, which takes "
-                f"{manifest.size // MIB + 1} MiB"
+                f"there is not enough disk space for a snapshot of partition {partition}, which "
+                f"takes {manifest.size // MIB + 1} MiB"
             )
         try:
             image = self._unpack(partition, get_image(source.store, manifest))
         except OSError as error:
-            raise SnapshotsUnavailable(f"there is no room for a snapshot: {error}") from error
+            raise SnapshotsUnavailable(
+                f"there is not enough disk space for a snapshot: {error}"
+            ) from error
         try:
             check_tables(manifest, image.meta)
         except SnapshotDamaged:

@@ -77,7 +77,7 @@ class StoreSelfTest:
             outcomes = await asyncio.gather(*(self._put(condition) for _ in range(_WRITERS)))
             tags = {outcome for outcome in outcomes if isinstance(outcome, str)}
             if len(tags) > 1:
-                return f"it lets {len(tags)} writers succeed at once, where only one may"
+                return f"it lets {len(tags)} concurrent writers succeed, when only one should"
             found = await self._repeat(partial(self._store.get, self._key))
             if found is not None and found != before:
                 is_same = not tags or found.etag in tags
@@ -88,7 +88,9 @@ class StoreSelfTest:
             await asyncio.sleep(OBJECT_REWRITE_MS / 1000)
         if has_refused_all:
             return "it refuses to write although the condition is met"
-        raise ObjectStoreUnavailable("the object store rejects writes for now: see its limits")
+        raise ObjectStoreUnavailable(
+            "the object store is temporarily rejecting writes: check its rate limits"
+        )
 
     async def _is_overwritten(self, condition: Condition, before: StoredObject) -> bool:
         """Writes under a condition that isn't met. Returns True if the object has changed."""
@@ -100,7 +102,9 @@ class StoreSelfTest:
             if isinstance(outcome, ConditionFailed):
                 return False
             await asyncio.sleep(OBJECT_REWRITE_MS / 1000)
-        raise ObjectStoreUnavailable("the object store rejects writes for now: see its limits")
+        raise ObjectStoreUnavailable(
+            "the object store is temporarily rejecting writes: check its rate limits"
+        )
 
     async def _put(self, condition: Condition) -> str | Exception:
         """Writes a new content. Returns the object's tag, or why there is none."""

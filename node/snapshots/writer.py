@@ -97,7 +97,7 @@ class SnapshotWriter:
                 f"there is a snapshot of partition {processor.partition} at {latest.newest_lsn}, "
                 f"but this node is at {processor.store.applied_lsn}: an older copy of its data "
                 "directory was put back, or a copy of the node is running. Set "
-                "snapshots.destination to an empty place"
+                "snapshots.destination to an empty location"
             )
             raise self._refusal
 
@@ -192,8 +192,8 @@ class SnapshotWriter:
         reserve = self.ports.reserve_bytes()
         if free - wanted < reserve:
             raise SnapshotsUnavailable(
-                f"there is no room for copies of the tables in the data directory: they take "
-                f"{wanted // MIB + 1} MiB, and {free // MIB} MiB are free, of which "
+                "there is not enough disk space to copy the tables in the data directory: they "
+                f"need {wanted // MIB + 1} MiB, and {free // MIB} MiB are free, of which "
                 f"{reserve // MIB} MiB are reserved. Free some space"
             )
 

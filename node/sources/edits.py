@@ -22,9 +22,9 @@ def add_connection(ruleset: Ruleset, address: str, connection: Connection) -> Ru
         Unprocessable: there are too many.
     """
     if address in ruleset.connections:
-        raise Conflict(f"{name_of(address)!r} exists already: change it instead")
+        raise Conflict(f"{name_of(address)!r} already exists: update it instead")
     if len(ruleset.connections) >= CONNECTIONS_MAX:
-        raise Unprocessable(f"there are {CONNECTIONS_MAX} clusters already: remove one")
+        raise Unprocessable(f"the limit of {CONNECTIONS_MAX} clusters has been reached: remove one")
     return _with_connection(ruleset, address, connection)
 
 
@@ -91,10 +91,12 @@ def add_subscription(ruleset: Ruleset, id: str, subscription: Subscription) -> R
             f"`{_COMMANDS[kind_of(address)]}`"
         )
     if id in ruleset.subscriptions:
-        raise Conflict(f"there is a subscription {id} already")
+        raise Conflict(f"subscription {id} already exists")
     _check_rows(ruleset, id, subscription)
     if len(ruleset.subscriptions) >= SUBSCRIPTIONS_MAX:
-        raise Unprocessable(f"there are {SUBSCRIPTIONS_MAX} subscriptions already: remove one")
+        raise Unprocessable(
+            f"the limit of {SUBSCRIPTIONS_MAX} subscriptions has been reached: remove one"
+        )
     version = ruleset.version + 1
     return _with(ruleset, id, replace(subscription, created=version, version=version))
 
@@ -184,7 +186,7 @@ def _check_rows(ruleset: Ruleset, id: str, subscription: Subscription) -> None:
     other = find_other_reader(ruleset, id, subscription)
     if other is not None:
         source = ruleset.subscriptions[other].source
-        raise Conflict(f"{other} reads the rows of {source} for {subscription.sink} already")
+        raise Conflict(f"{other} already reads the rows of {source} for {subscription.sink}")
 
 
 def _changed(ruleset: Ruleset, id: str, subscription: Subscription) -> Ruleset:

@@ -217,8 +217,8 @@ class KafkaClient:
         elif offset > last:
             raise PositionLost(
                 f"record {offset} is next, but partition {part} of {self._topic} ends at {last}: "
-                "records were lost there, or it is another topic of the same name. Seek to where "
-                "reading shall continue"
+                "records were lost there, or it is another topic of the same name. Seek to the "
+                "offset at which reading should resume"
             )
         reader = KafkaPart(self, int(part), offset)
         self._parts[int(part)] = reader
@@ -463,8 +463,8 @@ def check_installed() -> None:
     """
     if find_spec("confluent_kafka") is None:
         raise SourceUnavailable(
-            "reading from Kafka needs the package confluent-kafka on each node: "
-            "pip install 'perdure[kafka]'"
+            "reading from Kafka requires the confluent-kafka package on each node: pip install "
+            "'perdure[kafka]'"
         )
 
 

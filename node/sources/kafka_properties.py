@@ -91,10 +91,10 @@ def check_properties(properties: Mapping[str, str]) -> None:
             continue
         close = get_close_matches(name, KNOWN, n=1, cutoff=0.5)
         better = _OF_JAVA.get(name) or (close[0] if close else "")
-        hint = f"did you mean {better}?" if better else "use those of librdkafka"
+        hint = f"did you mean {better}?" if better else "use librdkafka's property names"
         raise BadRequest(f"there is no property {name}: {hint}")
     if properties.get(_GROUP) == "":
-        raise BadRequest(f"{_GROUP} is empty: leave it out, or name a group")
+        raise BadRequest(f"{_GROUP} is empty: omit it, or specify a group")
 
 
 def is_in_library(name: str) -> bool:

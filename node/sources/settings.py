@@ -109,12 +109,12 @@ def check_options(options: Mapping[str, str]) -> None:
         BadRequest: there are too many, or one of our own is wrong.
     """
     if len(options) > SOURCE_OPTIONS_MAX:
-        raise BadRequest(f"there are {len(options)} options, and {SOURCE_OPTIONS_MAX} are allowed")
+        raise BadRequest(f"there are {len(options)} options, but the limit is {SOURCE_OPTIONS_MAX}")
     for name, value in options.items():
         if len(name) + len(value) > SOURCE_OPTION_CHARACTERS_MAX:
             raise BadRequest(f"{name}: more than {SOURCE_OPTION_CHARACTERS_MAX} characters")
         if value == REDACTED:
-            raise BadRequest(f"{name}: {REDACTED} stands for the secret: write the secret itself")
+            raise BadRequest(f"{name}: {REDACTED} is a placeholder: provide the actual secret")
         if value.startswith(_PLACES) and is_secret(name):
             try:
                 check_reference(value)
@@ -128,13 +128,13 @@ def _check_own(name: str, value: str) -> None:
     match name:
         case "perdure.pending.max":
             if not (value.isascii() and value.isdecimal() and len(value) < 10 and int(value)):
-                raise BadRequest(f"{name}: {value!r} is no number from 1 on")
+                raise BadRequest(f"{name}: {value!r} is not a positive integer")
         case "perdure.on.poison":
             if value not in ("park", "pause"):
                 raise BadRequest(f"{name}: {value!r} is neither park nor pause")
         case "perdure.auth":
             if value != AWS_MSK:
-                raise BadRequest(f"{name}: {value!r} is unknown: use {AWS_MSK}, or leave it out")
+                raise BadRequest(f"{name}: {value!r} is unknown: use {AWS_MSK}, or omit it")
         case _:
             raise BadRequest(
                 f"there is no option {name}: use {PENDING_MAX} or {ON_POISON} for a subscription, "

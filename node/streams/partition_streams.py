@@ -231,7 +231,7 @@ class PartitionStreams:
             if count >= STREAMS_FREE_MAX and split_stream_name(request.name) is None:
                 raise TooManyRequests(
                     f"this partition has {count} streams, which is the limit: delete some, or let "
-                    "them end by themselves (Stream-TTL)"
+                    "them expire (Stream-TTL)"
                 )
         self.check_size(0, request.payload)
         command = CreateStream(

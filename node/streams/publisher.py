@@ -64,7 +64,10 @@ class Publisher:
         """
         size = len(addition.payload) + _APPEND_BYTES
         if self.waiting_bytes + size > STREAM_WAITING_BYTES_MAX and self.waiting_bytes:
-            raise TooManyRequests("more is appended to streams than the log takes: wait a second")
+            raise TooManyRequests(
+                "appends to streams are arriving faster than the log can store them: retry in a "
+                "second"
+            )
         if self._size + size > STREAM_RECORD_BYTES_MAX and self._size:
             self._send()
         is_first = not self._size

@@ -200,7 +200,7 @@ class SubscriptionService:
         if known is not None:
             answer = self._show(call.key, known, 200)
             if known.subscription.spec != given.spec:
-                problem = "there is a subscription with this id, and other properties"
+                problem = "a subscription with this id already exists with different properties"
                 answer = refuse(409, "SUBSCRIPTION_ALREADY_EXISTS", problem)
             return Reply(msgspec.json.encode(answer), {})
         now_ms = ports.clock.now_ms()
@@ -256,7 +256,11 @@ class SubscriptionService:
         """Gives a worker the lease, unless another one has it."""
         ports = self._opened()
         if state.subscription.spec.type != PULL_WAKE:
-            return refuse(400, "INVALID_REQUEST", "a webhook wakes the worker: nothing to claim")
+            return refuse(
+                400,
+                "INVALID_REQUEST",
+                "this subscription uses a webhook, so there is nothing to claim",
+            )
         now_ms = ports.clock.now_ms()
         wake = state.subscription.wake
         if wake is not None and wake.ends_at_ms > now_ms:
@@ -291,10 +295,10 @@ class SubscriptionService:
         now_ms = ports.clock.now_ms()
         expected = ports.key().token(key, given.wake_id, str(given.generation))
         if not compare_digest(given.token.encode(), expected.encode()):
-            return refuse(401, "TOKEN_INVALID", "the token is not that of this wake")
+            return refuse(401, "TOKEN_INVALID", "the token doesn't belong to this wake")
         is_current = wake is not None and wake.id == given.wake_id and wake.ends_at_ms > now_ms
         if not is_current:
-            return refuse(409, "FENCED", "this lease is over: stop, and wait for the next wake")
+            return refuse(409, "FENCED", "this lease has expired: stop, and wait for the next wake")
         if any(state.is_beyond(path, offset) for path, offset in given.offsets.items()):
             await self._ask(key, state)
         wrong = state.acknowledge(given.offsets)

@@ -34,7 +34,9 @@ class WebhookGuard(msgspec.Struct, frozen=True):
     def find_problem(self, url: str) -> str | None:
         """Returns why a URL may not be called, or None."""
         if url.startswith(HANDLER_PREFIX):
-            return "operators name handlers: `perdure streams subscriptions create`"
+            return (
+                "only operators can subscribe handlers: use `perdure streams subscriptions create`"
+            )
         try:
             parts = urlsplit(check_http_url(url))
         except ValueError as error:

@@ -112,7 +112,9 @@ class StoppableExporter(SpanExporter):
     def problem(self) -> str:
         """The reason why the last batch was lost, or ""."""
         protocols = " and ".join(each.protocol for each in self._senders)
-        return f"the collector has accepted nothing over {protocols}" if self._has_failed else ""
+        return (
+            f"the collector hasn't accepted any traces over {protocols}" if self._has_failed else ""
+        )
 
     def begin_shutdown(self) -> None:
         """Sets the deadline for the remaining spans."""

@@ -50,12 +50,14 @@ def make_hook(
     _check_words("events", settings.events, EVENTS)
     _check_words("include", settings.include, PAYLOADS)
     if not settings.events:
-        raise Unprocessable(f"events: name at least one of {', '.join(EVENTS)}")
+        raise Unprocessable(f"events: specify at least one of {', '.join(EVENTS)}")
     if len(settings.handlers) > HOOK_PATTERNS_MAX:
-        raise Unprocessable(f"handlers: {HOOK_PATTERNS_MAX} patterns are allowed")
+        raise Unprocessable(f"handlers: the limit is {HOOK_PATTERNS_MAX} patterns")
     for pattern in settings.handlers:
         if not pattern or not _PATTERN.fullmatch(pattern):
-            raise Unprocessable(f"handlers: {pattern!r} is no pattern: write it like Billing/*")
+            raise Unprocessable(
+                f"handlers: {pattern!r} is not a valid pattern: use a form such as Billing/*"
+            )
     try:
         secrets = tuple(map(check_reference, settings.secrets))
         target, retention = _find_target(name, settings.to, catalogue)
@@ -92,7 +94,7 @@ def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tupl
         raise NotFound(f"there is no handler {service}/{handler}")
     kind = route.handler.kind
     if kind == HandlerKind.WORKFLOW_RUN:
-        raise ValueError(f"to: {to} runs only once: name another handler")
+        raise ValueError(f"to: {to} runs only once: choose another handler")
     has_pools = catalogue.pools_of(service, handler) is not None
     is_unique = unique.METADATA in route.handler.metadata
     if has_pools or is_unique or catalogue.gather_rule(service, handler) is not None:
@@ -124,4 +126,4 @@ def forward_events(ruleset: Ruleset, handlers: Container[str], catalogue: Catalo
 def _check_words(what: str, words: tuple[str, ...], known: tuple[str, ...]) -> None:
     for word in words:
         if word not in known:
-            raise Unprocessable(f"{what}: {word!r} is none of {', '.join(known)}")
+            raise Unprocessable(f"{what}: {word!r} is not one of {', '.join(known)}")

@@ -53,7 +53,7 @@ def make_webhook(
         raise Unprocessable(f"header: the scheme {scheme.value} {need} the header of its signature")
     for option, header in (("header", settings.header), ("id_header", settings.id_header)):
         if header and not is_header_name(header):
-            raise Unprocessable(f"{option}: {header!r} can't be the name of a header")
+            raise Unprocessable(f"{option}: {header!r} is not a valid header name")
     try:
         secrets = tuple(map(check_reference, settings.secrets))
     except ValueError as error:
@@ -89,8 +89,8 @@ def split_handler(to: str) -> tuple[str, str]:
     service, slash, handler = to.removeprefix(HANDLER).partition("/")
     if not to.startswith(HANDLER) or not slash or "/" in handler:
         raise Unprocessable(
-            f"to: {to!r} is neither service://Service/handler nor awakeable:TEMPLATE. The key of "
-            "an object is a setting of its own"
+            f"to: {to!r} is neither service://Service/handler nor awakeable:TEMPLATE. Set an "
+            "object's key separately, with `key`"
         )
     return service, handler
 
@@ -100,7 +100,7 @@ def _check_target(settings: WebhookSettings, catalogue: Catalogue) -> None:
     if settings.to.startswith(AWAKEABLE):
         if Template(settings.to.removeprefix(AWAKEABLE)).is_constant or settings.key:
             raise Unprocessable(
-                "to: name the part with the id, as in awakeable:{input:/callback_id}"
+                "to: specify where to find the id, as in awakeable:{input:/callback_id}"
             )
         return
     service_name, handler = split_handler(settings.to)

@@ -19,7 +19,7 @@ def check_reference(reference: str) -> str:
     """
     if not _REFERENCE.fullmatch(reference):
         raise ValueError(
-            f"a secret is named by its place, {SYNTAX}, so that it isn't in perdure's data"
+            f"specify a secret by its location ({SYNTAX}), so that perdure doesn't have to store it"
         )
     return reference
 
@@ -39,7 +39,7 @@ def read_secret(reference: str) -> Secret[str]:
     try:
         found = read_utf8(Path(place)).decode().strip()
     except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not a text in UTF-8"
+        reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8 text"
         raise ValueError(f"this node can't read {place}: {reason}") from error
     if not found:
         raise ValueError(f"{place} is empty: write the secret into it")

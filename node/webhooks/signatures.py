@@ -114,8 +114,8 @@ def decode_secret(secret: str) -> bytes:
         return b64decode(secret.removeprefix(_SECRET), validate=True)
     except Base64Error as error:
         raise ValueError(
-            "the secret isn't base64, as Standard Webhooks demand: make one with "
-            "`echo whsec_$(openssl rand -base64 32)`"
+            "the secret isn't base64, which Standard Webhooks requires: generate one with `echo "
+            "whsec_$(openssl rand -base64 32)`"
         ) from error
 
 
@@ -170,7 +170,7 @@ def _verify_standard(
         for version, _, text in signatures:
             is_valid |= version == "v1" and hmac.compare_digest(expected, text.encode())
     if not is_valid:
-        raise WrongSignature(f"no signature in {brand}-signature fits")
+        raise WrongSignature(f"no signature in {brand}-signature matches")
     return message_id
 
 
@@ -210,7 +210,7 @@ def _compare(
             found = text.lower() if encoding is Encoding.HEX else text
             is_valid |= hmac.compare_digest(expected, found.encode())
     if not is_valid:
-        raise WrongSignature("the signature doesn't fit the body")
+        raise WrongSignature("the signature doesn't match the body")
 
 
 def _without(digest: Digest, header: str) -> str:
@@ -222,11 +222,11 @@ def _without(digest: Digest, header: str) -> str:
 def _check_age(timestamp: str, now_ms: int) -> None:
     """Checks a signed time, so that a recorded webhook can't be sent again."""
     if not (timestamp.isascii() and timestamp.isdigit() and len(timestamp) < 16):
-        raise WrongSignature("the signed time is missing, or no number of seconds")
+        raise WrongSignature("the signed timestamp is missing or is not a number of seconds")
     age_ms = now_ms - int(timestamp) * 1000
     if abs(age_ms) > WEBHOOK_AGE_MS_MAX:
         side = "old" if age_ms > 0 else "far in the future"
-        raise WrongSignature(f"the signed time is too {side}: check the clocks")
+        raise WrongSignature(f"the signed timestamp is too {side}: check the clocks")
 
 
 def _header(headers: Mapping[str, str], name: str) -> str:

@@ -70,9 +70,8 @@ def check_not_for_workers(base_dir: Path) -> None:
     count = worker_count(base_dir)
     if count is not None:
         raise InvalidConfiguration(
-            f"{base_dir} was made for {count} engine processes: start it with "
-            "`perdure up --engine-processes "
-            f"{count}`, or choose another --base-dir"
+            f"{base_dir} was created for {count} engine processes: start it with `perdure up "
+            f"--engine-processes {count}`, or choose another --base-dir"
         )
 
 
@@ -89,9 +88,9 @@ def process_configs(config: Config, count: int) -> list[Config]:
         return [config]
     if worker_count(config.base_dir) is not None:
         raise InvalidConfiguration(
-            f"{config.base_dir} was made for engine processes that form a cluster of their own, "
-            "and can't join another one: remove `cluster.members` and `etcd` from the settings, "
-            "or choose another --base-dir and restore a snapshot into the cluster"
+            f"{config.base_dir} was created for engine processes that form a cluster of their "
+            "own, and can't join another one: remove `cluster.members` and `etcd` from the "
+            "settings, or choose another --base-dir and restore a snapshot into the cluster"
         )
     from perdure.server.machine_config import machine_configs
 
@@ -127,10 +126,9 @@ def worker_configs(config: Config, count: int) -> list[Config]:
         _check_new(config.base_dir, count)
     elif known != count:
         raise InvalidConfiguration(
-            f"{config.base_dir} was made for {known} engine processes: start it with "
+            f"{config.base_dir} was created for {known} engine processes: start it with "
             f"--engine-processes {known}, or choose another --base-dir. The data is divided among "
-            "them, and their number "
-            "can't change"
+            "the processes, so their number can't be changed"
         )
     return [_worker_config(config, number) for number in range(1, count + 1)]
 
@@ -138,18 +136,18 @@ def worker_configs(config: Config, count: int) -> list[Config]:
 def _check(config: Config, count: int) -> None:
     if config.initial_partition_count < count:
         raise InvalidConfiguration(
-            f"worker.partition-count is {config.initial_partition_count}, but {count} workers need "
-            "at least one partition each: use fewer workers, or set more partitions"
+            f"worker.partition-count is {config.initial_partition_count}, but {count} engine "
+            "processes need at least one partition each: use fewer processes or more partitions"
         )
     ahead = (count - 1) * WORKER_PORTS_EACH
     own, between = config.bind_address, config.cluster.bind_address
     highest = max(own.port, between.port) + ahead
     if between.port in (0, own.port) or highest > PORT_MAX:
         raise InvalidConfiguration(
-            f"the ports of {count} workers don't fit: they begin at bind-address {own} and "
-            f"cluster.bind-address {between}, and the next worker uses the ports "
-            f"{WORKER_PORTS_EACH} above. Set two different ports up to {PORT_MAX - ahead}; the "
-            "second can't be 0"
+            f"there are not enough ports for {count} engine processes: the first uses "
+            f"bind-address {own} and cluster.bind-address {between}, and each additional process "
+            f"adds {WORKER_PORTS_EACH} to both port numbers. Choose two different ports no higher "
+            f"than {PORT_MAX - ahead}; the second can't be 0"
         )
 
 
@@ -165,9 +163,9 @@ def _check_new(base: Path, count: int) -> None:
     ]
     if others:
         raise InvalidConfiguration(
-            f"{base} has the data of {', '.join(sorted(others))}, which ran without workers. It "
-            f"can't be divided among {count}: omit --engine-processes, or choose another "
-            "--base-dir"
+            f"{base} contains the data of {', '.join(sorted(others))}, which ran as a single "
+            f"process. The data can't be divided among {count} engine processes: omit "
+            "--engine-processes, or choose another --base-dir"
         )
 
 

@@ -140,7 +140,9 @@ def decode_backup(content: bytes) -> tuple[str, dict[str, Versioned]]:
     """
     head, crc, body = content.partition(b"\n")[0], content[26:30], content[30:]
     if head + b"\n" != _BACKUP_HEAD or int.from_bytes(crc, "little") != zlib.crc32(body):
-        raise DataDirectoryDamaged("this is no metadata backup, or it is damaged: use another copy")
+        raise DataDirectoryDamaged(
+            "this is not a metadata backup, or it is damaged: use another copy"
+        )
     try:
         backup = msgspec.msgpack.decode(body, type=_Backup)
     except msgspec.MsgspecError as error:
