@@ -32,7 +32,7 @@ def exact_milliseconds(text: str) -> Decimal:
     """Returns the milliseconds of a duration, with fractions and without an upper limit.
 
     Raises:
-        ValueError: the text is no duration.
+        ValueError: the text is not a valid duration.
     """
     stripped = text.strip()
     if len(stripped) > _TEXT_LENGTH_MAX:

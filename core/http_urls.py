@@ -29,7 +29,7 @@ def complete_http_url(text: str) -> str:
     """Returns an absolute http(s) URL. ``host:port`` without a scheme means http.
 
     Raises:
-        ValueError: the text is no such URL. The message says what was probably meant.
+        ValueError: the text is not such a URL. The message says what was probably meant.
     """
     url = text.strip()
     has_scheme = "://" in url or _BROKEN_SCHEME.match(url) is not None
@@ -42,7 +42,7 @@ def check_http_url(url: str) -> str:
     """Returns an absolute http(s) URL unchanged.
 
     Raises:
-        ValueError: the text is no such URL. The message says what was probably meant.
+        ValueError: the text is not such a URL. The message says what was probably meant.
     """
     if (problem := _problem(url)) is None:
         return url

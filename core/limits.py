@@ -1344,7 +1344,7 @@ STREAM_GATHER_MS = 10
 STREAM_RECORD_BYTES_MAX = 256 * KIB
 # Appends of a partition that wait for the log. Further ones are refused with 429.
 STREAM_WAITING_BYTES_MAX = 8 * MIB
-# Breaks that a stream remembers. Readers with older offsets begin anew.
+# Breaks that a stream remembers. Readers with older offsets start over.
 STREAM_BREAKS_MAX = 64
 # Free-standing streams of a partition, and streams of an invocation.
 STREAMS_FREE_MAX = 100_000

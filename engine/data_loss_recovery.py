@@ -4,7 +4,7 @@ An operator can close a log whose end is lost (``perdure log unsafe-close``). Th
 continues from an earlier state. Other partitions have messages that it doesn't know to have sent,
 and it lacks messages that it had acknowledged. So:
 
-- The partition numbers its messages anew, beginning at a number that depends on the lost epoch.
+- The partition renumbers its messages, starting at a number that depends on the lost epoch.
 - Receivers skip a gap between message numbers if a loss explains it.
 - All partitions request results again whose call or response may have been lost.
 
@@ -210,7 +210,7 @@ def answer_result_request(context: ApplyContext, command: RequestResult) -> None
 
 
 def _has_input(context: ApplyContext, call: Invoke, run: InvocationId) -> bool:
-    """Returns whether a run has the input of a call. If it was lost, it may have begun anew."""
+    """Returns whether a run has the input of a call. If it was lost, it may have restarted."""
     if call.gather is None or call.sink is None:
         return True
     suffix = attacher_suffix(call.sink.caller, call.sink.completion_id)

@@ -45,7 +45,7 @@ FREE = InvocationId(b"")
 _URGENT_STARTS = 15
 """After so many starts in a row, a less urgent one is next."""
 _STARTS_CYCLE = (_URGENT_STARTS + 1) * 420
-"""Then the order of the less urgent ones begins anew, whatever their number."""
+"""Then the order of the less urgent ones starts over, whatever their number."""
 _FORGET_MS = 10_000
 """Rates that no longer matter are removed at multiples of this time."""
 _NO_RULE = Rule()
@@ -500,7 +500,7 @@ def _next_line(row: Pool, urgency: int, numbers: tuple[int, ...]) -> Line:
 
 
 def _with_line(row: Pool, line: Line) -> Pool:
-    """Returns the row with a line changed. An empty line begins anew."""
+    """Returns the row with a line changed. An empty line starts over."""
     others = [each for each in row.lines if each.number != line.number]
     lines = [*others, line] if line.count else others
     return replace(row, lines=tuple(sorted(lines, key=_number) if len(lines) > 1 else lines))

@@ -131,7 +131,7 @@ def sample_sink(subscription: str, part: str, created: int, era: int) -> CallerS
 
 
 def end_sample(context: ApplyContext, sink: CallerSink) -> None:
-    """Notes that a sample has ended, unless samples are counted anew since."""
+    """Notes that a sample has ended, unless the count has been reset since."""
     key, store = split_part_address(sink.caller), context.store
     row = store.sources.get(key)
     if row is None or row.era != sink.completion_id or not row.open_count:
@@ -144,7 +144,7 @@ def end_sample(context: ApplyContext, sink: CallerSink) -> None:
 
 
 def forget_samples(context: ApplyContext) -> None:
-    """Counts samples anew, because ends of earlier ones may be lost with the records of a loss."""
+    """Recounts samples, because ends of earlier ones may be lost with the records of a loss."""
     table, lower = context.store.sources, b""
     while found := table.scan(lower, _SCAN_COUNT):
         for key, row in found:

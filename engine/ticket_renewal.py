@@ -29,9 +29,9 @@ _NEW_ORDER = (1 << 32) - 1
 
 
 def report_members(context: ApplyContext, lost: int) -> None:
-    """Has the pools of other partitions count the invocations of this one anew, after a loss.
+    """Has the pools of other partitions recount this partition's invocations after a loss.
 
-    ``lost``: the partition that has lost records. If it is this one, all others count anew.
+    ``lost``: the partition that has lost records. If it is this one, all others recount.
 
     All get new tickets, because earlier answers may still arrive. Until the reports have arrived,
     more invocations may run than the rules allow.

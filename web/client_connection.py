@@ -176,7 +176,7 @@ class ClientConnection(asyncio.Protocol):
     # --- Called by the transport ----------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport = cast(asyncio.Transport, transport)  # uvloop's transport is no subclass
+        transport = cast(asyncio.Transport, transport)  # uvloop doesn't subclass Transport
         self._transport = transport
         configure(transport)
         self._acknowledge = acknowledgement_of(transport)

@@ -328,7 +328,7 @@ class NegotiatingProtocol(asyncio.Protocol):
         self.connection: ClientConnection
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport = cast(asyncio.Transport, transport)  # uvloop's transport is no subclass
+        transport = cast(asyncio.Transport, transport)  # uvloop doesn't subclass Transport
         if self.is_abandoned or self._pool.is_closed:
             transport.abort()
             return

@@ -77,7 +77,7 @@ class ServerConnection(asyncio.Protocol):
     # --- Called by the transport ----------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport = cast(asyncio.Transport, transport)  # uvloop's transport is no subclass
+        transport = cast(asyncio.Transport, transport)  # uvloop doesn't subclass Transport
         if self._transport is not None:  # replaced, because the client speaks no TLS
             self._transport = transport
             return

@@ -65,7 +65,7 @@ def dont_delay(transport: asyncio.WriteTransport) -> None:
 
 
 def reset_on_close(transport: asyncio.Transport) -> None:
-    """Makes the socket end with a TCP reset, also if the process is killed.
+    """Makes the socket end with a TCP reset, even if the process is killed.
 
     The peer can't take a reset for the end of a response, and unsent bytes are dropped.
     """

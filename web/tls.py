@@ -76,7 +76,7 @@ class TlsProtocol(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is no subclass
+        self._transport = cast(asyncio.Transport, transport)  # uvloop doesn't subclass Transport
         self._peer = transport.get_extra_info("peername")
         self._protocol.connection_made(_EncryptedTransport(self._transport, self))
 

@@ -137,7 +137,7 @@ class SingleRequest(asyncio.Protocol):
         return replace(answer, data=self._codec.trailing_data[0])
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is no subclass
+        self._transport = cast(asyncio.Transport, transport)  # uvloop doesn't subclass Transport
         for event in self._events:
             self._transport.write(self._codec.send(event) or b"")
 

@@ -239,7 +239,7 @@ class PartitionLeaderships:
         ]
 
     def core(self, partition: int) -> LeadershipCore | None:
-        """Returns the leadership of a partition, or None if this node is no replica of it."""
+        """Returns the leadership of a partition, or None if this node isn't one of its replicas."""
         slot = self._slots.get(partition)
         return slot.core if slot is not None else None
 

@@ -97,7 +97,7 @@ class ClockComparison:
         if median is None:
             return
         for node in self._readings:
-            # A clock near the limit isn't judged anew with each reading.
+            # A clock near the limit isn't re-evaluated with each reading.
             limit = CLOCK_ERROR_MS_MAX // 2 if node in self._wrong else CLOCK_ERROR_MS_MAX
             if abs(median.error_ms(self._clock(node))) > limit:
                 self._wrong.add(node)

@@ -7,7 +7,7 @@
 | ``schedule_times`` | time to look at the schedule, name | 0 |
 
 A schedule is in the partition of its name's hash. A name has no zero byte, so a key that ends in
-one is no prefix of another.
+one is never a prefix of another.
 """
 
 from enum import IntEnum

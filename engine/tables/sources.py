@@ -25,7 +25,7 @@ class SourcePart(msgspec.Struct, frozen=True, array_like=True, gc=False):
     - ``seek_version``: of the last ``Subscription.seek`` that was carried out.
     - ``stop_version`` and ``stop_reason``: reading has stopped until the subscription gets another
       version, because an operator has to decide something.
-    - ``open_count``: samples that have not ended. ``era`` grows when they are counted anew.
+    - ``open_count``: samples that have not ended. ``era`` grows when they are recounted.
     """
 
     position: bytes

@@ -6,7 +6,7 @@
 | ``stream_items`` | number of the stream, position after the item | ``StreamItem`` |
 | ``stream_writers`` | number of the stream, kind and name | ``StreamWriter`` |
 
-A stream has a number, which is never used again in its partition. So a stream that is made anew
+A stream has a number, which is never used again in its partition. So a stream that is recreated
 under an old name shares no row with the old one, and rows that are written together are next to
 each other.
 

@@ -12,7 +12,7 @@ _KNOWN = frozenset(Right)
 
 
 class GrantMessage(msgspec.Struct, frozen=True):
-    """Rights with their limits. Empty tuples of names are no limit."""
+    """Permissions and their restrictions. An empty tuple means unrestricted."""
 
     rights: tuple[str, ...]
     services: tuple[str, ...]

@@ -49,9 +49,9 @@ _TOKEN_DOTS = 2  # in a JSON Web Token
 
 
 class Credentials(NamedTuple):
-    """The credentials of a request. ``other``: a name for those that are no API key.
+    """The credentials of a request. ``other``: describes any that aren't an API key.
 
-    ``token``: a bearer token that is no API key. It may belong to the handler.
+    ``token``: a bearer token that isn't an API key. It may belong to the handler.
     ``has_own_headers``: the client has sent headers that handlers may get only from the node.
     ``has_cookie``: a browser that has signed in may have sent its cookie.
     """

@@ -84,7 +84,7 @@ def remove_source(access: Access, source: str) -> Access:
 
 
 def add_rule(access: Access, source: str, rule: Rule) -> Access:
-    """Returns the register with one more rule. A rule that is there already is no error.
+    """Returns the register with one more rule. Adding an existing rule is not an error.
 
     Raises:
         NotFound: there is no such issuer.

@@ -18,7 +18,7 @@ def admit_local_user(exchange: Exchange) -> None:
     """Makes the node's user and root admins, and refuses other users of the socket."""
     user = local_user(exchange)
     if user is None or find_credentials(exchange.headers).key is not None:
-        return  # the key counts, also if it has fewer rights
+        return  # the key applies, even if it has fewer permissions
     if user in (_ROOT, os.geteuid()):
         exchange.caller = _caller(user)
     else:

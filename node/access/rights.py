@@ -72,7 +72,7 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Rights with their limits. ``make_grant`` checks them.
 
     ``services`` and ``handlers`` are names, which may end in ``*``. ``keys`` are prefixes of object
-    keys. An empty tuple is no limit.
+    keys. An empty tuple means unrestricted.
     """
 
     role: Role | None = None

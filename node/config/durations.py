@@ -15,7 +15,7 @@ def parse_duration(text: str) -> int:
     """Returns the milliseconds of a duration with units or in ISO 8601; ``0`` needs no unit.
 
     Raises:
-        ValueError: the text is no duration, has a fraction of a millisecond, or is longer than a
+        ValueError: the text isn't a duration, has a fraction of a millisecond, or is longer than a
             thousand years.
     """
     total = exact_milliseconds(text)

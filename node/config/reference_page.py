@@ -98,7 +98,7 @@ Note the following differences:
 def text() -> str:
     """Returns the whole page as Markdown."""
     rows = list(settings())
-    parts = [_HEAD, _section("Node", "These keys go at the top level.", [r for r in rows if not r.path[1:]])]
+    parts = [_HEAD, _section("Node", "Top-level keys.", [r for r in rows if not r.path[1:]])]
     for name, table in TABLES.items():
         meaning = cleandoc(table.__doc__ or "")
         parts.append(_section(f"[{name}]", meaning, [r for r in rows if r.path[0] == name]))

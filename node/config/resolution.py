@@ -332,7 +332,7 @@ def _apply_bind_ip(layers: _Layers) -> None:
 def _apply_platform_port(layers: _Layers, text: str) -> None:
     """Moves the ingress to the port in ``PORT``. Its host stays, so nothing new is exposed.
 
-    The variable may be meant for another program, so a value that can't be used is no error.
+    The variable may be meant for another program, so an invalid value is not an error.
     """
     if not text:
         return

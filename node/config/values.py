@@ -70,7 +70,7 @@ def parse_host(text: str) -> str:
     """Returns the host without brackets; empty, for all interfaces, if the text is ``*`` or empty.
 
     Raises:
-        ValueError: the text is no host.
+        ValueError: the text is not a valid host.
     """
     host = text.strip()
     if host in ("", "*"):
@@ -90,7 +90,7 @@ def parse_url(text: str) -> str:
     """Returns an http(s) URL with a slash at its end. ``host:port`` without a scheme means http.
 
     Raises:
-        ValueError: the text is no such URL, or has a query, a fragment or credentials.
+        ValueError: the text is not such a URL, or has a query, a fragment or credentials.
     """
     try:
         url = complete_http_url(text)
@@ -112,7 +112,7 @@ def parse_collector_url(text: str) -> str:
     """Returns the URL of an OpenTelemetry collector, with a slash at its end.
 
     Raises:
-        ValueError: the text is no such URL.
+        ValueError: the text is not such a URL.
     """
     scheme, _, rest = text.strip().partition(":")
     plain = _COLLECTOR_SCHEMES.get(scheme.lower())
@@ -166,7 +166,7 @@ def parse_size(text: str) -> int:
     """Returns the bytes of a size such as ``32 MiB``.
 
     Raises:
-        ValueError: the text is no size, or no whole number of bytes.
+        ValueError: the text is not a valid size, or not a whole number of bytes.
     """
     found = _SIZE.fullmatch(text.strip()) if len(text) <= _SIZE_TEXT_LENGTH_MAX else None
     unit = _SIZE_UNITS.get(found[2].lower()) if found is not None else None

@@ -1,7 +1,7 @@
 """Processes that are connected to one node of a cluster and called by all.
 
 A process asks the node that it reaches for a connection to another one. That node joins the two
-byte by byte. So a process serves all partitions, wherever they are led, also if it reaches only one
+byte by byte. So a process serves all partitions, wherever they are led, even if it reaches only one
 node or a load balancer.
 """
 
@@ -147,6 +147,6 @@ class OtherNodes:
         respond(self._transport.expect_pipe(self._accept(process, request.is_local)))
 
     def _on_session(self, peer: Peer, is_up: bool) -> None:
-        """Lets processes connect anew if the other node was restarted or cut off."""
+        """Lets processes reconnect if the other node was restarted or cut off."""
         if not is_up:
             self._relay.close(peer.node)

@@ -97,7 +97,7 @@ def check_paths(root: str, paths: Iterable[str], check: Check) -> list[str]:
     """Returns names below a root, if the caller may read the streams.
 
     Raises:
-        Refusal: one is no name of a stream.
+        Refusal: one is not a valid stream name.
         PerdureError: the caller lacks a right.
     """
     checked = [check_path(root, path) for path in paths]
@@ -110,7 +110,7 @@ def check_path(root: str, path: str) -> str:
     """Returns a name below a root without slashes around it.
 
     Raises:
-        Refusal: it is no name of a stream.
+        Refusal: it is not a valid stream name.
     """
     path = path.strip("/")
     name = root + path

@@ -1,7 +1,7 @@
 """Brings a partition's copy of the rules up to date, while this node leads the partition.
 
 Records of one term are applied in the order in which they were appended. So each change is computed
-from the one before, also if that isn't applied yet. What the leader appends later comes after it.
+from the one before, even if that isn't applied yet. What the leader appends later comes after it.
 """
 
 import asyncio

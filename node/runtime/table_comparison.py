@@ -193,7 +193,7 @@ async def compare_now(
 
     A replica that copies its tables from another one may skip the record for which the others
     compute digests. So the record is repeated, after longer and longer pauses: the digests of large
-    tables take minutes, and each record begins them anew.
+    tables take minutes, and each record restarts them.
 
     Raises:
         PartitionUnavailable: the tables can't be compared now; the text has the reason.

@@ -78,7 +78,7 @@ def read_interval(text: str, start: str, zone: tzinfo) -> Interval:
     """Returns the interval of a text. It counts from ``start``, unless the text has its own.
 
     Raises:
-        ValueError: the text is no interval.
+        ValueError: the text is not a valid interval.
     """
     parts = text.strip().split("/")
     count: int | None = None
@@ -99,7 +99,7 @@ def read_time(text: str, zone: tzinfo) -> int:
     A time without an offset is one in ``zone``, and a date is its first moment.
 
     Raises:
-        ValueError: the text is no time.
+        ValueError: the text is not a valid time.
     """
     try:
         found = datetime.fromisoformat(text.strip())

@@ -170,7 +170,7 @@ def _check_call(gateway: Gateway, call: Call) -> None:
 
     Raises:
         RightMissing: a webhook or another source has made it, which has no right to.
-        BadRequest: it has a scope, or a key that is no name.
+        BadRequest: it has a scope, or a key that is not a valid name.
     """
     id = parse_invocation_id(call.id)
     row = gateway.store(partition_key_of(id)).invocations.get(id)

@@ -321,7 +321,7 @@ class Outbox:
 
 
 def read_row(row: Row) -> SourceRecord:
-    """Returns the record of a row, also if there is something in it that can't be read."""
+    """Returns the record of a row, even if there is something in it that can't be read."""
     headers, problem = tuple[tuple[str, str], ...](), row.problem
     if not row.created_us:
         problem = "its created_at isn't between 1970 and 9999"

@@ -80,7 +80,7 @@ class Describe(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class ReadInherited(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Reads a part of a stream for its fork, also if the stream was deleted."""
+    """Reads a part of a stream for its fork, even if the stream was deleted."""
 
     name: str
     position: int

@@ -25,7 +25,7 @@ SECRET = "workers.secret"
 _FORMAT = 1
 _SECRET_BITS = 256
 _LOOPBACK = "127.0.0.1"
-# Directories that are no data of a single node. A file system has lost+found at its top.
+# Directories that don't hold a single node's data. A file system has lost+found at its top.
 _NO_NODE = re.compile(r"worker-\d+|lost\+found")
 
 

@@ -137,7 +137,7 @@ def test_offline_key_is_an_entry_of_the_access_file(operator: Terminal) -> None:
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        (("create", "x"), "name a role"),
+        (("create", "x"), "specify a role"),
         (("create", "x", "--role", "boss"), "'boss' is not one of"),
         (("create", "x", "--right", "own", "--services", "A"), "can't be limited"),
         (("create", "x", "--role", "viewer", "--expires", "soon"), "expected a number with a unit"),

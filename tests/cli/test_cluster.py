@@ -120,7 +120,7 @@ def test_promotion_needs_data_directory(terminal: Terminal, tmp_path: Path) -> N
     refused = terminal.type(*typed, "--set", members)
     assert (refused.code, "DIR0002" in refused.err) == (exit_codes.START, True)
     refused = terminal.type(*typed)
-    assert (refused.code, "comes first" in refused.err) == (exit_codes.CONFIGURATION, True)
+    assert (refused.code, "must be listed first" in refused.err) == (exit_codes.CONFIGURATION, True)
 
 
 def test_partition_commands(terminal: Terminal, admin: FakeAdminServer) -> None:

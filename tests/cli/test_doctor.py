@@ -210,9 +210,9 @@ def test_port_findings(tmp_path: Path) -> None:
         ({"CLUSTER__SECRET_FILE": "/nowhere/secret"}, "can't read"),
         ({"CLUSTER__OTHER_SECRET_FILE": "/nowhere/secret"}, "can't read"),
         ({"CLUSTER__TLS_KEY_FILE": "/nowhere/key"}, "set together"),
-        ({"TLS__KEY_FILE": "/nowhere/key"}, "tls.key-file belong together"),
+        ({"TLS__KEY_FILE": "/nowhere/key"}, "tls.key-file must be used together"),
         ({"TLS__REQUIRED": "true"}, "there is no certificate"),
-        ({"INVOKER__TLS_KEY_FILE": "/nowhere/key"}, "invoker.tls-key-file belong together"),
+        ({"INVOKER__TLS_KEY_FILE": "/nowhere/key"}, "invoker.tls-key-file must be used together"),
         ({"INVOKER__TLS_AUTHORITY_FILE": "/nowhere/ca"}, "can't read /nowhere/ca"),
         (
             {"TLS__KEY_FILE": "/nowhere/key", "TLS__CERTIFICATE_FILE": "/nowhere/certificate"},
@@ -225,7 +225,7 @@ def test_port_findings(tmp_path: Path) -> None:
             },
             "open without authentication",
         ),
-        ({"ETCD__ENDPOINTS": "a:2379", "ETCD__USER": "me"}, "belong together"),
+        ({"ETCD__ENDPOINTS": "a:2379", "ETCD__USER": "me"}, "must be used together"),
         ({"INVOKER__REQUEST_IDENTITY_PRIVATE_KEY_PEM_FILE": "/nowhere/key"}, "can't be read"),
     ],
 )
@@ -419,7 +419,7 @@ def test_each_worker_is_checked(terminal: Terminal, tmp_path: Path) -> None:
     )  # the number of workers comes from the directory
     assert folders(done.json) == ["worker-1", "worker-2"]
     done = terminal.type(*arguments(tmp_path), "--workers", "3")
-    assert (done.code, "was made for 2 engine" in done.err) == (exit_codes.CONFIGURATION, True)
+    assert (done.code, "was created for 2 engine" in done.err) == (exit_codes.CONFIGURATION, True)
 
 
 def folders(document: Any) -> list[str]:

@@ -45,7 +45,7 @@ def test_invalid_key_is_configuration_error(terminal: Terminal, tmp_path: Path) 
     done = terminal.type("identity", "show", str(file))
     assert done.code == exit_codes.CONFIGURATION
     assert "CONF0001" in done.err
-    assert "no key" not in done.err.replace("is no identity key", "")
+    assert "no key" not in done.err.replace("is not an identity key", "")
 
 
 def test_incomplete_key_file_is_removed(

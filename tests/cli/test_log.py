@@ -257,9 +257,9 @@ def test_backup_is_private_and_never_overwrites(
 @pytest.mark.parametrize(
     ("content", "arguments", "code", "words"),
     [
-        (b"nonsense", (), exit_codes.START, "no metadata backup"),
+        (b"nonsense", (), exit_codes.START, "not a metadata backup"),
         (None, (), exit_codes.CONFIGURATION, "can't be read"),
-        (b"", ("--yes",), exit_codes.START, "no metadata backup"),
+        (b"", ("--yes",), exit_codes.START, "not a metadata backup"),
     ],
 )
 def test_damaged_backup_is_rejected(

@@ -58,7 +58,7 @@ def test_restore_rejects_directory_of_workers(
     folder.mkdir()
     (folder / worker_config.MARKER).write_text('{"format": 1, "workers": 2}')
     done = restore(terminal, bucket, folder)
-    assert (done.code, "was made for 2 engine" in done.err) == (exit_codes.CONFIGURATION, True)
+    assert (done.code, "was created for 2 engine" in done.err) == (exit_codes.CONFIGURATION, True)
     assert len(list(folder.iterdir())) == 1
 
 

@@ -69,7 +69,7 @@ def test_colon_without_port(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["./service.py", "../service", "a..b", "a" * 64 + ".example"])
 def test_text_that_is_no_host_name(text: str) -> None:
-    with pytest.raises(ValueError, match=r"is no host name$"):
+    with pytest.raises(ValueError, match=r"is not a valid host name$"):
         complete_http_url(text)
 
 

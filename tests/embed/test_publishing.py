@@ -231,7 +231,7 @@ def test_step_in_a_thread_with_its_own_loop() -> None:
 
 
 @pytest.mark.parametrize(
-    ("size", "count", "reason"), [(MIB, 20, "would exceed"), (5 * MIB, 1, "send several")]
+    ("size", "count", "reason"), [(MIB, 20, "would exceed"), (5 * MIB, 1, "several requests")]
 )
 def test_too_much_text_is_an_error_of_the_step(size: int, count: int, reason: str) -> None:
     async def run() -> None:

@@ -128,4 +128,4 @@ def _check_refusals(server: WorkersProcess, tmp_path: Path) -> None:
         other.start()
     for other in others:
         assert other.wait_exit(_DEADLINE_SECONDS) == EXIT_CONFIGURATION
-        assert "was made for 2 engine processes: start it with" in other.log_path.read_text()
+        assert "was created for 2 engine processes: start it with" in other.log_path.read_text()

@@ -41,7 +41,7 @@ class Quorum(msgspec.Struct, frozen=True):
     fenced: tuple[str, ...] = ()
 
     def member_number(self, name: str) -> int | None:
-        """Returns the member number of a node, or None if it is no member."""
+        """Returns the member number of a node, or None if it is not a member."""
         names = list(self.members)
         return names.index(name) + 1 if name in names else None
 

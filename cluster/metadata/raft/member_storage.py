@@ -136,7 +136,7 @@ def decode_backup(content: bytes) -> tuple[str, dict[str, Versioned]]:
     """Returns the cluster's fingerprint and the registers of a backup.
 
     Raises:
-        DataDirectoryDamaged: this is no backup, or it is damaged.
+        DataDirectoryDamaged: this is not a backup, or it is damaged.
     """
     head, crc, body = content.partition(b"\n")[0], content[26:30], content[30:]
     if head + b"\n" != _BACKUP_HEAD or int.from_bytes(crc, "little") != zlib.crc32(body):

@@ -66,7 +66,7 @@ def test_changed_missing_and_cut_lines_are_found() -> None:
     changed[2] = changed[2].replace(b"key/shop", b"key/other")
     assert faults(changed) == ["line 3 was changed"]
     assert faults([*lines[:2], b"{not json", *lines[3:]]) == [
-        "the line after line 2 was changed: it has no JSON"
+        "the line after line 2 was changed: it is not valid JSON"
     ]
     assert faults([*lines[:1], *lines[3:]]) == ["lines 2 to 3 are missing"]
     assert faults(lines[1:]) == ["line 1 is missing"]

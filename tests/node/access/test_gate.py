@@ -126,8 +126,8 @@ def test_keys_are_found_where_clients_put_them(door: Door, header: tuple[bytes, 
     [
         (OLD, "has expired"),
         (STRANGE, "is unknown here"),
-        (SHOP[:-3], "has 50 characters, and a whole one has 53"),
-        (SHOP + "é", "typing error"),
+        (SHOP[:-3], "has 50 characters, and a complete key has 53"),
+        (SHOP + "é", "mistyped"),
         ("pdk_", "incomplete"),
     ],
 )

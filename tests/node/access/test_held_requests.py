@@ -96,7 +96,7 @@ def test_unknown_keys_cause_one_fetch_in_half_a_minute() -> None:
                 assert response.startswith(b"HTTP/1.1 503")
             assert server.requests.count("/keys") == 2
             late = clock.now_ms() // 1000 - 3_000
-            with pytest.raises(CredentialsRefused, match="doesn't have the key"):
+            with pytest.raises(CredentialsRefused, match="doesn't publish the key"):
                 issuers.identify(server.token(made_up[0], groups="shop", iat=late))
 
     run(work)

@@ -162,7 +162,7 @@ def test_names_of_a_certificate() -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ('[issuers.a]\nurl = "http://x.example"\naudience = "p"', "needs https"),
+        ('[issuers.a]\nurl = "http://x.example"\naudience = "p"', "must use https"),
         ('[issuers.a]\nurl = "https://x.example"\naudience = ""', "audience is empty"),
         ('[issuers.a]\nurl = "https://x.example"', "audience"),
         ('[issuers.a]\nurl = "https://x.example"\naudience = "p"\nkey = 1', "unknown field"),

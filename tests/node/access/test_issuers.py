@@ -180,7 +180,7 @@ def test_document_of_another_issuer_is_refused() -> None:
             issuers.replace({"corp": Issuer(url=f"{server.url}/", audience=AUDIENCE)})
             await until(has_tried(issuers))
             failure = issuers.status()[0].failure
-            assert failure is not None and "use exactly this text" in failure
+            assert failure is not None and "use exactly this value" in failure
 
     run(work)
 

@@ -70,11 +70,11 @@ def test_refusal_names_claims_and_no_values() -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        (RuleText(when={}, role="viewer"), "fit every caller"),
+        (RuleText(when={}, role="viewer"), "match every caller"),
         (RuleText(when={"a": {}}, role="viewer"), "when.a is empty"),
-        (RuleText(when={"a": ["x", "y"]}, role="viewer"), "a rule for each"),
-        (RuleText(when={"a": ""}, role="viewer"), "needs a text"),
-        (RuleText(when={"a": "x"}), "name a role"),
+        (RuleText(when={"a": ["x", "y"]}, role="viewer"), "one rule for each"),
+        (RuleText(when={"a": ""}, role="viewer"), "must be a string"),
+        (RuleText(when={"a": "x"}), "specify a role"),
         (RuleText(when={"a": "x"}, role="root"), "'root' is no role"),
     ],
 )

@@ -140,7 +140,7 @@ def test_the_file_describes_keys_as_commands_do() -> None:
     [
         ("[keys.ci\n", "line 1"),
         ('[keys.ci]\ndigest = "sha256:12"\nrole = "viewer"', "key 'ci': .* 64 hexadecimal"),
-        (f'[keys.ci]\ndigest = "{format_digest(ONE)}"', "key 'ci': name a role"),
+        (f'[keys.ci]\ndigest = "{format_digest(ONE)}"', "key 'ci': specify a role"),
         (f'[keys.ci]\ndigest = "{format_digest(ONE)}"\nrol = "viewer"', "rol"),
         (f'[keys."a b"]\ndigest = "{format_digest(ONE)}"\nrole = "viewer"', "A-Z"),
         ('[keys.ci]\ndigest = []\nrole = "viewer"', "list is empty"),

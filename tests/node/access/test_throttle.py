@@ -27,7 +27,7 @@ def test_a_rate_allows_as_many_requests_a_second() -> None:
             throttle.count(caller)
             served += 1
         except KeyLimitReached as refused:
-            assert "4 requests a second" in str(refused)
+            assert "4 requests per second" in str(refused)
         clock.seconds += 0.05
     assert 40 <= served <= 44
     clock.seconds += 3600
@@ -42,7 +42,7 @@ def test_open_requests_are_counted() -> None:
     throttle, caller = Throttle(MovedClock()), Caller("key/a", (), Limits(at_once=2))
     throttle.begin(caller)
     throttle.begin(caller)
-    with pytest.raises(KeyLimitReached, match="2 open requests"):
+    with pytest.raises(KeyLimitReached, match="2 concurrent requests"):
         throttle.begin(caller)
     throttle.end(caller)
     throttle.begin(caller)

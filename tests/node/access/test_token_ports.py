@@ -100,7 +100,7 @@ def test_token_is_not_recorded(node: RunningNode, issuer: OidcIssuer) -> None:
 def test_refused_token_has_a_challenge(node: RunningNode, issuer: OidcIssuer) -> None:
     refused = _call(node, "/Probe/echo", _bearer(issuer, aud="other", groups=["platform"]))
     assert (refused.status, refused.headers["www-authenticate"]) == (401, "Bearer")
-    assert "another audience" in refused.json()["message"]
+    assert "not intended for the audience" in refused.json()["message"]
 
 
 def test_explanation_names_the_claims_that_differ(node: RunningNode, issuer: OidcIssuer) -> None:

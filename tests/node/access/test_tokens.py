@@ -89,10 +89,10 @@ def test_key_is_found_by_its_id() -> None:
 @pytest.mark.parametrize(
     ("changes", "words"),
     [
-        ({"aud": "other"}, "another audience"),
-        ({"aud": ["other", AUDIENCE + "x"]}, "another audience"),
-        ({"aud": None}, "another audience"),
-        ({"iss": ISSUER + "/"}, "another issuer"),
+        ({"aud": "other"}, "audience"),
+        ({"aud": ["other", AUDIENCE + "x"]}, "audience"),
+        ({"aud": None}, "audience"),
+        ({"iss": ISSUER + "/"}, "different issuer"),
         ({"exp": NOW_S - 60}, "has expired"),
         ({"exp": None}, "never expires"),
         ({"exp": "2099"}, "no valid `exp`"),

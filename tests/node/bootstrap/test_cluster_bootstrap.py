@@ -244,7 +244,7 @@ def test_unusable_cluster_ports_end_start(tmp_path: Path) -> None:
     with pytest.raises(InvalidConfiguration, match="leaves no port for the metadata"):
         check_ports(make_config(tmp_path, "n1", "127.0.0.1:65535"))
     for bind in ("127.0.0.1:5121", "0.0.0.0:5121", "[::]:5121"):
-        with pytest.raises(InvalidConfiguration, match=r"\] bind-address .* is taken by"):
+        with pytest.raises(InvalidConfiguration, match=r"\] bind-address .* is used by"):
             check_ports(make_config(tmp_path, "n1", bind))
     check_ports(make_config(tmp_path, "n1", "10.0.0.1:5121"))
     check_ports(make_config(tmp_path, "n4", "127.0.0.1:5121"))  # not a metadata member

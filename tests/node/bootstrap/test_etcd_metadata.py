@@ -39,7 +39,7 @@ def test_password_and_certificate_files_are_read(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("environment", "word"),
     [
-        ({"PERDURE_CLUSTER__MEMBERS": "n1=127.0.0.1:5123"}, "both say where"),
+        ({"PERDURE_CLUSTER__MEMBERS": "n1=127.0.0.1:5123"}, "mutually exclusive"),
         ({"PERDURE_ETCD__USER": "me"}, "password-file"),
         ({"PERDURE_ETCD__PASSWORD_FILE": "/tmp/x"}, "etcd.user"),
         ({"PERDURE_ETCD__TLS_KEY_FILE": "/tmp/x"}, "tls-certificate-file"),

@@ -271,7 +271,7 @@ def test_restore_requires_stopped_nodes(tmp_path: Path) -> None:
     lock.release()
     member = FolderLock(disk.root / MEMBER_FOLDER)
     assert member.try_acquire()
-    with pytest.raises(MembershipRefused, match="wait until it ends"):
+    with pytest.raises(MembershipRefused, match="wait for it to exit"):
         restore(config, backup, is_replacing=True)
     member.release()
     with socket.create_server(("127.0.0.1", 0)) as other:

@@ -187,7 +187,7 @@ def test_promotion_can_be_undone_until_next_start(tmp_path: Path) -> None:
     member = folder / MEMBER_FOLDER
     member.mkdir()
     provision(OsDisk(member), MemberIdentity(plan.cluster, 1, plan.storages), SystemEntropy())
-    with pytest.raises(DataDirectoryForeign, match="in a cluster already"):
+    with pytest.raises(DataDirectoryForeign, match="already part of a cluster"):
         undo(make_config(tmp_path))
     with pytest.raises(DataDirectoryForeign, match=r"set cluster\.members"):
         start_single(folder)
@@ -204,7 +204,7 @@ def test_promotion_rejects_unsuitable_nodes(tmp_path: Path) -> None:
     with pytest.raises(DataDirectoryDamaged, match="never had a leader"):
         do_promote(tmp_path)
     for members in ((), MEMBERS[1:], MEMBERS[::-1]):
-        with pytest.raises(InvalidConfiguration, match="comes first"):
+        with pytest.raises(InvalidConfiguration, match="must be listed first"):
             do_promote(tmp_path, members)
     with pytest.raises(DataDirectoryForeign, match="belongs to node"):
         asyncio.run(promote(replace(make_config(tmp_path), cluster_name="other"), SystemEntropy()))

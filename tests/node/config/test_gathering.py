@@ -62,20 +62,20 @@ def test_settings_are_stored_and_shown(settings: GatherSettings, stored: Gatheri
 @pytest.mark.parametrize(
     ("settings", "reason"),
     [
-        ({}, "say either"),
-        ({"quiet": "1s", "within": "1s"}, "say either"),
-        ({"quiet": "1s", "count": 2}, "say either"),
-        ({"quiet": "1h 1ms"}, "quiet: a call waits"),
-        ({"quiet": "0s"}, "quiet: a call waits"),
+        ({}, "set either"),
+        ({"quiet": "1s", "within": "1s"}, "set either"),
+        ({"quiet": "1s", "count": 2}, "set either"),
+        ({"quiet": "1h 1ms"}, "quiet: the wait must"),
+        ({"quiet": "0s"}, "quiet: the wait must"),
         ({"quiet": "soon"}, "quiet: expected a number with a unit"),
-        ({"quiet": "5s", "at_most": "1s"}, "at_most: it is shorter"),
-        ({"quiet": "5s", "lists": True}, "lists: only batches"),
-        ({"count": 5}, "within: say how long"),
+        ({"quiet": "5s", "at_most": "1s"}, "at_most: must not be shorter"),
+        ({"quiet": "5s", "lists": True}, "only applies to batches"),
+        ({"count": 5}, "within: specify how long"),
         ({"within": "1s", "count": 1}, "2 to 1000"),
         ({"within": "1s", "count": 1001}, "2 to 1000"),
-        ({"within": "1s", "at_most": "2s"}, "at_most: a batch has `within`"),
-        ({"quiet": "1s", "by": "{doc}"}, "unknown part"),
-        ({"quiet": "1s", "off": True}, "leave out the other"),
+        ({"within": "1s", "at_most": "2s"}, "at_most: use `within`"),
+        ({"quiet": "1s", "by": "{doc}"}, "unknown placeholder"),
+        ({"quiet": "1s", "off": True}, "can't be combined"),
     ],
 )
 def test_impossible_settings_are_refused(settings: dict[str, object], reason: str) -> None:
@@ -102,7 +102,7 @@ def test_only_plain_services_gather() -> None:
         with pytest.raises(BadRequest, match=f"A/run belongs to {word}"):
             check_declared([service(QUIET, kind)])
     check_declared([service(QUIET, HandlerKind.SERVICE, "text/plain")])
-    with pytest.raises(BadRequest, match="takes text/plain, and batches are JSON arrays"):
+    with pytest.raises(BadRequest, match="accepts text/plain, but batches are JSON arrays"):
         check_declared([service(BATCH, HandlerKind.SERVICE, "text/plain")])
 
 

@@ -162,7 +162,7 @@ def test_header_values_are_masked() -> None:
         ('\n[ingress]\n# here\nbind_address = "8080"\n',
          "ingress.bind-address = '8080' (perdure.toml:4): expected host:port"),
         ("shutdown-timeout = 90\n",
-         "shutdown-timeout = 90 (perdure.toml:1): expected text in quotes"),
+         "shutdown-timeout = 90 (perdure.toml:1): expected a quoted string"),
         ('shutdown-timeout = "90"\n', "expected a number with a unit"),
         ('shutdown-timeout = "2d"\n', "expected 0s to 1d"),
         ("[ingress]\ncors = 1\n", "ingress.cors = 1 (perdure.toml:2): expected true or false"),
@@ -178,7 +178,7 @@ def test_header_values_are_masked() -> None:
         ('[cluster]\nadvertised-address = "n1"\n', "expected host:port"),
         ('[cluster]\nadvertised-address = "http://n1:5123"\n', "expected host:port"),
         ('[cluster]\nadvertised-address = "0.0.0.0:5123"\n',
-         "is not an address to connect to: expected 'host:port', as other nodes reach it; or"),
+         "is not an address that other nodes can connect to: expected 'host:port', as other nodes reach it; or"),
         ("[ingress]\nbind-adress = 1\n",
          "bind-adress (perdure.toml:2) is not a setting: did you mean ingress.bind-address?"),
         ("[zzz.qqq]\nxxxxxx = 1\n",
@@ -373,7 +373,7 @@ def test_ignored_restate_keys_are_reported() -> None:
         "worker.storage (perdure.toml:5) is ignored: it has no effect here",
         "admin.query-engine.query-parallelism (perdure.toml:8) is ignored: it has no effect here",
         "ingress.kafka-clusters (perdure.toml) is ignored: "
-        "create them by `perdure kafka-clusters create`",
+        "create them with `perdure kafka-clusters create`",
         "aws (perdure.toml:11) is ignored: it has no effect here",
         "RESTATE_FANCY_NEW_THING is ignored: it has no effect here",
         "RESTATE_ROLES is ignored: a node has all roles",
@@ -480,7 +480,7 @@ def test_origins_are_compared_without_case_and_last_slash() -> None:
     config = load(None, {"PERDURE_STREAMS__WEBHOOKS": text}).config
     assert config.streams.webhooks == ("https://worker.example", "http://two.local:8000")
     wrong = {"PERDURE_STREAMS__WEBHOOKS": "https://worker.example/hook"}
-    assert "more than scheme, host and port" in error_message(None, wrong)
+    assert "only a scheme, host and port" in error_message(None, wrong)
 
 
 # --- Where the metadata is ----------------------------------------------------------------------

@@ -68,7 +68,7 @@ def test_all_interfaces_listen_on_ipv4_and_ipv6() -> None:
 
 def test_parses_host() -> None:
     assert [parse_host(text) for text in ("*", "[::]", "10.0.0.1")] == ["", "::", "10.0.0.1"]
-    with pytest.raises(ValueError, match="IPv6 goes in brackets"):
+    with pytest.raises(ValueError, match="IPv6 addresses in brackets"):
         parse_host("::1")
 
 

@@ -227,7 +227,7 @@ def test_resolving_with_broken_json_is_refused(runner: ScenarioRunner, client: C
         sent = await client.request("POST", "/Greeter/wait/send")
         path = f"/restate/awakeables/{awakeable_of(sent)}/resolve"
         reply = await client.request("POST", path, b"yes", [("content-type", "application/json")])
-        assert "Text needs quotes" in check_error(reply, 400)["message"]
+        assert "in double quotes" in check_error(reply, 400)["message"]
         reply = await client.request("POST", path, b'"yes"', [("content-type", "application/json")])
         assert reply.status == 202
 

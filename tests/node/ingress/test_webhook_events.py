@@ -77,4 +77,4 @@ def test_reason_is_that_of_the_body_if_its_type_is_right(
     handler = take(InputRules(content_type=JSON, required=True))
     with pytest.raises(BadRequest, match=re.escape(reason)) as refused:
         check_readable(webhook, handler, fields, body)
-    assert "choose application/json" not in str(refused.value)
+    assert "use application/json" not in str(refused.value)

@@ -156,7 +156,7 @@ def test_wrong_address_is_refused(
 @pytest.mark.parametrize(
     ("answer", "code", "words", "tries"),
     [
-        (manifest(protocolMode="BIDI_STREAM"), "META0015", "both directions", 1),
+        (manifest(protocolMode="BIDI_STREAM"), "META0015", "bidirectional", 1),
         (always(crash("Runtime.ExitError", "exited")), "META0003", "exited", 1),
         (always(Reply(200, b"")), "META0003", "returned nothing", 1),
         (always({"hello": 1}), "META0003", "didn't return a response", 1),

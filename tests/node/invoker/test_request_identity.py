@@ -183,7 +183,7 @@ def test_invalid_key_files_are_refused(tmp_path: Path) -> None:
     with pytest.raises(InvalidConfiguration, match=r"can't be read .*identity create"):
         read_signing_key(file)
     file.write_bytes(b"my secret")
-    with pytest.raises(InvalidConfiguration, match=r"is no identity key") as refused:
+    with pytest.raises(InvalidConfiguration, match=r"is not an identity key") as refused:
         read_signing_key(file)
     assert "my secret" not in refused.value.message
     file.write_bytes(
@@ -193,7 +193,7 @@ def test_invalid_key_files_are_refused(tmp_path: Path) -> None:
             serialization.NoEncryption(),
         )
     )
-    with pytest.raises(InvalidConfiguration, match=r"another kind of key.*Ed25519"):
+    with pytest.raises(InvalidConfiguration, match=r"wrong type of key.*Ed25519"):
         read_signing_key(file)
 
 

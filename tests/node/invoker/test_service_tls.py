@@ -82,7 +82,7 @@ def test_authorities_of_the_system_stay_trusted(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("config", "words"),
     [
-        (InvokerConfig(tls_certificate_file=Path("node.pem")), "belong together"),
+        (InvokerConfig(tls_certificate_file=Path("node.pem")), "must be used together"),
         (InvokerConfig(tls_authority_file=Path("/nowhere/ca.pem")), "can't read /nowhere/ca.pem"),
     ],
 )

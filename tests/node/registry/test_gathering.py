@@ -72,8 +72,8 @@ def test_calls_in_a_scope_stay_in_its_partition() -> None:
         (False, b"{", "isn't JSON"),
         (False, b"\xff", "isn't JSON"),
         (False, b'"%s"' % (b"x" * GATHERED_BYTES_MAX), "at most 1048576"),
-        (True, b"1", "no JSON array"),
-        (True, b"", "no JSON array"),
+        (True, b"1", "not a JSON array"),
+        (True, b"", "not a JSON array"),
     ],
 )
 def test_batches_take_json(takes_lists: bool, body: bytes, reason: str) -> None:

@@ -59,7 +59,7 @@ def test_unknown_part_is_named_with_one_error_code() -> None:
 
 @pytest.mark.parametrize("handlers", ["", "/", "a b", "Agent/run/x", "*x", "é"])
 def test_malformed_handlers_are_refused(handlers: str) -> None:
-    with pytest.raises(Unprocessable, match="names no handlers"):
+    with pytest.raises(Unprocessable, match="not a valid handler pattern"):
         put_membership(Ruleset(), member(handlers, "@a"), 1)
 
 
@@ -87,6 +87,6 @@ def test_number_of_memberships_is_limited() -> None:
     ruleset = Ruleset()
     for number in range(MEMBERSHIPS_MAX):
         ruleset = put_membership(ruleset, member(f"S{number}", "@a"), 1)
-    with pytest.raises(Unprocessable, match="at most"):
+    with pytest.raises(Unprocessable, match="is limited to"):
         put_membership(ruleset, member("one/more", "@a"), 1)
     assert put_membership(ruleset, member("S1", "@a/b"), 2) != ruleset

@@ -33,13 +33,13 @@ def test_expected_version_is_checked() -> None:
         put_rules(ruleset, [change("a", expected=0)], 1)
     with pytest.raises(Conflict, match="doesn't exist"):
         put_rules(ruleset, [change("b", expected=1)], 1)
-    with pytest.raises(Conflict, match="not in version 2"):
+    with pytest.raises(Conflict, match="version 2 was expected"):
         remove_rules(ruleset, [("a", 2)])
     assert remove_rules(ruleset, [("a", 1), ("unknown", 5)]).rules == {}
 
 
 def test_number_of_rules_is_limited() -> None:
-    with pytest.raises(Unprocessable, match="at most"):
+    with pytest.raises(Unprocessable, match="is limited to"):
         put_rules(Ruleset(), [change(str(number)) for number in range(RULES_MAX + 1)], 1)
 
 

@@ -113,7 +113,7 @@ def _is_trigger(row: Invocation) -> bool:
     ("schedule", "code", "reason"),
     [
         ({"call": "Jobs/walk", "cron": "@daily"}, 404, "no handler Jobs/walk"),
-        ({"call": "perdure.Schedules/a/remove", "at": "2030-01-01"}, 400, "part of perdure"),
+        ({"call": "perdure.Schedules/a/remove", "at": "2030-01-01"}, 400, "built into perdure"),
         ({"call": "Jobs/run", "input": "a", "cron": "soon"}, 400, "soon"),
         ({"call": "Jobs/run", "kron": "@daily"}, 400, "kron"),
         ({"call": "Jobs/run", "cron": "@daily"}, 400, "Jobs/run needs an input"),

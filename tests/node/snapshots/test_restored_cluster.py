@@ -104,7 +104,7 @@ def test_cluster_from_incomplete_set_is_rejected(
 def test_restored_cluster_needs_own_destination() -> None:
     check_destinations(OLD, None)
     check_destinations(OLD, "file:///new")
-    with pytest.raises(InvalidConfiguration, match="destination of their own"):
+    with pytest.raises(InvalidConfiguration, match="separate snapshot destination"):
         check_destinations(OLD, OLD)
 
 

@@ -46,7 +46,7 @@ def test_destination_of_other_cluster_is_rejected() -> None:
         harness.life.dice.seed(99)  # another cluster, with another fingerprint
         scheduler = await harness.open()
         before = dict(harness.bucket.objects)
-        with pytest.raises(SnapshotForeign, match="destination of its own"):
+        with pytest.raises(SnapshotForeign, match="separate destination"):
             await scheduler.create()
         assert harness.bucket.objects == before
         assert scheduler.statistics().is_sound is False

@@ -313,7 +313,7 @@ def test_damaged_snapshot_is_rejected(
 def test_put_manifest_verifies_stored_content(store: DirectoryStore, taken: Retained) -> None:
     manifest = snapshot_files.read_manifest(store, 2, taken, FINGERPRINT)
     assert snapshot_files.put_manifest(store, manifest) == taken  # a retry
-    with pytest.raises(SnapshotDamaged, match="other content"):
+    with pytest.raises(SnapshotDamaged, match="differs from"):
         snapshot_files.put_manifest(store, msgspec.structs.replace(manifest, created_ms=5))
 
 
@@ -353,7 +353,7 @@ def test_prefix_belongs_to_one_cluster(store: DirectoryStore) -> None:
     owner = snapshot_files.read_owner(store)
     assert owner is not None
     assert (owner.fingerprint, owner.name) == (FINGERPRINT, "c")
-    with pytest.raises(SnapshotForeign, match="destination of its own"):
+    with pytest.raises(SnapshotForeign, match="separate destination"):
         snapshot_files.claim_prefix(store, replace(OWNER, fingerprint="ee" * 16))
     store.put(CLUSTER_KEY, b"{]")
     with pytest.raises(SnapshotDamaged, match=r"cluster\.json"):

@@ -153,7 +153,7 @@ def test_tables_that_contradict_manifest_are_rejected(
     )
 
     async def body(snapshots: SnapshotSource) -> None:
-        with pytest.raises(SnapshotDamaged, match="manifest says"):
+        with pytest.raises(SnapshotDamaged, match="in its manifest"):
             await read(snapshots, 2, 1)
 
     play(tmp_path, [source], body)

@@ -107,7 +107,7 @@ class RacyObjectStore(SimObjectStore):
 def test_store_that_lets_several_writers_succeed_is_found(races_at: int, header: str) -> None:
     fault = check(RacyObjectStore(races_at))
     assert fault is not None
-    assert fault.startswith("it lets 4 writers succeed at once")
+    assert fault.startswith("it lets 4 concurrent writers succeed")
     assert fault.endswith(f"({header})")
 
 
@@ -120,5 +120,5 @@ def test_lost_responses_and_late_writes_are_no_faults(seed: int) -> None:
 
 def test_store_that_rejects_everything_is_unavailable() -> None:
     store = SimObjectStore(SimBucket(), random.Random(1), BucketFaults(contended=1.0))
-    with pytest.raises(ObjectStoreUnavailable, match="rejects writes for now"):
+    with pytest.raises(ObjectStoreUnavailable, match="temporarily rejecting writes"):
         simulate(lambda _: store)

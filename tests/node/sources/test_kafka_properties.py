@@ -25,7 +25,7 @@ def test_library_has_all_known_properties() -> None:
         ("sasl.jaas.config", "did you mean sasl.username and sasl.password?"),
         ("ssl.truststore.location", "did you mean ssl.ca.location?"),
         ("rebalance_cb", "no property rebalance_cb"),
-        ("zzzzzz", "use those of librdkafka"),
+        ("zzzzzz", "librdkafka's property names"),
     ],
 )
 def test_wrong_name_is_refused_with_the_nearest(name: str, message: str) -> None:

@@ -334,7 +334,7 @@ def test_bad_requests_name_what_is_wrong(tmp_path: Path) -> None:
             ({"pattern": None, "webhook": url}, "pattern"),
             ({"webhook": None}, "webhook.url"),
             ({"webhook": url, "lease_ttl_ms": 5}, "lease_ttl_ms"),
-            ({"webhook": url, "streams": ["a/__ds/b"]}, "no name of a stream"),
+            ({"webhook": url, "streams": ["a/__ds/b"]}, "not a valid stream name"),
             ({"type": "pull-wake"}, "wake_stream"),
         ):
             answer = await subscribe(scene, **fields)

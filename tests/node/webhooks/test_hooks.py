@@ -205,10 +205,10 @@ def test_command_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Non
         ({"to": "service://Missing/take"}, "there is no service 'Missing'"),
         ({"to": f"service://{SAMPLE}/missing"}, "there is no handler"),
         ({"to": f"service://{SAMPLE}/take", "secrets": ["env:A"]}, "only requests to a URL"),
-        ({"to": "http://host/", "events": ["exploded"]}, "'exploded' is none of completed"),
-        ({"to": "http://host/", "events": []}, "name at least one"),
-        ({"to": "http://host/", "include": ["state"]}, "'state' is none of input"),
-        ({"to": "http://host/", "handlers": ["a b"]}, "write it like Billing/*"),
+        ({"to": "http://host/", "events": ["exploded"]}, "'exploded' is not one of completed"),
+        ({"to": "http://host/", "events": []}, "specify at least one"),
+        ({"to": "http://host/", "include": ["state"]}, "'state' is not one of input"),
+        ({"to": "http://host/", "handlers": ["a b"]}, "such as Billing/*"),
     ],
 )
 def test_wrong_settings(

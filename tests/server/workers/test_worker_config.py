@@ -65,7 +65,7 @@ def test_worker_ports_must_fit(tmp_path: Path) -> None:
         replace(config, cluster=ClusterConfig(bind_address=Address("127.0.0.1", 0))),
         replace(config, bind_address=config.cluster.bind_address),
     ):
-        with pytest.raises(InvalidConfiguration, match="the ports of 3 workers don't fit"):
+        with pytest.raises(InvalidConfiguration, match="not enough ports for 3 engine processes"):
             prepare_workers(wrong, 3, SystemEntropy())
 
 
@@ -97,7 +97,7 @@ def test_number_of_workers_cannot_change(tmp_path: Path) -> None:
 def test_data_of_single_node_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "node-1").mkdir()
     check_not_for_workers(tmp_path)
-    with pytest.raises(InvalidConfiguration, match="has the data of node-1"):
+    with pytest.raises(InvalidConfiguration, match="the data of node-1"):
         prepare_workers(configured(tmp_path), 2, SystemEntropy())
     assert worker_count(tmp_path) is None
 
