@@ -154,7 +154,7 @@ def read_marker(disk: Disk) -> Marker | None:
         raise DataDirectoryDamaged(f"{MARKER} can't be read: {error}") from error
     if checksum != _checksum(marker):
         raise DataDirectoryDamaged(
-            f"{MARKER} has a wrong checksum: it was edited or damaged. Restore it from a backup"
+            f"{MARKER} has an invalid checksum: it was edited or damaged. Restore it from a backup"
         )
     return marker
 

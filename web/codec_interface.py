@@ -44,7 +44,7 @@ def check_size(headers: Headers, size_max: int | None) -> None:
         return
     size = _FIELD_OVERHEAD_BYTES * len(headers) + sum(map(len, chain.from_iterable(headers)))
     if size > size_max:
-        raise ValueError(f"its headers take {size} bytes, and the server accepts {size_max}")
+        raise ValueError(f"its headers are {size} bytes, but the server accepts at most {size_max}")
 
 
 def check_fields(headers: Headers) -> None:

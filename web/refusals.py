@@ -9,8 +9,8 @@ from perdure.core.limits import HEADER_LIST_BYTES_MAX
 from perdure.web.codec_interface import Broken
 
 HEAD_TOO_LARGE = Broken(
-    f"path and headers exceed the limit of {HEADER_LIST_BYTES_MAX} bytes together: send fewer or "
-    "smaller headers, for example cookies",
+    f"the path and headers together exceed the limit of {HEADER_LIST_BYTES_MAX} bytes: send fewer "
+    "or smaller headers, such as cookies",
     431,
 )
 

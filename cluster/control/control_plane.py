@@ -207,7 +207,7 @@ class ControlPlane:
                 f"node {to} is {self.detector.state(to).value}: choose a replica that is alive"
             )
         if self.detector.clocks.is_wrong(to):
-            raise MembershipRefused(f"the clock of node {to} is wrong: correct it first")
+            raise MembershipRefused(f"the clock of node {to} is wrong: fix it first")
         self.transport.send(opened.writer.node, HandOver(partition, to, opened.epoch))
 
     async def start(self) -> None:

@@ -153,8 +153,9 @@ async def _find_cluster(store: Registers, name: str, marker: Marker | None) -> C
         )
     if marker is not None and marker.fingerprint != cluster.fingerprint:
         raise DataDirectoryForeign(
-            f"the data directory belongs to cluster {marker.fingerprint}, this metadata to "
-            f"{cluster.fingerprint}: choose another --base-dir, or other metadata addresses"
+            f"the data directory belongs to cluster {marker.fingerprint}, but this metadata "
+            f"belongs to {cluster.fingerprint}: choose another --base-dir, or other metadata "
+            "addresses"
         )
     return cluster
 

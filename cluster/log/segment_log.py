@@ -180,7 +180,7 @@ class SegmentLog(Generic[C]):
             raise DiskFull("the disk is full: free some space and try again; nothing is lost")
         if len(proposal.payload) > RECORD_BYTES_MAX:
             raise RecordTooLarge(
-                f"the record has {len(proposal.payload)} bytes, the limit is {RECORD_BYTES_MAX}"
+                f"the record has {len(proposal.payload)} bytes, but the limit is {RECORD_BYTES_MAX}"
             )
         if self._waiting or not self._core.has_room():
             if (

@@ -144,9 +144,9 @@ def check_history(partition: int, meta: PartitionMeta, applied_lsn: int, epoch: 
     if (close := segment_chain.close_that_cut_off(meta, applied_lsn, epoch)) is not None:
         raise HistoryForsaken(
             f"partition {partition} has applied record {applied_lsn} here; {close.by} closed its "
-            f"log unsafely before record {close.tail_lsn}. So these tables contain records that "
-            "no longer exist: wipe the data directory and start the node as a new one, or replace "
-            "the node"
+            f"log unsafely before record {close.tail_lsn}. These tables therefore contain records "
+            "that no longer exist: wipe the data directory and start the node as a new one, or "
+            "replace the node"
         )
 
 

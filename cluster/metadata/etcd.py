@@ -78,7 +78,7 @@ _REFUSAL_ADVICE = (
         "compact and defragment its database, then run `etcdctl alarm disarm`; or raise its "
         "--quota-backend-bytes",
     ),
-    ("permission denied", "let the user {user} read and write the keys below {prefix!r}"),
+    ("permission denied", "allow the user {user} to read and write the keys under {prefix!r}"),
     ("user name is empty", "set etcd.user and etcd.password-file, because it requires a user"),
     ("authentication failed", "check etcd.user ({user}) and the content of etcd.password-file"),
     ("request is too large", "raise its --max-request-bytes to 1.5 MiB or more"),
@@ -182,7 +182,7 @@ class EtcdMetadata:
                 outcome = await self.cas(key, version or None, registers[key].value)
                 if not isinstance(outcome, Versioned):
                     raise MetadataUnavailable(
-                        f"{key} was not written ({self._failure}), so the import below "
+                        f"{key} was not written ({self._failure}), so the import under "
                         f"{self._prefix!r} is incomplete: delete these keys with etcdctl, then "
                         "try again"
                     )
@@ -220,8 +220,8 @@ class EtcdMetadata:
         response = await self._request(_RANGE, request, pb.RangeResponse, may_repeat=True)
         if response is None:
             raise MetadataUnavailable(
-                f"no etcd endpoint answered in time ({self._failure}): check that etcd runs, and "
-                "etcd.endpoints"
+                f"no etcd endpoint answered in time ({self._failure}): check that etcd is running "
+                "and that etcd.endpoints is correct"
             )
         return response
 
@@ -445,7 +445,9 @@ def _explain_refusal(code: str, details: str, user: str | None, prefix: str) -> 
         return None
     advice = next((text for words, text in _REFUSAL_ADVICE if words in details), "see its log")
     reason = details.removeprefix(_ETCD_ERROR_PREFIX).strip()
-    return f"etcd refuses this ({reason}): {advice.format(user=user or 'none', prefix=prefix)}"
+    return (
+        f"etcd rejected the request ({reason}): {advice.format(user=user or 'none', prefix=prefix)}"
+    )
 
 
 def _find_alarm(errors: Iterable[str]) -> str | None:

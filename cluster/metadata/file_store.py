@@ -87,7 +87,7 @@ class FileMetadata:
                 await run_in_executor(self._threads, replace)
         except DiskFullError as error:
             raise DiskFull(
-                f"the disk has no room for metadata key {key}: free some space"
+                f"there is not enough disk space for metadata key {key}: free some space"
             ) from error
         except OSError as error:
             if error.errno in (errno.EMFILE, errno.ENFILE):

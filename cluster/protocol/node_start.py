@@ -123,7 +123,7 @@ def _was_never_published(nodes: Nodes, marker: DiskMarker) -> bool:
 def _plan_join(nodes: Nodes, profile: NodeProfile, storage_uuid: str) -> StartPlan:
     if (holder := find(nodes, profile.name)) is not None:
         raise MembershipRefused(
-            f"the name {profile.name!r} belongs to node {holder} already: choose another one"
+            f"the name {profile.name!r} already belongs to node {holder}: choose another one"
         )
     _check_hosts_known(nodes, profile)
     unused = NodeMeta(profile.name, 0, 0, "", storage=StorageState.PROVISIONING)

@@ -164,8 +164,8 @@ def continue_in_zone(cluster: ClusterMeta, nodes: Nodes, zone: str) -> Continuat
         return Continuation({}, cluster)
     if cluster.zone_quorum is not ZoneQuorum.ON:
         raise MembershipRefused(
-            f"the zone quorum is not on, so zone {zone!r} may lack acknowledged records: mark lost "
-            "disks with `perdure nodes mark-lost`, then follow `perdure cluster status`"
+            f"the zone quorum is not enabled, so zone {zone!r} may lack acknowledged records: "
+            "mark lost disks with `perdure nodes mark-lost`, then follow `perdure cluster status`"
         )
     others = {value.zone for value in outside.values() if value.zone and not value.is_disk_lost}
     if len(others) > 1:

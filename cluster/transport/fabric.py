@@ -327,7 +327,7 @@ class Fabric:
             reason = str(failure).removeprefix(f"{address}: ") or "no response in time"
             raise Unreachable(
                 f"no node answers at {address} ({reason}): check the address, and that the node "
-                "runs"
+                "is running"
             ) from failure
         return self._make_session(stream, peer)
 
@@ -505,5 +505,5 @@ class Fabric:
 
 def _no_session(node: NodeId) -> Unreachable:
     return Unreachable(
-        f"there is no session to node {node}: check that it runs and can be reached from here"
+        f"there is no session to node {node}: check that it is running and reachable from here"
     )

@@ -78,7 +78,7 @@ class GrpcNetwork:
             raise NotAuthenticated(
                 f"the certificate of the node at {address} isn't accepted "
                 f"({failure.verify_message}): check that both nodes have the same cluster secret, "
-                "or certificates of the same authority"
+                "or certificates from the same authority"
             ) from failure
         except InvalidConfiguration as failure:
             raise ConnectionBroken(failure.message) from failure
@@ -214,7 +214,7 @@ class GrpcNetwork:
         def on_failed(peer: Any, reason: str) -> None:
             error = NotAuthenticated(
                 f"TLS with the dialling process failed ({reason}): if this repeats, check that "
-                "both nodes have the same cluster secret, or certificates of the same authority"
+                "both nodes have the same cluster secret, or certificates from the same authority"
             )
             listener.refuse(address_of(peer), error)
 

@@ -319,7 +319,7 @@ class Gate:
         if known is None:
             if is_whole(key):
                 raise CredentialsRefused(
-                    "this API key is unknown here: it was removed, or belongs to another cluster"
+                    "this API key is not recognized: it was removed, or belongs to another cluster"
                 )
             raise CredentialsRefused(
                 f"this API key is incomplete or mistyped: it has {len(key)} characters, and a "

@@ -287,7 +287,9 @@ class ClusterBootstrap:
             advice = "wipe the data directories of all its nodes: none of them has served yet"
             if plan.promoted is not None:
                 advice = "undo the promotion with `perdure cluster promote --undo`"
-            raise self._wrong_member_count(plan.storages, f"list as many again, or {advice}")
+            raise self._wrong_member_count(
+                plan.storages, f"list the same number of nodes, or {advice}"
+            )
         await self._unless_storage_lost(self._create_other_storages(guest, plan))
         failpoint("formation.given")
         make_storage(disk, MemberIdentity(plan.cluster, 1, plan.storages), self._entropy)
@@ -374,8 +376,8 @@ class ClusterBootstrap:
                 break
             await asyncio.sleep(FORMATION_RETRY_MS / 1000)
         raise DataDirectoryDamaged(
-            f"{self._config.node_name} holds metadata of its cluster, but {self._member_folder} is "
-            "empty: the votes of this node are lost. Restore the data directory; or move the "
+            f"{self._config.node_name} holds metadata of its cluster, but {self._member_folder} "
+            "is empty: this node's votes are lost. Restore the data directory; or move the "
             "metadata to other nodes (`perdure cluster voters`, on a running node) and start this "
             "one again; or start it with another --node-name"
         )
@@ -482,7 +484,7 @@ class ClusterBootstrap:
             log.warning(
                 "cluster.restored.partitions",
                 partitions=len(document.members),
-                next_step="to get more, restore the result of `perdure snapshots split`",
+                next_step="to add partitions, restore the result of `perdure snapshots split`",
             )
         log.info("cluster.restored", fingerprint=wanted.fingerprint, set=document.name)
 

@@ -335,7 +335,7 @@ class MetadataMember:
             async with asyncio.timeout(_READ_TIMEOUT_S):
                 return await self._registers.get(QUORUM_KEY)
         except TimeoutError:
-            raise MetadataUnavailable("the metadata quorum doesn't answer yet") from None
+            raise MetadataUnavailable("the metadata quorum isn't responding yet") from None
 
     async def _is_ready(self, following: Quorum) -> bool:
         """True once a majority of the next quorum has its storage: the current one isn't needed."""
@@ -482,7 +482,9 @@ class MetadataMember:
             async with asyncio.timeout(_REQUEST_TIMEOUT_S):
                 return await registers.export(number)
         except TimeoutError:
-            raise MetadataUnavailable("no member of the previous quorum answers yet") from None
+            raise MetadataUnavailable(
+                "no member of the previous quorum is responding yet"
+            ) from None
 
     async def _count_storages(self, following: Quorum) -> int:
         is_here = self._identity(following.number) is not None

@@ -190,8 +190,8 @@ def _check_directory(config: Config, disk: OsDisk, backup: Backup) -> Marker:
     check_owner(marker, config.cluster_name, config.node_name)
     if marker.fingerprint != backup.fingerprint:
         raise DataDirectoryForeign(
-            f"the data directory belongs to cluster {marker.fingerprint}, the backup to "
-            f"{backup.fingerprint}: choose another file, or another --base-dir"
+            f"the data directory belongs to cluster {marker.fingerprint}, but the backup belongs "
+            f"to {backup.fingerprint}: choose another file, or another --base-dir"
         )
     return marker
 

@@ -82,8 +82,8 @@ async def establish_identity(
         await _put(metadata, CLUSTER_KEY, None, cluster)
     elif cluster.fingerprint != marker.fingerprint:
         raise DataDirectoryDamaged(
-            f"the marker belongs to cluster {marker.fingerprint}, the folder metadata/ to "
-            f"{cluster.fingerprint}: restore the one that is wrong from a backup"
+            f"the marker belongs to cluster {marker.fingerprint}, but the folder metadata/ "
+            f"belongs to {cluster.fingerprint}: restore the one that is wrong from a backup"
         )
     incarnation = entropy.bits(64)
     node = NodeMeta(node_name, generation, incarnation, marker.storage_uuid)

@@ -62,7 +62,7 @@ def check_ignored(
             danger = "start without its data" if Risk.DATA in risk else "leave a port unprotected"
             raise InvalidConfiguration(
                 f"{each.key} ({each.source}) can't be applied: {each.reason}. Ignoring it would "
-                f"make the node {danger}. Remove the setting if that is what you want"
+                f"make the node {danger}. If you intend this, remove the setting"
             )
     return [*loaded.notices, *(each.notice for each in found)]
 

@@ -53,7 +53,7 @@ class CrashLoops:
         former = next((each for each in reversed(self._lost) if self._lost[each] == place), None)
         if former is not None:
             del self._lost[former]
-            cause = "it disconnects without shutting down, and a new process takes its place"
+            cause = "it disconnects without shutting down, and is replaced by a new process"
             self._count(former, id, f"on {place[0]}", cause, now_ms)
 
     def _count(self, former: str, current: str, worker: str, cause: str, now_ms: int) -> None:

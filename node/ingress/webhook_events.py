@@ -75,10 +75,7 @@ def _why_no_json(fields: dict[str, str], body: bytes) -> str:
         return f"the body is compressed ({encoding}): disable compression in the sender"
     if not found or not is_json(found):
         shown = f"of type {found!r}" if found else "without a type"
-        return (
-            f"the body is not JSON (it was sent {shown}): configure the sender to use "
-            "application/json"
-        )
+        return f"the body ({shown}) is not JSON: configure the sender to use application/json"
     try:
         body.decode()
     except UnicodeDecodeError:

@@ -112,7 +112,7 @@ class DiskSpace:
         if self.is_short:
             raise DiskFull(
                 f"the disk is nearly full ({self._free_bytes // MIB} MiB free, "
-                f"{self._reserve_bytes // MIB} MiB reserved), so new work is refused: purge "
+                f"{self._reserve_bytes // MIB} MiB reserved), so new work is rejected: purge "
                 "completed invocations or free some space, then retry; nothing is lost"
             )
 
@@ -153,7 +153,7 @@ class DiskSpace:
         if is_new_work(command) or (is_exhausted and isinstance(command, Effects | Publish)):
             self.check_reserve()
             raise DiskFull(
-                "the disks of half or more of the nodes are full, so new work is refused: purge "
+                "the disks of half or more of the nodes are full, so new work is rejected: purge "
                 "completed invocations or free some space, then retry; nothing is lost"
             )
 

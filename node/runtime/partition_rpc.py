@@ -183,7 +183,9 @@ class PartitionRpc:
         if found is None:
             raise not_found(request.invocation)
         if found.result is None:
-            raise PartitionUnavailable("an invocation with this id has begun again: ask again")
+            raise PartitionUnavailable(
+                "an invocation with this id has been started again: retry the request"
+            )
         return Ended(found.result)
 
     def _unwatch(self, peer: Peer, message: UnwatchInvocation, _: Respond) -> None:

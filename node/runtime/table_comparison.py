@@ -200,7 +200,8 @@ async def compare_now(
     """
     if plane.common_apply_version() < COMPARES_TABLES:
         raise PartitionUnavailable(
-            "tables are compared once all nodes are up and run this release or a later one"
+            "tables can only be compared when all nodes are up and running this release or a "
+            "later one"
         )
     meta = plane.membership.partitions[partition]
     reports = live_replicas(plane.detector, partition, meta).values()

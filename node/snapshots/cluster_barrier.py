@@ -133,7 +133,7 @@ class SnapshotBarrier:
 
     async def _hold(self, token: int, partitions: Sequence[int]) -> tuple[MessageCounters, ...]:
         if self._writer.is_busy:
-            raise SnapshotsUnavailable("another snapshot is in progress: this one is retried")
+            raise SnapshotsUnavailable("another snapshot is in progress: this one will be retried")
         led = [self._led_partition(partition) for partition in partitions]
         cut = self._cut = _Cut(token, led)
         self._writer.is_busy = True

@@ -114,7 +114,7 @@ def check_cut(partitions: Sequence[MessageCounters]) -> None:
                     f"the partitions' tables are not from the same moment: {target.partition} has "
                     f"received {received} messages of {source.partition}, which has sent "
                     f"{source.sent[target.partition]} and keeps them from "
-                    f"{source.waiting[target.partition]} on; the snapshot is retried"
+                    f"{source.waiting[target.partition]} on; the snapshot will be retried"
                 )
 
 

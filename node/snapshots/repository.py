@@ -197,13 +197,13 @@ class SnapshotRepository:
                 case Outdated():
                     self._failed_uploads.append((partition, snapshot.lsn, snapshot.id))
                     raise SnapshotsUnavailable(
-                        f"another snapshot of partition {partition} was published while the one at "
-                        f"{snapshot.lsn} was uploaded: it is retried"
+                        f"another snapshot of partition {partition} was published while the one "
+                        f"at {snapshot.lsn} was being uploaded: it will be retried"
                     )
                 case GaveUp():
                     raise ObjectStoreUnavailable(
                         f"the snapshot of partition {partition} at {snapshot.lsn} could not be "
-                        "published: another attempt follows with the next snapshot"
+                        "published: it will be retried with the next snapshot"
                     )
 
     async def delete(self, partition: int, snapshot: Retained) -> None:

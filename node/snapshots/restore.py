@@ -80,7 +80,9 @@ def find_set(store: ObjectStore, name: str | None) -> SnapshotSet:
     named = read_set(store, name, owner.fingerprint)
     if named is None:
         names = [document.name for document in list_sets(store, owner.fingerprint)]
-        raise SnapshotNotFound(f"there is no set {name}; there are {', '.join(names) or 'none'}")
+        raise SnapshotNotFound(
+            f"there is no set {name}; available sets: {', '.join(names) or 'none'}"
+        )
     return named
 
 

@@ -47,7 +47,7 @@ from perdure.node.snapshots.writer import SnapshotWriter, discard_images, pinned
 
 log = logger("snapshots")
 
-NO_DESTINATION = "no destination is set: set snapshots.destination and start the node again"
+NO_DESTINATION = "no destination is set: set snapshots.destination and restart the node"
 
 
 class SnapshotCoordinator(Protocol):
@@ -409,8 +409,8 @@ class SnapshotScheduler:
             kept = latest.retained if latest is not None else ()
             if all(item.id != member.snapshot.id for item in kept):
                 raise SnapshotsUnavailable(
-                    f"the snapshot of partition {member.partition} was replaced before the set was "
-                    "complete: it is retried"
+                    f"the snapshot of partition {member.partition} was replaced before the set "
+                    "was complete: it will be retried"
                 )
 
     async def _take_late_partitions(self) -> None:

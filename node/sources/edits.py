@@ -51,7 +51,7 @@ def remove_connection(ruleset: Ruleset, address: str, is_forced: bool) -> Rulese
     if users and not is_forced:
         raise Conflict(
             f"{name_of(address)!r} has {len(users)} subscriptions, such as {next(iter(users))}: "
-            "remove them first, or use force"
+            "remove them first, or force the removal"
         )
     kept = {each: row for each, row in ruleset.connections.items() if each != address}
     return replace(ruleset, connections=kept)

@@ -131,7 +131,8 @@ class FollowerService:
         if followers.count >= STREAM_FOLLOWERS_MAX and not followers.has(entry.follower):
             raise TerminalError(
                 TooManyRequests.http_status,
-                f"{followers.count} subscriptions follow the streams of a partition: remove some",
+                f"the limit of {followers.count} stream subscriptions per partition has been "
+                "reached: remove some",
             )
         followers.put(entry.follower, entry.followed)
         return Reply(b"null", {entry.follower: msgspec.json.encode(entry.followed)})

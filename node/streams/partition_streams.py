@@ -319,7 +319,8 @@ class PartitionStreams:
         if stream is None:
             if len(self._streams_of(owner)) >= STREAMS_PER_INVOCATION_MAX:
                 raise TooManyRequests(
-                    f"an invocation can have {STREAMS_PER_INVOCATION_MAX} streams: use one of them"
+                    f"an invocation is limited to {STREAMS_PER_INVOCATION_MAX} streams: reuse an "
+                    "existing stream"
                 )
             is_main = request.name == format_invocation_id(owner)
             opens = Opening(request.name, JSON if is_main else request.content_type or JSON)

@@ -46,7 +46,7 @@ def make_webhook(
     check_name(name)
     scheme = settings.verify
     if (scheme is Scheme.NONE) != (not settings.secrets):
-        need = "takes no secret" if scheme is Scheme.NONE else "needs a secret"
+        need = "doesn't use a secret" if scheme is Scheme.NONE else "needs a secret"
         raise Unprocessable(f"secrets: the scheme {scheme.value} {need}")
     if (scheme is Scheme.HMAC) != bool(settings.header):
         need = "needs" if scheme is Scheme.HMAC else "knows"

@@ -119,7 +119,7 @@ def test_command_trusts_the_named_authority(
     monkeypatch.setenv("PERDURE_CA_FILE", made["authority"])
     assert terminal.type(*command).code == 0
     monkeypatch.setenv("PERDURE_CA_FILE", made["key"])
-    assert "holds no certificate" in terminal.type(*command).err
+    assert "contains no certificate" in terminal.type(*command).err
 
 
 def test_reason_of_a_failed_handshake_is_named(

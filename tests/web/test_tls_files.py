@@ -55,7 +55,7 @@ def test_file_that_is_missing_for_a_while(tmp_path: Path) -> None:
 
 def test_first_files_have_to_be_usable(tmp_path: Path) -> None:
     files = Authority("ours").issue(tmp_path, "node")
-    with pytest.raises(InvalidConfiguration, match="holds no private key"):
+    with pytest.raises(InvalidConfiguration, match="contains no private key"):
         certificate_of_server(files.certificate, files.certificate).get()
 
 

@@ -182,7 +182,7 @@ class RaftMetadata:
             check_size(key, value)
         if sum(len(key) + len(value) for key, _, value in rows) > METADATA_IMPORT_BYTES_MAX:
             raise MetadataTooLarge(
-                "the registers are too large for one import: together they may have "
+                "the registers are too large for one import: their total size is limited to "
                 f"{METADATA_IMPORT_BYTES_MAX} bytes"
             )
         self._number += 1

@@ -73,7 +73,7 @@ class MemberPipe:
             self._requests = None
             for waiting in self._waiting.values():
                 if not waiting.done():
-                    waiting.set_exception(ConnectionError("it has ended"))
+                    waiting.set_exception(ConnectionError("it has exited"))
 
     async def request(self, request: MemberRequest, timeout_s: float) -> MemberResponse:
         self._number += 1
@@ -82,7 +82,7 @@ class MemberPipe:
         self._waiting[number] = response
         try:
             if self._requests is None:
-                raise ConnectionError("it doesn't run")
+                raise ConnectionError("it isn't running")
             _write(self._requests, number, encode(request))
             async with asyncio.timeout(timeout_s):
                 return await response

@@ -156,7 +156,7 @@ def test_shows_next_times_while_people_type(server: RunningNode) -> None:
     ("fields", "status", "reason"),
     [
         ({"cron": "0 25 * * *"}, 400, "cron '0 25 \\* \\* \\*': bad hour"),
-        ({"cron": "0 9 ? * MON"}, 400, "write \\* instead of \\?"),
+        ({"cron": "0 9 ? * MON"}, 400, "use \\* instead of \\?"),
         ({"cron": "0 0 30 2 *"}, 400, "month 2 never has a day 30"),
         ({"cron": "0 2 * * *", "zone": "Europe/Berln"}, 400, "such as Europe/Berlin"),
         ({"every": "often"}, 400, "'often' is not a valid interval"),

@@ -129,7 +129,7 @@ def test_empty_disk_cannot_take_the_name_of_a_running_node() -> None:
         joined = await Machine(store, "a", store.dice).start()
         other = Machine(store, "a", store.dice)
         other.is_running = True
-        with pytest.raises(MembershipRefused, match="node 1 runs as 'a' already, at a:5122"):
+        with pytest.raises(MembershipRefused, match="node 1 is already running as 'a' at a:5122"):
             await other.start()
         other.is_running = False
         again = await other.start()

@@ -137,7 +137,7 @@ def refused_writes_have_a_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         server.require_password("me", "secret", "perdure/", "READ")
         assert await store.get("a") is None
         for call in (store.cas("a", None, b""), store.check_writable()):
-            with pytest.raises(MetadataUnavailable, match="write the keys below 'perdure/'"):
+            with pytest.raises(MetadataUnavailable, match="write the keys under 'perdure/'"):
                 await call
 
     run_scenario(tmp_path / "read-only", restrict, "me")

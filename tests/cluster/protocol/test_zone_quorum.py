@@ -187,7 +187,7 @@ def test_zone_with_one_node_continues_with_one_copy_until_another_joins() -> Non
 
 def test_continuing_is_refused_if_the_zone_may_lack_records() -> None:
     for harness, zone, words in (
-        (_cluster("aabb"), "a", "is not on"),
+        (_cluster("aabb"), "a", "is not enabled"),
         (_cluster("aabb", is_on=True), "c", "The zones are: a, b"),
         (_cluster("abc", is_on=True), "a", "only in zones b, c"),
     ):

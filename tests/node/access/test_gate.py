@@ -125,7 +125,7 @@ def test_keys_are_found_where_clients_put_them(door: Door, header: tuple[bytes, 
     ("key", "reason"),
     [
         (OLD, "has expired"),
-        (STRANGE, "is unknown here"),
+        (STRANGE, "is not recognized"),
         (SHOP[:-3], "has 50 characters, and a complete key has 53"),
         (SHOP + "é", "mistyped"),
         ("pdk_", "incomplete"),

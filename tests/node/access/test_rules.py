@@ -75,7 +75,7 @@ def test_refusal_names_claims_and_no_values() -> None:
         (RuleText(when={"a": ["x", "y"]}, role="viewer"), "one rule for each"),
         (RuleText(when={"a": ""}, role="viewer"), "must be a string"),
         (RuleText(when={"a": "x"}), "specify a role"),
-        (RuleText(when={"a": "x"}, role="root"), "'root' is no role"),
+        (RuleText(when={"a": "x"}, role="root"), "'root' is not a valid role"),
     ],
 )
 def test_unclear_rules_are_refused(text: RuleText, words: str) -> None:

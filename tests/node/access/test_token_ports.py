@@ -138,7 +138,7 @@ def test_command_explains_a_token(
     accepted = terminal.type(*command, answer=issuer.token(groups=["platform"], sub="ada"))
     assert (accepted.code, "ada" in accepted.out) == (0, True), accepted
     refused = terminal.type(*command, answer=issuer.token(groups=["shop"]))
-    assert (refused.code, "none of 2 rules fits" in refused.out) == (1, True), refused
+    assert (refused.code, "none of the 2 rules matches" in refused.out) == (1, True), refused
     assert '{"groups": "platform"}' in refused.out
 
 

@@ -178,7 +178,7 @@ def test_header_values_are_masked() -> None:
         ('[cluster]\nadvertised-address = "n1"\n', "expected host:port"),
         ('[cluster]\nadvertised-address = "http://n1:5123"\n', "expected host:port"),
         ('[cluster]\nadvertised-address = "0.0.0.0:5123"\n',
-         "is not an address that other nodes can connect to: expected 'host:port', as other nodes reach it; or"),
+         "nodes can connect to: expected 'host:port', as other nodes reach it; or"),
         ("[ingress]\nbind-adress = 1\n",
          "bind-adress (perdure.toml:2) is not a setting: did you mean ingress.bind-address?"),
         ("[zzz.qqq]\nxxxxxx = 1\n",

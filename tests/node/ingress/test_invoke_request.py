@@ -93,7 +93,7 @@ def test_excluded_headers_are_checked_but_not_recorded() -> None:
     names = [name for name, _ in forwarded(invoke(GREET, sent, "cookie", "content-type"))]
     assert names == ["x-restate-ingress-path", "x-b"]
     wrong = FakeRequest(headers=[(b"content-type", b"text/plain")])
-    with pytest.raises(BadRequest, match="takes application/json"):
+    with pytest.raises(BadRequest, match="accepts application/json"):
         invoke(GREET, wrong, "content-type")
 
 

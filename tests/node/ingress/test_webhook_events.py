@@ -33,11 +33,11 @@ def take(wanted: InputRules) -> Handler:
 @pytest.mark.parametrize(
     ("wants", "key", "type", "body", "reason"),
     [
-        ("json", "", JSON, b"{", "takes application/json"),
+        ("json", "", JSON, b"{", "accepts application/json"),
         ("json", "", FORM, form(b"{}", "other"), "choose"),
         ("json", "", FORM, form(b"no json"), "choose"),
         ("json", "", "", b"\xff", "without a type"),
-        ("text", "", JSON, b"{}", "takes text/*"),
+        ("text", "", JSON, b"{}", "accepts text/*"),
         ("any", "{input:/id}", "text/plain", b"id=7", "the key is read from JSON"),
         ("any", "{input:/id}", JSON, b" " * (1 << 20) + b"1", "from a header"),
         ("json", "{input:/id}", "text/plain", b'{"id": 7}', None),

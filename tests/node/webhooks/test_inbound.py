@@ -167,7 +167,7 @@ def test_command_line_and_plain_hmac(tmp_path: Path, capsys: pytest.CaptureFixtu
 
 WRONG = [
     ({"secrets": []}, "needs a secret"),
-    ({"verify": "none"}, "takes no secret"),
+    ({"verify": "none"}, "doesn't use a secret"),
     ({"verify": "hmac"}, "needs the header"),
     ({"header": "x"}, "knows the header"),
     ({"verify": "hmac", "header": "X-Signature "}, "not a valid header name"),
