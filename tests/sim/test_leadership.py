@@ -401,7 +401,7 @@ def test_node_name_on_empty_disk_is_refused_while_in_use() -> None:
         running = world.nodes[1]
         duplicate = SimNode(world, 2)
         duplicate.host = "elsewhere:5122"
-        with pytest.raises(MembershipRefused, match="node 2 runs as 'n2' already"):
+        with pytest.raises(MembershipRefused, match="node 2 is already running as 'n2'"):
             await duplicate.start()
         await running.kill()
         world.nodes[1] = duplicate

@@ -105,7 +105,7 @@ def test_metadata_of_another_cluster_or_release_is_refused() -> None:
         store = _store()
         machine = Machine(store, "a", store.dice)
         await provision(store, msgspec.structs.replace(CLUSTER, name="other"))
-        with pytest.raises(MembershipRefused, match="of cluster 'other', not 'c'"):
+        with pytest.raises(MembershipRefused, match="to cluster 'other', not 'c'"):
             await machine.start()
         store.values.clear()
         await provision(store, CLUSTER)

@@ -144,7 +144,7 @@ def test_the_own_header_leaves_authorization_to_the_handler() -> None:
 @pytest.mark.parametrize(
     ("value", "named"),
     [
-        (b"Basic YTpi", "the kind 'Basic'"),
+        (b"Basic YTpi", "the scheme 'Basic'"),
         (b"Bearer eyJhbGciOi", "another bearer token"),
         (b"Bearer", "another bearer token"),
         (b"", "needs an API key: "),

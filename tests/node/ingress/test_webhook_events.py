@@ -34,8 +34,8 @@ def take(wanted: InputRules) -> Handler:
     ("wants", "key", "type", "body", "reason"),
     [
         ("json", "", JSON, b"{", "accepts application/json"),
-        ("json", "", FORM, form(b"{}", "other"), "choose"),
-        ("json", "", FORM, form(b"no json"), "choose"),
+        ("json", "", FORM, form(b"{}", "other"), "configure the sender"),
+        ("json", "", FORM, form(b"no json"), "configure the sender"),
         ("json", "", "", b"\xff", "without a type"),
         ("text", "", JSON, b"{}", "accepts text/*"),
         ("any", "{input:/id}", "text/plain", b"id=7", "the key is read from JSON"),
