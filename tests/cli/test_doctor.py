@@ -225,7 +225,7 @@ def test_port_findings(tmp_path: Path) -> None:
             },
             "open without authentication",
         ),
-        ({"ETCD__ENDPOINTS": "a:2379", "ETCD__USER": "me"}, "must be used together"),
+        ({"ETCD__ENDPOINTS": "a:2379", "ETCD__USER": "me"}, "together"),
         ({"INVOKER__REQUEST_IDENTITY_PRIVATE_KEY_PEM_FILE": "/nowhere/key"}, "can't be read"),
     ],
 )

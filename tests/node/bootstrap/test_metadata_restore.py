@@ -276,7 +276,7 @@ def test_restore_requires_stopped_nodes(tmp_path: Path) -> None:
     member.release()
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
-        with pytest.raises(MembershipRefused, match=f"run: n1 at 127.0.0.1:{port}, n3"):
+        with pytest.raises(MembershipRefused, match=f"running: n1 at 127.0.0.1:{port}, n3"):
             restore(make_config(tmp_path, port), backup, is_replacing=True)
     assert read_quorums(disk).current is None
     assert restore(config, backup, is_replacing=True).number > 1
@@ -285,7 +285,7 @@ def test_restore_requires_stopped_nodes(tmp_path: Path) -> None:
 def test_restore_requires_etcd_or_member_node(tmp_path: Path) -> None:
     config = make_config(tmp_path)
     check_metadata_location(config)
-    with pytest.raises(InvalidConfiguration, match="names n1, n2, n3"):
+    with pytest.raises(InvalidConfiguration, match="lists n1, n2, n3"):
         check_metadata_location(replace(config, node_name="n4"))
     alone = replace(config, cluster=replace(config.cluster, members=()))
     with pytest.raises(InvalidConfiguration, match=r"etcd\.endpoints"):

@@ -153,7 +153,7 @@ def test_tables_that_contradict_manifest_are_rejected(
     )
 
     async def body(snapshots: SnapshotSource) -> None:
-        with pytest.raises(SnapshotDamaged, match="in its manifest"):
+        with pytest.raises(SnapshotDamaged, match="manifest says"):
             await read(snapshots, 2, 1)
 
     play(tmp_path, [source], body)
@@ -247,7 +247,7 @@ def test_download_leaves_disk_space_for_log(store: DirectoryStore, published: La
         snapshots = SnapshotSource(
             [source], threads, unpack, OURS, lambda: DISK_FREE_BYTES_MIN + 100
         )
-        with pytest.raises(SnapshotsUnavailable, match="room"):
+        with pytest.raises(SnapshotsUnavailable, match="disk space"):
             await read(snapshots, 2, 1)
         threads.close()
 

@@ -32,7 +32,7 @@ def made(**others: str) -> Ruleset:
     ],
 )
 def test_same_rows_are_refused(others: dict[str, str], table: str) -> None:
-    with pytest.raises(Conflict, match="sub_1 reads the rows of postgres://main/outbox"):
+    with pytest.raises(Conflict, match="sub_1 already reads the rows of postgres://main/outbox"):
         subscribe(made(**others), "sub_2", f"postgres://other/{table}")
 
 
@@ -53,7 +53,7 @@ def test_other_rows_are_accepted(others: dict[str, str], table: str) -> None:
 
 def test_connection_may_not_move_to_rows_that_are_read() -> None:
     ruleset = subscribe(made(host="db3"), "sub_2", "postgres://other/outbox")
-    with pytest.raises(Conflict, match="sub_1 reads"):
+    with pytest.raises(Conflict, match="sub_1 already reads"):
         edits.change_connection(ruleset, "postgres/other", SHOP)
 
 

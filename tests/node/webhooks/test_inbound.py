@@ -94,7 +94,7 @@ def test_wrong_requests_leave_no_trace(tmp_path: Path) -> None:
         await put(scene, "shop")
         path, body = "/perdure/webhooks/shop", b"{}"
         refused = await scene.ingress(path, body, standard("m", body, "whsec_AAAA"))
-        assert (refused.status, "fits" in refused.json()["message"]) == (401, True)
+        assert (refused.status, "matches" in refused.json()["message"]) == (401, True)
         assert (await scene.ingress(path, b"{} ", standard("m", body))).status == 401
         assert (await scene.ingress("/perdure/webhooks/other", body)).status == 404
         listed = await scene.admin("GET", f"/perdure/invocations?service={SAMPLE}")
