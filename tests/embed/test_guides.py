@@ -1,0 +1,428 @@
+"""Runs the examples of the how-to guides in docs/python, and checks the documented behaviour."""
+
+import ast
+import asyncio
+import re
+import sys
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, nullcontext
+from datetime import datetime, timedelta
+from itertools import pairwise
+from pathlib import Path
+from types import ModuleType
+from typing import Annotated, Any
+
+import fastapi
+import httpx
+import pytest
+from fastapi.responses import StreamingResponse
+from tests.rooms import ROOT
+from tests.sdk.connected_processes import server
+
+import perdure
+from perdure import (
+    Client,
+    Embedded,
+    InvocationPaused,
+    Object,
+    Service,
+    StepFailed,
+    TerminalError,
+    handler,
+    state,
+    step,
+)
+from perdure.testing import Durable
+
+pytestmark = pytest.mark.anyio
+
+_BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
+_SERVER_URL = "http://localhost:8080"
+_IMPORTS = {
+    **{name: getattr(perdure, name) for name in perdure.__all__},
+    **{name: getattr(fastapi, name) for name in ("FastAPI", "Header", "Request")},
+    **{module.__name__: module for module in (asyncio, httpx, perdure)},
+    "Annotated": Annotated,
+    "AsyncIterator": AsyncIterator,
+    "StreamingResponse": StreamingResponse,
+    "asynccontextmanager": asynccontextmanager,
+    "datetime": datetime,
+}
+
+
+class Guide:
+    """Executes the code blocks of a page in one module, which has the imports that they omit."""
+
+    def __init__(self, page: str, module: ModuleType) -> None:
+        self._page = ROOT / "docs/python" / page
+        self.names = vars(module)
+        self.names |= _IMPORTS | {"shop": Service("Shop", elsewhere=True)}
+
+    def __getattr__(self, name: str) -> Any:
+        return self.names[name]
+
+    def run(self, text: str, url: str = "", **names: Any) -> Any:
+        """Runs the only block that contains `text`. If the block awaits, returns a coroutine.
+
+        `url` replaces the address of the server, and `names` are those that the block assumes.
+        """
+        (block,) = (block for block in _BLOCK.findall(self._page.read_text()) if text in block)
+        assert bool(url) == (_SERVER_URL in block)
+        self.names |= names
+        source = block.replace(_SERVER_URL, url)
+        code = compile(source, self._page, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+        return eval(code, self.names)
+
+    def add_steps(self, *names: str) -> list[str]:
+        """Defines steps that a block assumes. Returns a list that records their calls."""
+        calls: list[str] = []
+
+        def define(name: str) -> None:
+            async def record(*arguments: str) -> None:
+                calls.append(name)
+
+            self.names[name] = step(record, name=name)
+
+        for name in names:
+            define(name)
+        return calls
+
+    def add_checkout(self) -> Any:
+        """Adds a handler that calls the step `charge`, and catches its failure."""
+
+        async def checkout() -> str:
+            try:
+                return str(await self.charge("4242", 990))
+            except StepFailed:
+                return "step failed"
+
+        return self.shop.handler(checkout)
+
+
+Open = Callable[[str], Guide]
+
+
+@pytest.fixture
+def anyio_backend() -> str:
+    return "asyncio"
+
+
+@pytest.fixture
+def open_guide(monkeypatch: pytest.MonkeyPatch) -> Open:
+    monkeypatch.setattr("perdure.sdk.api.handlers.declared", [])  # isolates the examples' services
+
+    def open_page(page: str) -> Guide:
+        module = ModuleType("guide")
+        monkeypatch.setitem(sys.modules, module.__name__, module)
+        return Guide(page, module)
+
+    return open_page
+
+
+class CardDeclined(Exception):
+    pass
+
+
+class Stock(Object, name="GuideStock", elsewhere=True):
+    left = state(10)
+
+    @handler
+    async def reserve(self) -> int:
+        self.left -= 1
+        return self.left
+
+
+shop = Service("GuideShop", elsewhere=True)
+
+
+@shop.handler
+async def buy(item: str, card: str) -> str:
+    await perdure.stream("reserving")
+    return f"{await Stock(item).reserve()} left"
+
+
+# --- Retries and timeouts -------------------------------------------------------------------------
+
+
+def test_steps_retry_with_the_documented_backoff(durable: Durable, open_guide: Open) -> None:
+    guide = open_guide("retries.md")
+    guide.add_steps("charge")
+    checkout, times = guide.add_checkout(), list[datetime]()
+    durable.serve(guide.shop)
+    durable.stub(guide.charge, lambda *_: times.append(durable.now), lost=9)
+    assert durable.run(checkout).has_ended
+    delays = [(later - earlier).total_seconds() for earlier, later in pairwise(times)]
+    assert delays == pytest.approx([0.5, 1, 2, 4, 8, 16, 32, 60, 60], abs=0.2)
+
+
+@pytest.mark.parametrize(
+    ("example", "error", "attempts"),
+    [
+        ("timeout=10", KeyError(), 5),
+        ("final=CardDeclined", OSError(), 5),
+        ("final=CardDeclined", TimeoutError(), 5),
+        ("final=CardDeclined", CardDeclined(), 1),
+        ("final=CardDeclined", TerminalError("declined"), 1),
+    ],
+)
+def test_step_fails_after_its_attempts(
+    durable: Durable, open_guide: Open, example: str, error: Exception, attempts: int
+) -> None:
+    guide = open_guide("retries.md")
+    guide.run(example, CardDeclined=CardDeclined)
+    checkout = guide.add_checkout()
+    durable.serve(guide.shop)
+    charges = durable.stub(guide.charge, fails=[error] * 6)
+    assert durable.run(checkout).result == "step failed"
+    assert len(charges.calls) == attempts
+
+
+@pytest.mark.slow
+def test_unlisted_exception_pauses_until_resumed(durable: Durable, open_guide: Open) -> None:
+    guide = open_guide("retries.md")
+    guide.run("final=CardDeclined", CardDeclined=CardDeclined)
+    checkout = guide.add_checkout()
+    durable.serve(guide.shop)
+    charges = durable.stub(guide.charge, "paid", fails=[KeyError()] * 3)
+    with pytest.raises(InvocationPaused) as paused:
+        durable.client.call(checkout)
+    assert len(charges.calls) == 3
+    invocation = durable.client.invocation(checkout, paused.value.id)
+    invocation.resume()
+    assert invocation.result() == "paid"
+
+
+def test_terminal_error_reaches_the_caller(durable: Durable, open_guide: Open) -> None:
+    guide = open_guide("retries.md")
+    guide.run("class SoldOut")
+    durable.serve(guide.shop)
+    with pytest.raises(guide.SoldOut) as raised:
+        durable.client.call(guide.reserve, 4)
+    assert (raised.value.code, raised.value.left) == (409, 3)
+
+
+def test_handler_gives_up_after_its_attempts(durable: Durable, open_guide: Open) -> None:
+    guide = open_guide("retries.md")
+    guide.run("give_up=True")
+    durable.serve(guide.shop)
+    refunds = durable.stub(guide.refund, fails=[KeyError()] * 6)
+    with pytest.raises(TerminalError, match="KeyError"):
+        _ = durable.run(guide.refund, "order-1").result
+    assert len(refunds.calls) == 5
+
+
+# --- Timers, signals and approvals ----------------------------------------------------------------
+
+
+def test_timers_fire_on_time(durable: Durable, open_guide: Open) -> None:
+    guide = open_guide("signals.md")
+    emails = guide.add_steps("send_email")
+    guide.run("def follow_up")
+    durable.serve(guide.shop)
+    durable.start(guide.follow_up, "ada@example.com", durable.now + timedelta(days=14))
+    for days, sent in (2.9, 0), (0.2, 1), (10.8, 1), (0.2, 2):
+        durable.advance(days=days)
+        assert len(emails) == sent
+
+
+def test_signal_times_out(durable: Durable, open_guide: Open) -> None:
+    guide = open_guide("signals.md")
+    guide.run("def collect")
+    durable.serve(guide.shop)
+    run = durable.start(guide.collect)
+    durable.advance(days=9.9)
+    assert not run.has_ended
+    assert run.result == 0
+
+
+async def test_client_sends_a_signal(open_guide: Open) -> None:
+    guide = open_guide("signals.md")
+    guide.run("def collect")
+    async with Embedded(None, guide.shop) as engine:
+        paid, rejected = await engine.send(guide.collect), await engine.send(guide.collect)
+        await guide.run('.resolve("paid"', client=engine, invocation_id=paid.id)
+        assert await paid.result() == 990
+        await rejected.reject("paid", "card declined")
+        with pytest.raises(TerminalError, match="card declined"):
+            await rejected.result()
+
+
+async def test_client_resolves_an_awakeable(open_guide: Open) -> None:
+    guide, asked = open_guide("signals.md"), asyncio.Queue[str]()
+
+    @step
+    async def ask_manager(item: str, approval_id: str) -> None:
+        asked.put_nowait(approval_id)
+
+    guide.run("def sell", ask_manager=ask_manager)
+    async with Embedded(None, guide.shop) as engine:
+        sale = await engine.send(guide.sell, "pot")
+        await guide.run("client.resolve(", client=engine, approval_id=await asked.get())
+        assert await sale.result() == "sold"
+
+
+def test_promise_is_resolved_once(durable: Durable, open_guide: Open) -> None:
+    guide = open_guide("signals.md")
+    guide.run("class Review")
+    durable.serve(guide.Review)
+    review = guide.Review("order-1")
+    run = durable.run(review.run)
+    assert not run.has_ended
+    assert durable.run(review.approve).result is None
+    assert run.result is True
+    with pytest.raises(TerminalError):
+        _ = durable.run(review.approve).result
+
+
+# --- Cancellation and sagas -----------------------------------------------------------------------
+
+
+def test_cancelled_handler_cleans_up(durable: Durable, open_guide: Open) -> None:
+    guide = open_guide("cancellation.md")
+    calls = guide.add_steps("reserve_seat", "release_seat")
+    guide.run("def hold_seat")
+    durable.serve(guide.shop)
+    run = durable.start(guide.hold_seat, "12A")
+    run.cancel()
+    with pytest.raises(TerminalError) as raised:
+        _ = run.result
+    assert (raised.value.code, calls) == (409, ["reserve_seat", "release_seat"])
+
+
+@pytest.mark.parametrize(
+    ("failing", "expected"),
+    [
+        ([], ["book_flight", "book_hotel"]),
+        (["book_hotel"], ["book_flight", "cancel_hotel", "cancel_flight"]),
+        (["book_hotel", "cancel_hotel"], ["book_flight"]),
+    ],
+)
+def test_saga_compensates_in_reverse(
+    durable: Durable, open_guide: Open, failing: list[str], expected: list[str]
+) -> None:
+    guide = open_guide("cancellation.md")
+    calls = guide.add_steps("book_flight", "cancel_flight", "book_hotel", "cancel_hotel")
+    guide.run("def book_trip")
+    durable.serve(guide.shop)
+    for name in failing:
+        durable.stub(guide.names[name], fails=[TerminalError("refused")])
+    with pytest.raises(TerminalError, match="refused") if failing else nullcontext():
+        _ = durable.run(guide.book_trip, "Rome").result
+    assert calls == expected
+
+
+# --- Versioning in-flight code --------------------------------------------------------------------
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("stopped_in", "expected"),
+    [
+        ("reserve", ["reserve", "check_fraud", "charge", "ship"]),
+        ("ship", ["reserve", "charge", "ship"]),
+    ],
+)
+async def test_changed_is_false_only_past_the_change(
+    open_guide: Open, tmp_path: Path, stopped_in: str, expected: list[str]
+) -> None:
+    guide = open_guide("versioning.md")
+    calls = guide.add_steps("reserve", "check_fraud", "charge", "ship")
+    guide.run("def fulfil")
+    old_shop, is_stopped = Service("Shop", elsewhere=True), asyncio.Event()
+
+    @step(name=stopped_in)
+    async def stop(order: str) -> None:
+        is_stopped.set()
+        raise perdure.PauseForPeople("until the deploy")
+
+    @old_shop.handler
+    async def fulfil(order: str) -> None:
+        for name in ("reserve", "charge", "ship"):
+            await (stop if name == stopped_in else guide.names[name])(order)
+
+    async with Embedded(tmp_path, old_shop) as engine:
+        order = await engine.send(fulfil, "order-1")
+        await is_stopped.wait()
+        while (await order.describe()).status != "paused":  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
+    async with Embedded(tmp_path, guide.shop) as engine:
+        resumed = engine.invocation(guide.fulfil, order.id)
+        await resumed.resume()
+        await resumed.result()
+    assert calls == expected
+
+
+# --- Calling handlers and idempotency -------------------------------------------------------------
+
+
+@pytest.mark.slow
+async def test_clients_call_and_deduplicate(open_guide: Open) -> None:
+    guide = open_guide("clients.md")
+    async with Embedded(None, shop, Stock, ingress="127.0.0.1:0") as engine:
+        await guide.run("async with Client", engine.ingress_url, buy=buy)
+        assert guide.receipt == "9 left"
+        await asyncio.to_thread(guide.run, "with SyncClient", engine.ingress_url)
+        assert guide.receipt == "8 left"
+        for _ in range(2):
+            await guide.run("idempotency_key=", client=engine)
+            await guide.run("client.invocation(", order_id=guide.order.id)
+            assert guide.receipt == "7 left"
+        assert (await guide.order.status()).stage == "completed"
+
+
+# --- FastAPI and embedding ------------------------------------------------------------------------
+
+
+@asynccontextmanager
+async def browse(app: fastapi.FastAPI) -> AsyncIterator[httpx.AsyncClient]:
+    transport = httpx.ASGITransport(app)
+    async with (
+        app.router.lifespan_context(app),
+        httpx.AsyncClient(transport=transport, base_url="http://shop") as browser,
+    ):
+        yield browser
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("example", ["lifespan=perdure.lifespan", "perdure.connected()"])
+async def test_web_process_runs_handlers(
+    open_guide: Open, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, example: str
+) -> None:
+    guide = open_guide("embedding.md")
+    guide.run(example, create_pool=nullcontext, __file__=str(tmp_path / "web.py"))
+    app = guide.names.get("app") or fastapi.FastAPI(lifespan=guide.lifespan)
+    # By default, the application would also serve the services of other tests.
+    monkeypatch.setattr("perdure.sdk.serving.app.declared", [shop, Stock])
+    with server(tmp_path / "data") as node:
+        monkeypatch.setenv("PERDURE_INGRESS_URL", node.ingress_url)
+        async with browse(app), Client(node.ingress_url) as client:
+            assert await client.call(buy, "tea", "4242") == "9 left"
+
+
+@pytest.mark.slow
+async def test_embedded_engine_keeps_its_data(
+    open_guide: Open, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    guide = open_guide("embedding.md")
+    guide.run("as app.state.engine", shop=shop, Stock=Stock, buy=buy)
+    async with browse(guide.app) as browser:
+        assert (await browser.post("/orders?item=tea")).json() == "9 left"
+    await asyncio.to_thread(guide.run, "Stock) as engine")
+    assert guide.receipt == "8 left"
+
+
+async def test_stream_is_relayed_to_the_browser(open_guide: Open) -> None:
+    guide = open_guide("embedding.md")
+    async with Embedded(None, shop, Stock) as engine:
+        guide.run("def follow", app=fastapi.FastAPI(), client=engine, buy=buy)
+        order = await engine.send(buy, "tea", "4242")
+        async with browse(guide.app) as browser:
+            assert 'data:["reserving"]' in (await browser.get(f"/orders/{order.id}/events")).text
+
+
+async def test_services_are_mounted(open_guide: Open) -> None:
+    guide = open_guide("embedding.md")
+    guide.run("app.mount", shop=shop, Stock=Stock)
+    async with browse(guide.app) as browser:
+        assert (await browser.get("/durable/health")).status_code == 200
