@@ -184,10 +184,12 @@ class Gate:
     def statistics(self) -> PortStatistics:
         return PortStatistics(self.port, self.is_exposed, self._refused_count)
 
-    def admit(self, exchange: Exchange) -> Caller:
+    def admit(self, exchange: Exchange, *, needs_key: bool = True) -> Caller:
         """Identifies the caller of a request, and puts its name in place of its credentials.
 
-        So nothing that handles the request can record or pass them on.
+        That way, nothing that handles the request can record them or pass them on. If
+        ``needs_key`` is False, closing the port wouldn't affect the request, so it isn't counted
+        as unauthenticated.
 
         Raises:
             CredentialsMissing: there are none, and the port is closed.
@@ -220,7 +222,7 @@ class Gate:
             ]
             if caller is not ANONYMOUS:
                 exchange.headers.append((CALLER_HEADER, caller.name.encode()))
-        if caller is ANONYMOUS:
+        if caller is ANONYMOUS and needs_key:
             self._count(self.unidentified, exchange)
         if found.has_cookie and self._sessions is None:  # browsers send it to all ports of a host
             exchange.headers = without_cookie(exchange.headers)

@@ -167,8 +167,9 @@ class IngressApplication:
 
     def on_head(self, exchange: Exchange) -> None:
         """Authenticates the caller before the body is buffered."""
+        is_call = exchange.method == "POST" and not exchange.target.startswith("/perdure/")
         try:
-            self._gate.admit(exchange)
+            self._gate.admit(exchange, needs_key=is_call or not is_free(exchange))
         except PerdureError as error:
             if is_free(exchange):
                 exchange.caller = STRANGER

@@ -292,6 +292,7 @@ def test_doors_are_closed_after_a_look_at_whom_that_hits(tmp_path: Path) -> None
 
 def _check_closing(node: RunningNode) -> None:
     assert _call(node, "/Probe/echo", {"user-agent": "shop/1"}, "hi").status == 404
+    assert node.ingress("GET", "/restate/health").status == 200  # needs no key, so isn't listed
     doors = node.admin("GET", "/perdure/access").json()["doors"]
     assert [(door["port"], door["is_closed"]) for door in doors] == [
         ("ingress", False),
