@@ -76,7 +76,5 @@ def test_handler_needs_a_step_for_them(durable: Durable, handler: object) -> Non
     with pytest.raises(Stuck) as stuck:
         durable.run(handler).result  # noqa: B018
     name = handler.name.removeprefix("use_")
-    expected = (
-        rf"OutsideStep: test_resources.py:\d+ in use_{name} uses the resource {name} .*@step"
-    )
+    expected = rf"OutsideStep: test_resources.py:\d+ in use_{name} uses the resource {name} .*@step"
     assert re.search(expected, str(stuck.value))

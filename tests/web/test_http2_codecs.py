@@ -336,7 +336,7 @@ def test_peers_header_limit_is_respected(client: str) -> None:
     others = len(b":methodPOST:schemehttp:authoritya:path/x") + 5 * 32
     codec.open(b"POST", b"/", b"a", [(b"x", b"v" * (limit - others))])
     assert codec.output()
-    with pytest.raises(ValueError, match="the server accepts 1000"):
+    with pytest.raises(ValueError, match="the server accepts at most 1000"):
         codec.open(b"POST", b"/", b"a", [(b"x", b"v" * (limit - others + 1))])
     assert not codec.output(), "nothing is sent"
 
