@@ -199,7 +199,7 @@ def test_pool_executor_runs_jobs_concurrently() -> None:
 
 
 async def _abandoned(entered: threading.Event, released: threading.Event) -> list[str]:
-    pool = PoolExecutor("test", 1)
+    pool = PoolExecutor("abandoned", 1)
     results: list[str] = []
 
     def wait() -> str:
@@ -217,7 +217,7 @@ async def _abandoned(entered: threading.Event, released: threading.Event) -> lis
 def test_closed_pool_does_not_wait_for_jobs() -> None:
     entered, released = threading.Event(), threading.Event()
     results = asyncio.run(_abandoned(entered, released))
-    (thread,) = [thread for thread in threading.enumerate() if thread.name == "test-1"]
+    (thread,) = [thread for thread in threading.enumerate() if thread.name == "abandoned-1"]
     assert thread.daemon
     released.set()
     thread.join(20)
