@@ -1,18 +1,18 @@
-# Three nodes, an S3-compatible store for their snapshots, and a sample service. In this folder:
+# Three nodes, an S3-compatible store for their snapshots, and a sample service. Run this in the deploy folder:
 #   openssl rand -base64 32 > cluster.secret
 #   docker compose up --build --wait
-# Your own program runs in the nodes if you make an image with it (README.md), and name that below in place of
-# `perdure`, with `command: server /app/shop.py`. The sample service is at an address instead, as those of other
-# SDKs are, and has to be registered:
+# To run your own program on the nodes, build an image that contains it (see README.md), use that image below instead of
+# `perdure`, and set `command: server /app/shop.py`. The sample service listens on its own address, like services
+# written with other SDKs, so you have to register it:
 #   curl localhost:9071/deployments --json '{"uri": "http://greeter:9080"}'
 #   curl localhost:8081/Greeter/greet --json '"Ada"'
-# Each node accepts calls, on ports 8081, 8082 and 8083. Their admin ports are 9071, 9072 and 9073. Only
-# this machine can reach them, so they need no API key.
+# The nodes accept calls on ports 8081, 8082 and 8083, and their admin ports are 9071, 9072 and 9073. These ports are
+# only reachable from this machine, so they don't require an API key.
 x-node: &node
   image: perdure
   pull_policy: never
   restart: unless-stopped
-  # PERDURE_SHUTDOWN_TIMEOUT for running requests, then half a minute to hand over the partitions.
+  # Allows PERDURE_SHUTDOWN_TIMEOUT for in-flight requests, plus 30 seconds to hand over partitions.
   stop_grace_period: 2m
   secrets: [cluster]
   depends_on: { store: { condition: service_healthy } }
@@ -24,7 +24,7 @@ x-environment: &environment
   # PERDURE_ENGINE_PROCESSES: "4" # per container, to use more than one core
   PERDURE_CLUSTER__MEMBERS: "node-1=node-1:5123, node-2=node-2:5123, node-3=node-3:5123"
   PERDURE_CLUSTER__SECRET_FILE: /run/secrets/cluster
-  PERDURE_ADMIN__ACCESS: open # only this machine can reach the port: remove it if you publish more
+  PERDURE_ADMIN__ACCESS: open # remove this if you publish the port beyond this machine
   PERDURE_SNAPSHOTS__DESTINATION: s3://perdure/compose
   PERDURE_SNAPSHOTS__ENDPOINT_URL: http://store:8333
   PERDURE_SNAPSHOTS__REGION: us-east-1
@@ -60,7 +60,7 @@ services:
     ports: ["127.0.0.1:8083:8080", "127.0.0.1:9073:9070"]
   store:
     image: docker.io/chrislusf/seaweedfs:4.48
-    # Creates the bucket at its start. The store's processes reach each other at the address after -ip.
+    # Creates the bucket on startup. The store's processes use the -ip address to reach each other.
     command: >-
       mini -dir=/data -bucket=perdure -ip=store -ip.bind=0.0.0.0
       -master.telemetry=false -admin.ui=false -webdav=false -s3.port.iceberg=0

@@ -1,8 +1,8 @@
-"""``python -m examples.checkout_demo``: a service with Restate's SDK, and a server that is killed.
+"""``python -m examples.checkout_demo``: a service that uses Restate's SDK survives a server crash.
 
-Starts perdure in an empty directory, and the checkout service with an unmodified SDK. Kills perdure
-during the checkout and starts it again. Then checks that the service executed each step once. Exits
-with 1 if it did not.
+Starts perdure in an empty directory, along with a checkout service that uses the unmodified SDK.
+The demo kills perdure during the checkout, restarts it, and checks that the service ran each step
+once. It exits with code 1 otherwise.
 """
 
 import argparse
@@ -51,7 +51,7 @@ class Server:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> float:
-        """Starts the server. Returns the seconds until it serves."""
+        """Starts the server and returns how many seconds it took to become ready."""
         ingress, admin, node = (f"127.0.0.1:{port}" for port in self._ports)
         command = [sys.executable, "-m", "perdure", "server", "--base-dir", str(self._directory)]
         command += ["--ingress-address", ingress, "--admin-address", admin, "--bind-address", node]
@@ -120,7 +120,7 @@ def run(directory: Path, command: list[str]) -> int:
     steps = Steps(directory / "steps.log")
     steps.path.unlink(missing_ok=True)
     service: subprocess.Popen[bytes] | None = None
-    print(f"\n  {timeline.paint('A checkout, and a kill -9 in the middle', BOLD)}\n")
+    print(f"\n  {timeline.paint('A checkout that survives kill -9', BOLD)}\n")
     try:
         environment = {"PORT": str(port), "STEPS_FILE": str(steps.path)}
         service = spawn(command, directory / "service.log", environment)
@@ -131,14 +131,14 @@ def run(directory: Path, command: list[str]) -> int:
     finally:
         server.stop()
         stop(service)
-    print(f"\n  {timeline.paint('As promised.', BOLD)} Read it in examples/python/checkout.py.\n")
+    print(f"\n  {timeline.paint('All checks passed.', BOLD)} See examples/python/checkout.py.\n")
     return 0
 
 
 def play(timeline: Timeline, server: Server, service: str, steps: Steps) -> None:
     """Starts perdure, orders, kills and restarts perdure, confirms the order, checks the result."""
     started = server.start()
-    timeline.show("perdure serves", GREEN, f"{started * 1000:.0f} ms after its start")
+    timeline.show("perdure is ready", GREEN, f"started in {started * 1000:.0f} ms")
     wait_until(lambda: try_register(server, service), "the service is registered")
     timeline.show("the checkout service is registered", detail=service)
     order = f"order-{time.time_ns()}"
@@ -153,15 +153,15 @@ def play(timeline: Timeline, server: Server, service: str, steps: Steps) -> None
     killed = time.monotonic()
     timeline.show("perdure is killed with SIGKILL", RED)
     restarted = server.start()
-    timeline.show("perdure serves again", GREEN, f"{restarted * 1000:.0f} ms after its start")
+    timeline.show("perdure is ready again", GREEN, f"started in {restarted * 1000:.0f} ms")
     steps.wait("attempt", 2)
     elapsed = time.monotonic() - killed
-    timeline.show("the checkout continues", GREEN, f"{elapsed * 1000:.0f} ms after the kill")
+    timeline.show("the checkout resumes", GREEN, f"{elapsed * 1000:.0f} ms after the kill")
 
     name = wait_until(
         lambda: post(f"{flow}/confirmation", None), "the checkout waits for the confirmation"
     )
-    timeline.show("the bank has cleared; the checkout waits for its customer", CYAN)
+    timeline.show("payment cleared; waiting for the customer to confirm", CYAN)
     request(f"{server.ingress}/restate/awakeables/{name}/resolve", b'"yes, please"')
     confirmed = time.monotonic()
     timeline.show("confirmed over HTTP", CYAN)
@@ -174,7 +174,7 @@ def play(timeline: Timeline, server: Server, service: str, steps: Steps) -> None
 def check(
     timeline: Timeline, steps: Steps, receipt: dict[str, Any], order: str, server: Server
 ) -> None:
-    """Compares the receipt, the executed steps and the stock with what they must be.
+    """Checks the receipt, the executed steps and the stock against their expected values.
 
     Raises:
         Broken: one of them differs.
@@ -203,7 +203,7 @@ def check(
 
 
 def try_register(server: Server, service: str) -> bool:
-    """Tries to register the service, which may not listen yet. Returns True on success."""
+    """Tries to register the service, which may not be listening yet. Returns True on success."""
     status, _ = request(f"{server.admin}/deployments", json.dumps({"uri": service}).encode())
     return status in (200, 201)
 

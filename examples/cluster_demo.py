@@ -1,12 +1,12 @@
-"""``make cluster-demo``: three nodes continue to sell while two of them are killed with SIGKILL.
+"""``make cluster-demo``: a three-node cluster keeps selling while two nodes are killed in turn.
 
-Starts three perdure processes as one cluster, and a service with an unmodified SDK. Clients call
-all three nodes. If a node doesn't respond, its client repeats the request at the next one, with the
-same idempotency key.
+Starts a cluster of three perdure processes, and a service that uses Restate's unmodified SDK.
+Clients call all three nodes. If a node doesn't respond, the client retries on the next node with
+the same idempotency key.
 
-The node that leads most partitions is killed; once it is back, another one is. At the end the
-responses, the steps of the service and the counts of the tills are compared. Exits with 1 if they
-don't match.
+The demo kills the node that leads the most partitions, waits for it to recover, and then kills
+another. Finally, it compares the responses with the service's steps and the tills' counts, and
+exits with code 1 if they don't match.
 """
 
 import argparse
@@ -44,9 +44,9 @@ from examples.processes import (
 NAMES = ("node-1", "node-2", "node-3")
 CLIENTS = 6
 PAUSE_S = 3.0
-# Below the ports of outgoing connections, so that a restarted node finds its ports free.
+# These are below the ephemeral port range, so a restarted node's ports are still free.
 PORTS = range(20_000, 32_000)
-# A client without any response for so long gives up. This counts as an error.
+# A client gives up after this long without a response, which counts as an error.
 CALL_TIMEOUT_S = 60.0
 RETRY_PAUSE_S = 0.05
 
@@ -55,7 +55,7 @@ class Node:
     """A perdure process that can be killed and restarted with the same ports and directory."""
 
     def __init__(self, name: str, base: int, directory: Path) -> None:
-        """Uses five ports from ``base`` on: cluster, metadata, ingress, admin, metrics."""
+        """Uses five ports, starting at ``base``: cluster, metadata, ingress, admin and metrics."""
         self.name = name
         self.address = f"127.0.0.1:{base}"
         self.ingress_port = base + 2
@@ -108,7 +108,7 @@ class Cluster:
         self._members = ", ".join(f"{node.name}={node.address}" for node in self.nodes)
 
     def start(self, *nodes: Node) -> float:
-        """Starts these nodes. Returns the seconds until all of them serve."""
+        """Starts these nodes and returns how many seconds they took to become ready."""
         began = time.monotonic()
         for node in nodes:
             node.start(self._members)
@@ -201,7 +201,7 @@ class Load:
 
 @dataclass(frozen=True)
 class Failure:
-    """A failed request. ``is_retriable``: the node is down, or asks the client to try again."""
+    """A failed request. It is retriable if the node is down or asks the client to retry."""
 
     text: str
     is_retriable: bool
@@ -244,7 +244,7 @@ def run(directory: Path) -> int:
     steps.unlink(missing_ok=True)
     port = free_port(9080)
     service: subprocess.Popen[bytes] | None = None
-    print(f"\n  {timeline.paint('Three nodes, and kill -9 of the one that leads most', BOLD)}\n")
+    print(f"\n  {timeline.paint('A three-node cluster that survives kill -9', BOLD)}\n")
     try:
         command = [sys.executable, "-m", "examples.python.sales"]
         environment = {"PORT": str(port), "STEPS_FILE": str(steps)}
@@ -257,7 +257,7 @@ def run(directory: Path) -> int:
     finally:
         cluster.stop()
         stop(service)
-    print(f"\n  {timeline.paint('As promised.', BOLD)} Read it in examples/python/sales.py.\n")
+    print(f"\n  {timeline.paint('All checks passed.', BOLD)} See examples/python/sales.py.\n")
     return 0
 
 
@@ -265,28 +265,28 @@ def play(timeline: Timeline, cluster: Cluster, service: str) -> Load:
     """Starts the cluster and the clients, then kills and restarts two nodes in turn."""
     timeline.show("three nodes start", detail=", ".join(node.ingress for node in cluster.nodes))
     formed = cluster.start(*cluster.nodes)
-    timeline.show("they are one cluster", GREEN, f"{formed:.1f} s after their start")
+    timeline.show("the cluster has formed", GREEN, f"in {formed:.1f} s")
     wait_until(lambda: try_register(cluster.nodes[0], service), "the service is registered")
     for node in cluster.nodes:
         wait_until(partial(is_known, node), f"{node.name} knows the service")
     show_leaders(timeline, cluster)
     load = Load(cluster)
     load.start()
-    timeline.show(f"{CLIENTS} clients sell over all of them", CYAN)
+    timeline.show(f"{CLIENTS} clients send sales to all three nodes", CYAN)
     killed: list[Node] = []
     for _ in range(2):
         time.sleep(PAUSE_S)
         killed.append(kill_leader(timeline, cluster, load, killed))
     time.sleep(PAUSE_S)
     load.stop()
-    timeline.show("the clients have their last responses", CYAN)
+    timeline.show("all clients have finished", CYAN)
     return load
 
 
 def kill_leader(
     timeline: Timeline, cluster: Cluster, load: Load, killed_before: list[Node]
 ) -> Node:
-    """Kills and restarts the node that leads most partitions, of those not killed before."""
+    """Kills and restarts the node with the most leaders, skipping nodes killed earlier."""
     counts = show_leaders(timeline, cluster)
     ranked = sorted(zip(counts, cluster.nodes, strict=True), key=lambda pair: -pair[0])
     node = next(node for _, node in ranked if node not in killed_before)
@@ -298,12 +298,12 @@ def kill_leader(
     time.sleep(PAUSE_S)
     sold_without = len(load.calls) - sold
     timeline.show(
-        f"the others continue to sell; no client waited longer than {pause:.2f} s",
+        f"the other nodes keep selling; no client waited longer than {pause:.2f} s",
         YELLOW,
         f"{sold_without:,} sales without {node.name}",
     )
     took = cluster.start(node)
-    timeline.show(f"{node.name} is back", GREEN, f"serves {took:.1f} s after its start")
+    timeline.show(f"{node.name} is back", GREEN, f"ready in {took:.1f} s")
     return node
 
 
@@ -312,7 +312,7 @@ def show_leaders(timeline: Timeline, cluster: Cluster) -> list[int]:
     text = ", ".join(
         f"{node.name} {count}" for node, count in zip(cluster.nodes, counts, strict=True)
     )
-    timeline.show("each partition has a leader", detail=f"led: {text}")
+    timeline.show("each partition has a leader", detail=f"partitions per node: {text}")
     return counts
 
 
@@ -338,7 +338,7 @@ def check(timeline: Timeline, cluster: Cluster, load: Load, lines: list[str]) ->
     retries = sum(call.attempts - 1 for call in load.calls.values())
     median_ms = timings[len(timings) // 2] * 1000
     print(
-        f"\n  {len(load.calls):,} sales were acknowledged, with {retries} repeated requests. The "
+        f"\n  {len(load.calls):,} sales were acknowledged, with {retries} retried requests. The "
         f"median took {median_ms:.0f} ms, the slowest {timings[-1]:.2f} s.\n"
         f"  {ran_again} steps were interrupted before their result was recorded, and ran again.\n"
     )
@@ -376,12 +376,12 @@ def try_register(node: Node, service: str) -> bool:
 
 
 def is_known(node: Node) -> bool:
-    """Returns True if this node knows the service, which was registered at another one."""
+    """Returns True once a registration made on another node has reached this node."""
     return request(f"http://{node.admin}/services/Sales")[0] == 200
 
 
 def free_ports(count: int) -> int:
-    """Returns the first of ``count`` free ports in a row."""
+    """Returns the first of ``count`` consecutive free ports."""
     for _ in range(1_000):
         base = random.choice(range(PORTS.start, PORTS.stop - count))
         if all(is_free(base + n) for n in range(count)):

@@ -1,8 +1,8 @@
-"""``make demo``: a purchase continues after everything was killed in its middle.
+"""``make demo``: a purchase resumes after every process is killed halfway through it.
 
-Does what the first page of the README does, with SIGKILL instead of Ctrl-C: runs
-``examples/python/shop.py`` with ``perdure up``, and buys something. Exits with 1 if the card was
-not charged exactly once.
+Follows the README's quick start, but with SIGKILL instead of Ctrl-C: it runs
+``examples/python/shop.py`` with ``perdure up`` and makes a purchase. Exits with code 1 unless the
+card was charged exactly once.
 """
 
 import argparse
@@ -38,7 +38,7 @@ CHARGE = "charging 990 cents to 4242"
 
 
 class Shop:
-    """The server, with the program beside it."""
+    """The server and the worker that runs the shop."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -49,7 +49,7 @@ class Shop:
         self._starts = 0
 
     def start(self) -> float:
-        """Starts it. Returns the seconds until it can be called."""
+        """Starts the server and returns how many seconds it took to become ready."""
         command = [sys.executable, "-m", "perdure", "up", PROGRAM, "--processes", "1"]
         command += ["--base-dir", str(self._folder / "data"), "--bind-address", "127.0.0.1:0"]
         command += ["--ingress-address", self._ingress, "--admin-address", self._admin]
@@ -64,18 +64,18 @@ class Shop:
                 stderr=log,
                 start_new_session=True,
             )
-        wait_until(self._can_be_called, "the shop can be called", self._process)
+        wait_until(self._can_be_called, "the shop is ready", self._process)
         return time.monotonic() - began
 
     def kill(self) -> None:
-        """Kills the server with SIGKILL. Its handlers end with it."""
+        """Kills the server with SIGKILL. Its worker exits with it."""
         if self._process is not None:
             os.killpg(self._process.pid, signal.SIGKILL)
             self._process.wait()
             self._process = None
 
     def buy(self) -> object:
-        """Buys something, and returns the answer. With the same key it is the same purchase."""
+        """Makes a purchase and returns the response. The idempotency key deduplicates retries."""
         status, body = request(
             f"http://{self.url}",
             json.dumps(PURCHASE).encode(),
@@ -111,7 +111,7 @@ def main() -> int:
 def run(folder: Path) -> int:
     timeline = Timeline()
     shop = Shop(folder)
-    print(f"\n  {timeline.paint('A purchase, and a kill -9 in the middle', BOLD)}\n")
+    print(f"\n  {timeline.paint('A purchase that survives kill -9', BOLD)}\n")
     try:
         play(timeline, shop)
     except Broken as broken:
@@ -119,31 +119,31 @@ def run(folder: Path) -> int:
         return 1
     finally:
         shop.kill()
-    print(f"\n  {timeline.paint('As promised.', BOLD)} Read it in {PROGRAM}.\n")
+    print(f"\n  {timeline.paint('All checks passed.', BOLD)} The code is in {PROGRAM}.\n")
     return 0
 
 
 def play(timeline: Timeline, shop: Shop) -> None:
-    """Buys, kills everything, starts it again, and asks for the answer.
+    """Starts a purchase, kills and restarts everything, and then fetches the result.
 
     Raises:
         Broken: the answer is wrong, or the card was not charged once.
     """
     timeline.show(f"$ perdure up {PROGRAM}")
-    timeline.show("the shop can be called", GREEN, f"{shop.start():.1f} s after its start")
+    timeline.show("the shop is ready", GREEN, f"started in {shop.start():.1f} s")
     timeline.show(f"$ curl {shop.url} ...", detail=json.dumps(PURCHASE))
     customer = threading.Thread(target=_lose_connection, args=[shop])
     customer.start()
     wait_until(shop.count_charges, "the card is charged")
     timeline.show(CHARGE, CYAN, "a recorded step; now the purchase sleeps for 10 s")
-    time.sleep(0.5)  # as a person would
+    time.sleep(0.5)  # a human's reaction time
 
     shop.kill()
     customer.join()
-    timeline.show("$ kill -9", RED, "server and handlers are gone, and the customer's connection")
+    timeline.show("$ kill -9", RED, "kills the server and worker, and disconnects the customer")
     timeline.show(f"$ perdure up {PROGRAM}")
-    timeline.show("the shop can be called again", GREEN, f"{shop.start():.1f} s after its start")
-    timeline.show(f"$ curl {shop.url} ...", detail="the same request again")
+    timeline.show("the shop is ready again", GREEN, f"started in {shop.start():.1f} s")
+    timeline.show(f"$ curl {shop.url} ...", detail="retrying the same request")
     answer = shop.buy()
     timeline.show(f"{answer}", GREEN)
     if answer != ANSWER:

@@ -1,4 +1,4 @@
-"""Processes, requests and printed lines of the demos."""
+"""Process management, HTTP requests and console output for the demos."""
 
 import json
 import os
@@ -26,7 +26,7 @@ class Broken(Exception):
 
 
 class Timeline:
-    """Prints events with their time; in colour on a terminal."""
+    """Prints timestamped events, in colour if the output is a terminal."""
 
     def __init__(self) -> None:
         self._began = time.monotonic()
@@ -55,7 +55,7 @@ def spawn(command: list[str], log: Path, environment: dict[str, str]) -> subproc
 
 def stop(process: subprocess.Popen[bytes] | None) -> None:
     if process is not None and process.poll() is None:
-        # Like Ctrl-C. Services with the Python SDK ignore SIGTERM.
+        # Simulate Ctrl-C, because services that use Restate's Python SDK ignore SIGTERM.
         process.send_signal(signal.SIGINT)
         try:
             process.wait(10)
@@ -83,7 +83,7 @@ def free_port(preferred: int) -> int:
     raise Broken("no port is free")
 
 
-_DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # whatever HTTP_PROXY says
+_DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # ignore HTTP_PROXY
 
 
 def request(
@@ -133,7 +133,7 @@ def wait_until(
         if found:
             return found
         if process is not None and process.poll() is not None:
-            raise Broken(f"the process ended with {process.returncode} while waiting until {what}")
+            raise Broken(f"the process exited with code {process.returncode} while waiting until {what}")
         if time.monotonic() > deadline:
-            raise Broken(f"timeout after {WAIT_TIMEOUT_S:.0f} s: waiting until {what}")
+            raise Broken(f"timed out after {WAIT_TIMEOUT_S:.0f} s while waiting until {what}")
         time.sleep(0.005)

@@ -1,5 +1,5 @@
-# The image of your registry, made with deploy/Dockerfile. A new tag upgrades the nodes one by one.
-image: { repository: perdure, tag: "" } # by default, the tag is the version of the chart
+# The image in your registry, built from deploy/Dockerfile. Changing the tag triggers a rolling upgrade.
+image: { repository: perdure, tag: "" } # the tag defaults to the chart's version
 
 # The names of Secrets with credentials for that registry, such as [registry-login].
 imagePullSecrets: []
@@ -12,10 +12,11 @@ serviceAccount: { name: "", create: false, annotations: {} }
 # Run as user and group 10001. Set it to false on OpenShift, which assigns the user and the group of the volumes.
 fixedUser: true
 
-# Three nodes at least. Drain a node before you remove it: docs/kubernetes.md.
+# Use at least three nodes. Drain a node before you remove it (see docs/kubernetes.md).
 replicas: 3
 
-# Engine processes per pod. Each uses one CPU core, so raise `resources` to match. Drain a process before you lower it.
+# Engine processes per pod. Each uses one CPU core, so raise `resources` to match. Before you lower this number, drain
+# the processes that will be removed.
 engineProcesses: 1
 
 # Read each pod's zone from the labels of its machine. Kubernetes before 1.35 needs this for zones. It creates a
@@ -26,28 +27,29 @@ zonesFromNodes: false
 # off only if an administrator has applied deploy/kubernetes/base/update-policy.yaml for you.
 updatePolicy: true
 
-storage: { size: 20Gi, class: "" } # by default, the storage class is that of your Kubernetes
+storage: { size: 20Gi, class: "" } # the class defaults to your cluster's default StorageClass
 
 resources:
   requests: { cpu: 500m, memory: 1Gi }
   limits: { memory: 2Gi }
 
-# Settings whose names begin with `snapshots.`: docs/configuration.md. For example:
+# The `snapshots.*` settings (see docs/configuration.md). For example:
 #   destination: s3://my-bucket/perdure
 #   region: eu-central-1
 snapshots: {}
 
-# All other settings, as environment variables. A change restarts the nodes one by one. For example:
+# All other settings, as environment variables. Changing them triggers a rolling restart. For example:
 #   PERDURE_WORKER__TRIM_DELAY: 10s
 settings: {}
 
-# The chart makes Secrets of these. Without them, it expects Secrets that you have made: `perdure-cluster`, which
-# has the key `secret`, and `perdure-credentials`, whose keys are environment variables, such as AWS_ACCESS_KEY_ID.
-# A change of `credentials` restarts the nodes one by one. To change the cluster secret, see docs/security.md.
+# The chart creates Secrets from these values. If you leave them empty, create the Secrets yourself: `perdure-cluster`
+# with the key `secret`, and `perdure-credentials`, whose keys are environment variables such as AWS_ACCESS_KEY_ID.
+# Changing `credentials` triggers a rolling restart. To rotate the cluster secret, see docs/security.md.
 secrets: { cluster: "", credentials: {} }
 
-# Calls from outside of the Kubernetes cluster. Without an API key, everybody who reaches the host may call.
+# Exposes the ingress outside the Kubernetes cluster. Unless you require API keys, anyone who can reach the host can
+# call your handlers.
 ingress: { host: "", class: "", tlsSecret: "", annotations: {} }
 
-# For trials with kind or minikube: all nodes may run on one machine.
+# Allows all nodes to run on one machine, for testing with kind or minikube.
 oneMachine: false

@@ -80,7 +80,7 @@ async def _fetch_frames(admin: Admin, invocation: str) -> bytes:
         content = await admin.request("GET", path, b"", {})
         page = FrameReader(len(content)).feed(content)
         if not page:
-            raise TerminalError(f"the journal of {invocation} is gone", code=HTTPStatus.NOT_FOUND)
+            raise TerminalError(f"the journal of {invocation} no longer exists", code=HTTPStatus.NOT_FOUND)
         if not frames:
             count += dict(wire.fields(page[0].payload)).get(_KNOWN_ENTRIES_FIELD, 0)
         frames += (encode_frame(frame.type, frame.payload, frame.flags) for frame in page)

@@ -50,16 +50,16 @@ def _changes(now: dict[str, Document], services: list[Document], ours: set[str])
         name, new = old["name"], now.get(old["name"])
         if new is None:
             if old["deployment_id"] in ours:
-                yield f"{name} is no longer there"
+                yield f"{name} was removed"
             continue
         kind = {"Service": "SERVICE", "VirtualObject": "VIRTUAL_OBJECT", "Workflow": "WORKFLOW"}
         if kind.get(old["ty"], old["ty"]) != new["ty"]:
-            yield f"{name} was a {old['ty']}, and is a {new['ty']} now"
+            yield f"{name} changed from a {old['ty']} to a {new['ty']}"
         handlers = {each["name"]: each for each in new["handlers"]}
         for handler in old["handlers"]:
             target = f"{name}/{handler['name']}"
             if handler["name"] not in handlers:
-                yield f"{target} is no longer there"
+                yield f"{target} was removed"
             else:
                 for change in _narrowed(handler, handlers[handler["name"]]):
                     yield f"{target}: {change}"
@@ -76,10 +76,10 @@ def _narrowed(old: Document, handler: Document) -> Iterator[str]:
     had_input, new = _took_input(old), handler.get("input")
     if new is None:
         if had_input:
-            yield "it no longer takes input"
+            yield "it no longer accepts input"
     elif not had_input:
         if new["required"]:
-            yield "it needs an input now"
+            yield "it now requires input"
     elif "jsonSchema" in new:
         yield from find_narrowing(old.get("input_json_schema", {}), _schema_for(old, handler))
 

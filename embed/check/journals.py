@@ -58,7 +58,7 @@ def load(folder: Path) -> Iterator[tuple[str, Recording]]:
             yield found[1], Recording(service, handler, int(found[2]), file.read_bytes())
     if is_empty:
         raise FileNotFoundError(
-            f"{folder} has no journals: `perdure check --save {folder}` writes them"
+            f"{folder} has no journals. Save some with `perdure check --save {folder}`"
         )
 
 

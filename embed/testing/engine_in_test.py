@@ -159,7 +159,7 @@ class EngineInTest:
         self._repeats[what] += 1
         if self._repeats[what] > REPEATS_MAX:
             self._fail(
-                f"{what[0]} {REPEATS_MAX} times, and no time has passed, which looks like an "
+                f"{what[0]} {REPEATS_MAX} times without any time passing, which looks like an "
                 "infinite loop. Make the handler wait between iterations, for example with `await "
                 "asyncio.sleep(1)`"
             )

@@ -1,6 +1,7 @@
-"""A handler that reads what is new in streams: ``perdure dev examples/python/archive.py``.
+"""A stream consumer that archives new messages: ``perdure dev examples/python/archive.py``.
 
-It is called when a chat grows, and goes on where it was, also after a failure:
+The handler is called whenever a chat has new messages. It resumes at its last offset, even after a
+failure:
 
 perdure streams subscriptions create archive 'chat/*' --to service://Archive/take
 curl -X PUT localhost:8080/perdure/streams/chat/42 --json '["hello", "world"]'
@@ -32,13 +33,13 @@ async def read(path: str, offset: str) -> list[Any]:
 
 @step
 async def store(chat: str, messages: list[Any]) -> None:
-    """Here you would write into your database."""
+    """A real application would write to its database here."""
     print(f"{chat}: {messages}")
 
 
 @archive.handler
 async def take(notice: dict[str, Any]) -> None:
-    """Is called with all chats that have grown. When it returns, the subscription goes on."""
+    """Receives the chats that have new messages. The subscription advances when it returns."""
     for stream in notice["streams"]:
         messages = await read(stream["path"], stream["acked_offset"])
         await store(stream["path"], messages)

@@ -62,7 +62,7 @@ def reject(client: SyncClient, episode: str) -> None:
 
 
 def decide(client: SyncClient, episode: str, *, is_approved: bool) -> None:
-    # A signal that came early would be kept, and approve notes that nobody has seen.
+    # An early signal would be stored, and would approve notes that nobody has seen.
     waiting = client.list(service=Episode, key=episode, labels={"stage": "approval"})
     if not waiting.signal("approved", is_approved).done:
         raise click.ClickException(f"{episode} is not awaiting approval")
@@ -83,7 +83,7 @@ def rerun(client: SyncClient, episode: str, step: str) -> None:
 @office.command()
 @click.pass_obj
 def retry(client: SyncClient) -> None:
-    """Retries the failed episodes of the last 24 hours. Repeating it starts nothing twice."""
+    """Retries the episodes that failed in the last 24 hours. It is safe to run this twice."""
     result = client.list(service=Episode, status="failed", since=timedelta(days=1)).retry()
     click.echo(f"retried: {result.done}")
     if result.failed:
@@ -95,7 +95,7 @@ def retry(client: SyncClient) -> None:
 @click.confirmation_option(prompt="This can't be undone. Erase the customer's episodes?")
 @click.pass_obj
 def erase(client: SyncClient, customer: str) -> None:
-    """Erases all that perdure stores about a customer. The media files are not deleted."""
+    """Erases everything perdure stores about a customer. Media files are not deleted."""
     report = client.erase(labels={"customer": customer})
     if report.failures:
         raise click.ClickException(f"run this again later: {report.failures}")

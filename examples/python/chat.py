@@ -1,15 +1,15 @@
-"""An assistant that remembers, and asks a person before it pays money back.
+"""An assistant that remembers the conversation and asks for approval before issuing a refund.
 
     pip install '.[server,pydantic-ai]'
     perdure dev examples/python/chat.py
     curl localhost:8080/Chat/ada/say --json '"Please refund order-7, the tea was stale"'
 
-Decide with the id that it prints. You may restart everything before:
+Approve the refund with the id that it prints. This works even if you restart everything first:
 
     curl localhost:8080/restate/awakeables/sign_1.../resolve --json true
 
-Without a key, ``rehearse`` stands for the model. A real one is a setting: install
-``pydantic-ai-slim[openai]``, and set ``MODEL=openai:gpt-6.1-sol`` and ``OPENAI_API_KEY``.
+By default, ``rehearse`` simulates the model, so you don't need an API key. To use a real model,
+install ``pydantic-ai-slim[openai]`` and set ``MODEL=openai:gpt-6.1-sol`` and ``OPENAI_API_KEY``.
 """
 
 import os
@@ -31,7 +31,7 @@ from perdure.ai.pydantic_ai import Durable
 
 
 def rehearse(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
-    """Answers by rules, so that the example needs no key."""
+    """Returns scripted responses, so that the example runs without an API key."""
     last = messages[-1].parts[-1]
     if isinstance(last, ToolReturnPart):
         return ModelResponse(parts=[TextPart(f"Your refund is {last.content}.")])
@@ -52,7 +52,7 @@ agent = Agent(
 
 @step
 async def ask_a_person(order: str, cents: int, answer: str) -> None:
-    """Here you would write to the people who decide."""
+    """A real application would notify the approvers here."""
     print(f"refund {cents} cents for {order}? {answer}", flush=True)
 
 
@@ -63,10 +63,10 @@ async def pay_back(order: str, cents: int) -> None:
 
 @agent.tool_plain
 async def refund(order: str, cents: int) -> str:
-    """Pays money back, if a person agrees."""
+    """Issues a refund if a person approves it."""
     answer = awakeable(bool)
     await ask_a_person(order, cents, answer.id)
-    if not await answer:  # for days, if need be
+    if not await answer:  # this can take days
         return "refused"
     await pay_back(order, cents)
     return "paid"

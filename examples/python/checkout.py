@@ -1,7 +1,7 @@
 """A checkout that survives crashes: ``python -m examples.python.checkout``.
 
-Each step writes a line to ``steps.log`` (or to the file named by ``STEPS_FILE``). A step that ran
-twice would be there twice.
+Each step appends a line to ``steps.log`` (or to ``STEPS_FILE``, if set), so you can see whether any
+step ran twice.
 """
 
 import os
@@ -17,7 +17,7 @@ STEPS_FILE = Path(os.environ.get("STEPS_FILE", "steps.log"))
 
 
 class Order(TypedDict):
-    """An order, and the time that the bank needs for the payment."""
+    """An order, including how long the bank takes to clear its payment."""
 
     item: str
     count: int
@@ -32,7 +32,7 @@ class Receipt(TypedDict):
 
 
 def note(line: str) -> None:
-    """Appends a line to the file of steps."""
+    """Appends a line to the step log."""
     with STEPS_FILE.open("a") as file:
         file.write(f"{line}\n")
 
@@ -50,7 +50,7 @@ async def refill(ctx: ObjectContext, count: int) -> int:
 
 @stock.handler()
 async def reserve(ctx: ObjectContext, count: int) -> int:
-    """Takes items from the stock. Calls for one item run one at a time, so none is sold twice."""
+    """Removes items from stock. Calls for an item run one at a time, so none is sold twice."""
     left = await ctx.get("left", type_hint=int) or 0
     if left < count:
         raise TerminalError(f"only {left} left of {ctx.key()}", status_code=409)
@@ -92,7 +92,7 @@ async def run(ctx: WorkflowContext, order: Order) -> Receipt:
 
 @checkout.handler()
 async def confirmation(ctx: WorkflowSharedContext) -> str | None:
-    """Returns the id of the awakeable that confirms this order; None before the bank has paid."""
+    """Returns the id of the awakeable that confirms this order, or None until the payment clears."""
     return await ctx.get("confirmation", type_hint=str)
 
 

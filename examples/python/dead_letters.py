@@ -1,4 +1,4 @@
-"""Keeps what has failed, so that a person can try it again.
+"""A dead-letter queue that stores failed calls, so that an operator can retry them.
 
     perdure dev examples/python/dead_letters.py
     perdure hooks create dead-letters --on failed --for 'Mails/*' --include input \\
@@ -7,7 +7,7 @@
     curl localhost:8080/DeadLetters/mails/show
     curl localhost:8080/DeadLetters/mails/retry
 
-The hook calls ``take`` exactly once for each failure, also if everything crashes meanwhile.
+The hook calls ``take`` exactly once for each failure, even if everything crashes.
 """
 
 import json
@@ -21,7 +21,7 @@ mails = Service("Mails")
 
 @step
 async def hand_over(receiver: str) -> str:
-    """Here you would talk to your mail server."""
+    """A real application would call its mail server here."""
     if receiver not in known:
         raise TerminalError(f"{receiver} has no mailbox", code=404)
     return f"delivered to {receiver}"
@@ -37,7 +37,7 @@ class DeadLetters(Object):
 
     @handler
     async def take(self, event: dict[str, Any]) -> None:
-        """Gets a CloudEvent. ``input`` is what the failed handler got, as text."""
+        """Receives a CloudEvent whose ``input`` is the failed handler's input, as text."""
         data = event["data"]
         letter = {"input": data["input"], "reason": data["failure"]["message"]}
         self.letters = [*self.letters, letter]
@@ -48,7 +48,7 @@ class DeadLetters(Object):
 
     @handler
     async def retry(self) -> int:
-        """Sends all letters again. What fails again comes back."""
+        """Resends all dead letters. Any that fail again return to the queue."""
         letters, self.letters = self.letters, []
         for letter in letters:
             deliver.send(json.loads(letter["input"]))

@@ -26,7 +26,7 @@ async def ring(door: str) -> None:
 
 
 class Door(Object):
-    """One for each door. Moves of one door come one at a time, so none gets lost."""
+    """A door. Its transitions run one at a time, so no update is lost."""
 
     position: State[Position] = state("closed")
     moves = state(0)
@@ -44,11 +44,11 @@ class Door(Object):
 
     @handler
     async def check(self, moves: int) -> None:
-        """Rings if the door has not moved since."""
+        """Sounds the alarm unless the door has moved since the timer was set."""
         if self.moves == moves:
             await ring(self.key)
 
     @handler(shared=True)
     async def look(self) -> Position:
-        """Answers at once, also while the door is busy."""
+        """Returns immediately, even while another handler is running."""
         return self.position

@@ -1,4 +1,4 @@
-"""A thousand calls at once, and one answer: ``perdure dev examples/python/fan_out.py``.
+"""Fan-out to many concurrent calls: ``perdure dev examples/python/fan_out.py``.
 
 curl localhost:8080/Survey/count_words --json '["some text", "another one"]'
 """
@@ -13,19 +13,19 @@ survey = Service("Survey")
 
 @step
 def read_words(text: str) -> list[str]:
-    """Here you would fetch a page, or ask a model. Plain functions run in threads."""
+    """A real step might fetch a page or call a model. Synchronous steps run in threads."""
     return text.lower().split()
 
 
 @survey.handler
 async def count(text: str) -> dict[str, int]:
-    """One part of the work. Each is an invocation of its own, on any machine."""
+    """Processes one part. Each part is a separate invocation that can run on any machine."""
     return Counter(await read_words(text))
 
 
 @survey.handler
 async def count_words(texts: list[str]) -> dict[str, int]:
-    """Starts all parts at once, and sleeps until the last of them has ended."""
+    """Starts all parts concurrently, and suspends until they have all finished."""
     total = Counter[str]()
     for part in await asyncio.gather(*(count(text) for text in texts)):
         total.update(part)

@@ -1,6 +1,6 @@
-"""A task of Celery, and the same as a handler: ``perdure dev examples/python/from_celery.py``.
+"""A Celery task rewritten as a handler: ``perdure dev examples/python/from_celery.py``.
 
-Before, each part of the work had to start the next one:
+With Celery, each task has to schedule the next one:
 
     @app.task(autoretry_for=(OSError,), retry_backoff=True, max_retries=5)
     def send_invoice(customer, cents):
@@ -13,8 +13,9 @@ Before, each part of the work had to start the next one:
         if not is_paid(number):
             mail(customer, f"Reminder: invoice {number}")
 
-If the mail failed, the task made a second invoice. Now the work is one function, and each step is
-recorded. The functions that do it stay as they are. Callers change a word:
+If sending the email fails, the retry creates a second invoice. With perdure, the whole process is
+one function and the result of each step is recorded. The functions that do the work stay the same,
+and callers need only a small change:
 
     send_invoice.delay("ada", 990)          client.send(bill, "ada", 990)
     send_invoice.apply_async(countdown=60)  client.using(delay=60).send(bill, "ada", 990)
@@ -49,7 +50,7 @@ billing = Service("Billing")
 
 @billing.handler
 async def bill(customer: str, cents: int) -> bool:
-    """Sends an invoice, and reminds after two weeks. Returns whether it was paid by then."""
+    """Sends an invoice, and a reminder if it's unpaid after two weeks. Returns True if paid."""
     number = await make_invoice(customer, cents)
     await mail(customer, f"Invoice {number}")
     await asyncio.sleep(14 * DAY)

@@ -1,4 +1,4 @@
-"""The smallest service: ``python -m examples.python.greeter``, then register http://localhost:9080."""
+"""A minimal service. Run ``python -m examples.python.greeter`` and register http://localhost:9080."""
 
 from datetime import timedelta
 
@@ -10,9 +10,9 @@ greeter = restate.Service("Greeter")
 
 @greeter.handler()
 async def greet(ctx: restate.Context, name: str) -> str:
-    # The result is recorded: after a crash it is read from the log.
+    # The result is recorded, so it is replayed from the journal after a crash.
     greeting = await ctx.run_typed("compose", lambda: f"Hello, {name}")
-    # The timer continues while the service or the server is down.
+    # The timer keeps running even if the service or the server is down.
     await ctx.sleep(timedelta(milliseconds=500))
     return f"{greeting}!"
 

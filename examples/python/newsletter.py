@@ -1,4 +1,4 @@
-"""One run takes several calls: ``perdure dev examples/python/newsletter.py``.
+"""Debouncing and batching: ``perdure dev examples/python/newsletter.py``.
 
 curl localhost:8080/restate/send/Search/reindex --json '{"doc": "a", "text": "first"}'
 curl localhost:8080/restate/send/Search/reindex --json '{"doc": "a", "text": "second"}'
@@ -14,25 +14,25 @@ newsletter = Service("Newsletter")
 
 @search.handler(gather=Gather(quiet="5s", at_most="1m", by="{input:/doc}"))
 async def reindex(doc: str, text: str) -> None:
-    """Runs when a document has not changed for 5 seconds, with its last text."""
+    """Runs with the latest text once a document has been unchanged for 5 seconds."""
     await store(f"{doc}: {text}")
 
 
 @mail.handler(gather=Gather(count=100, within="2s"))
 async def send(addresses: list[str]) -> int:
-    """Sends up to 100 mails by one request to the provider."""
+    """Sends up to 100 emails in a single request to the provider."""
     await store(f"mails to {', '.join(addresses)}")
     return len(addresses)
 
 
 @newsletter.handler
 async def subscribe(address: str) -> str:
-    """Waits for the batch that its mail is in."""
+    """Waits until the batch that contains this email has been sent."""
     count = await send([address])
     return f"one of {count} mails"
 
 
 @step
 async def store(line: str) -> None:
-    """Here you would call the index, or the provider."""
+    """A real application would call the search index or the email provider here."""
     print(line)

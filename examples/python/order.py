@@ -1,9 +1,9 @@
-"""An order that is completed or undone: ``perdure dev examples/python/order.py``.
+"""A saga that completes an order or rolls it back: ``perdure dev examples/python/order.py``.
 
     curl localhost:8080/Orders/place \\
         --json '{"item": "tea", "count": 2, "card": "4242", "address": "1 Main Street"}'
 
-The card "0000" is refused, and no parcel goes to the moon. Both undo what was done before.
+To trigger the compensations, use the card "0000", which is declined, or ship to the moon.
 """
 
 from dataclasses import dataclass
@@ -24,11 +24,11 @@ class SoldOut(TerminalError, code=409):
 
 
 class Refused(TerminalError, code=402):
-    """The bank refuses the card."""
+    """The bank declined the card."""
 
 
 class Warehouse(Object):
-    """The packets of one item. Its handlers run one at a time, so none is sold twice."""
+    """The stock of one item. Its handlers run one at a time, so nothing is sold twice."""
 
     left = state(10)
     reserved = state(factory=dict[str, int])
@@ -48,7 +48,7 @@ class Warehouse(Object):
 
 @step(retry=Retry(tries=5), timeout=10)
 async def charge(number: str, card: str, cents: int) -> None:
-    """Here you would call your bank, with the number as its idempotency key."""
+    """A real application would call its bank here, using the number as the idempotency key."""
     if card == "0000":
         raise Refused("the bank refuses the card")
     print(f"{number}: {cents} cents charged to {card}")
@@ -71,10 +71,10 @@ orders = Service("Orders")
 
 @orders.handler
 async def place(order: Order) -> str:
-    """Reserves, charges and ships. If one of them fails for good, the others are undone."""
+    """Reserves, charges and ships. If one fails permanently, the others are compensated."""
     number, warehouse = str(uuid4()), Warehouse(order.item)  # a replay gets the same number
     async with Saga() as saga:
-        # Register each undo first: what fails or is cancelled may have worked all the same.
+        # Register each compensation first: a failed or cancelled action may still take effect.
         saga.undo(warehouse.release, number)
         await warehouse.reserve(number, order.count)
         saga.undo(refund, number)

@@ -1,6 +1,6 @@
-"""A row in your database calls a handler: ``perdure dev examples/python/outbox.py``.
+"""A transactional outbox in PostgreSQL: ``perdure dev examples/python/outbox.py``.
 
-docs/postgres.md has the table. Then:
+Create the outbox table as described in docs/postgres.md, and then run:
 
 perdure databases put main host=localhost dbname=shop user=shop
 perdure subscriptions create postgres://main/perdure_outbox service://Mail/confirm
@@ -16,7 +16,7 @@ mail = Service("Mail")
 
 
 def place_order(connection: Any, customer: str, order: int) -> None:
-    """Stores an order in your web application, with psycopg. Its mail is sent if it commits."""
+    """Stores an order with psycopg. The email is sent only if the transaction commits."""
     from psycopg.types.json import Json
 
     with connection.transaction():
@@ -29,11 +29,11 @@ def place_order(connection: Any, customer: str, order: int) -> None:
 
 @mail.handler
 async def confirm(customer: str, order: int) -> str:
-    """Is called once for each order that is stored."""
+    """Runs once for each committed order."""
     return await send(f"{customer}: your order {order} is on its way")
 
 
 @step
 async def send(text: str) -> str:
-    """Here you would call your mail provider."""
+    """A real application would call its email provider here."""
     return text

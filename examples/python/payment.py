@@ -1,4 +1,4 @@
-"""A payment that a webhook confirms: ``perdure dev examples/python/payment.py``.
+"""A payment confirmed by a webhook: ``perdure dev examples/python/payment.py``.
 
     curl localhost:8080/Payments/pay/send --json '{"order": "order-1", "cents": 990}'
 
@@ -16,13 +16,13 @@ DAY = 86_400
 
 @step
 async def open_payment(order: str, cents: int, reference: str) -> None:
-    """Here you would ask your payment provider, and mail the link to the customer."""
+    """A real application would create the payment and email a link to the customer here."""
     print(f"{order}: waiting for {cents} cents, reference {reference}")
 
 
 @step
 async def fetch_status(reference: str) -> str:
-    """Here you would ask your provider: a webhook can come from anywhere."""
+    """A real application would verify the payment here, because anyone can call a webhook."""
     return "paid"
 
 
@@ -36,7 +36,7 @@ payments = Service("Payments")
 
 @payments.handler
 async def pay(order: str, cents: int) -> str:
-    """Waits nine days for the money, and reminds every three. Waiting needs no process."""
+    """Waits up to nine days for the payment, with a reminder every three days."""
     status = awakeable(str)
     await open_payment(order, cents, status.id)
     for _ in range(3):
@@ -49,7 +49,7 @@ async def pay(order: str, cents: int) -> str:
 
 @payments.handler
 async def webhook(reference: str) -> None:
-    """Resolves what ``pay`` waits for. If the provider repeats its call, nothing more happens."""
+    """Resolves the awakeable that ``pay`` is waiting for. Duplicate calls have no effect."""
     status = await fetch_status(reference)
     if status != "open":
         resolve(reference, status)

@@ -1,4 +1,4 @@
-"""An object keeps all callers within an API's limit: ``perdure dev examples/python/rate_limit.py``.
+"""A rate limiter built on a virtual object: ``perdure dev examples/python/rate_limit.py``.
 
 curl localhost:8080/Maps/locate --json '"1 Main Street"'
 """
@@ -11,13 +11,13 @@ PER_SECOND = 5
 
 
 class Limit(Object):
-    """Gives each caller a moment of its own. The key is the name of the API."""
+    """Assigns a time slot to each caller. The key is the name of the API."""
 
     next_free: State[datetime | None] = state(None)
 
     @handler
     async def take_turn(self) -> datetime:
-        """Returns at once. The caller waits, so that this object never does."""
+        """Returns immediately. The caller does the waiting, so this object is never blocked."""
         moment = now()
         turn = max(moment, self.next_free or moment)
         self.next_free = turn + timedelta(seconds=1 / PER_SECOND)
@@ -26,7 +26,7 @@ class Limit(Object):
 
 @step
 async def ask_map(address: str) -> tuple[float, float]:
-    """Here you would call the API with the limit."""
+    """A real application would call the rate-limited API here."""
     return 52.5, 13.4
 
 

@@ -16,7 +16,7 @@ STEPS = ("reserve", "charge", "ship")
 
 
 def note(kind: str, sale: str, step: str) -> None:
-    """Appends a line to the file of steps."""
+    """Appends a line to the step log."""
     with STEPS_FILE.open("a") as file:
         file.write(f"{kind} {sale} {step}\n")
 
@@ -27,7 +27,7 @@ sales = restate.Service("Sales")
 
 @till.handler()
 async def add(ctx: ObjectContext, count: int) -> int:
-    """Adds to the number of sales and returns it. Zero only reads it."""
+    """Adds to the sales count and returns the total. Pass zero to read it."""
     counted = (await ctx.get("count", type_hint=int) or 0) + count
     ctx.set("count", counted)
     return counted

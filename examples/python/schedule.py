@@ -1,4 +1,4 @@
-"""Schedules that handlers make: ``perdure dev examples/python/schedule.py``.
+"""Creating schedules from handlers: ``perdure dev examples/python/schedule.py``.
 
 curl localhost:8080/DailyReport/ada@example.com/start --json '"07:30:00"'
 perdure schedules list
@@ -19,7 +19,7 @@ class Plan(TypedDict):
 
 
 class Schedules(Object, name="perdure.Schedules", elsewhere=True):
-    """A service of the server itself. The key is the name of a schedule."""
+    """A service that is built into the server. The key is the name of a schedule."""
 
     @handler
     async def put(self, schedule: dict[str, str]) -> Plan: ...
@@ -30,16 +30,16 @@ class Schedules(Object, name="perdure.Schedules", elsewhere=True):
 
 @step(retry=Retry(tries=10))
 async def send_report(address: str) -> None:
-    """Here you would collect the figures, and mail them."""
+    """A real application would build the report and email it here."""
     print(f"report for {address}")
 
 
 class DailyReport(Object):
-    """A report a day. The key is the address that gets it."""
+    """A daily report. The key is the recipient's email address."""
 
     @handler
     async def start(self, at: time) -> datetime:
-        """Starts the schedule, or moves it to another time of the day. Returns the next time."""
+        """Creates the schedule or changes its time of day. Returns the time of the next run."""
         plan = await self.schedule().put(
             {
                 "call": f"DailyReport/{quote(self.key)}/run",

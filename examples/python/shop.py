@@ -1,4 +1,4 @@
-"""The service of the README: ``perdure dev examples/python/shop.py``.
+"""The example from the README: ``perdure dev examples/python/shop.py``.
 
 curl localhost:8080/Shop/buy --json '{"item": "tea", "card": "4242"}'
 """

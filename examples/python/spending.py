@@ -1,13 +1,13 @@
-"""Requests and tokens a minute for each tenant, over all agents.
+"""Per-tenant rate limits on model requests and tokens, shared by all agents.
 
     pip install '.[server,pydantic-ai]'
     perdure dev examples/python/spending.py
     perdure limits set '@requests/*' --rate 60/1m
-    perdure limits set '@tokens/*' --rate 100/1m                # 100,000: a place is 1,000 tokens
+    perdure limits set '@tokens/*' --rate 100/1m                # 100,000 tokens, 1,000 per slot
     curl localhost:8080/Desk/answer --json '{"tenant": "acme", "question": "Why?"}'
 
-A request that exceeds a limit waits, and other tenants don't notice. ``perdure limits show
-@tokens`` shows what waits. ``MODEL`` and its key choose a model, as in chat.py.
+A request that exceeds a limit is queued without affecting other tenants. Use ``perdure limits show
+@tokens`` to see the queues. To use a real model, set ``MODEL`` and its API key as in chat.py.
 """
 
 import os
@@ -21,7 +21,7 @@ from pydantic_ai.models.test import TestModel
 from perdure import Service
 from perdure.ai.pydantic_ai import Durable
 
-TOKENS = 1_000  # that one place in the pool pays for
+TOKENS = 1_000  # tokens per slot in the pool
 MODEL = os.environ.get("MODEL") or TestModel(custom_output_text="Because.")
 
 limits = Service("perdure.Limits", elsewhere=True)
@@ -30,11 +30,11 @@ desk = Service("Desk")
 
 @limits.handler
 async def take(pool: str) -> None:
-    """Returns when the pool lets one more start."""
+    """Returns as soon as the pool's rate limit allows another call."""
 
 
 class Budget(AbstractCapability[str]):
-    """Makes the requests of an agent count for the tenant that ``deps`` names."""
+    """Counts an agent's requests against the limits of the tenant in ``deps``."""
 
     async def before_model_request(
         self, ctx: RunContext[str], request_context: ModelRequestContext
@@ -46,7 +46,7 @@ class Budget(AbstractCapability[str]):
     async def after_model_request(
         self, ctx: RunContext[str], *, request_context: ModelRequestContext, response: ModelResponse
     ) -> ModelResponse:
-        """Pays for what the response has used. Only the next request waits for that."""
+        """Charges for the tokens that the response used. This delays only the next request."""
         for _ in range(response.usage.total_tokens // TOKENS):
             take.send(f"@tokens/{ctx.deps}")
         return response

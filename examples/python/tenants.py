@@ -1,4 +1,4 @@
-"""At most five calls of a model for each tenant: ``perdure dev examples/python/tenants.py``.
+"""A per-tenant concurrency limit on model calls: ``perdure dev examples/python/tenants.py``.
 
 perdure limits set '@model/*' --concurrency 5
 curl localhost:8080/Assistant/answer --json '{"tenant": "acme", "question": "Why?"}'
@@ -12,13 +12,13 @@ assistant = Service("Assistant")
 
 @step
 async def ask_model(prompt: str) -> str:
-    """Here you would call the model's API."""
+    """A real application would call the model's API here."""
     return f"{prompt} Because."
 
 
 @model.handler(pools="@model/{input:/tenant}")
 async def complete(tenant: str, prompt: str) -> str:
-    """Other tenants don't notice a busy one, whoever calls this handler."""
+    """Calls the model in the tenant's pool, so that a busy tenant doesn't delay the others."""
     return await ask_model(prompt)
 
 

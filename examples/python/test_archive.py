@@ -1,4 +1,4 @@
-"""Tests of archive.py."""
+"""Tests for archive.py."""
 
 import http.server
 import threading
@@ -10,7 +10,7 @@ from perdure.testing import Durable
 
 
 class Streams(http.server.BaseHTTPRequestHandler):
-    """Stands for the streams of a node."""
+    """A fake for the node's streams."""
 
     def do_GET(self) -> None:
         self.send_response(200)

@@ -1,4 +1,4 @@
-"""Tests of back_office.py and episodes.py, with stubs in place of ffmpeg and whisper."""
+"""Tests for back_office.py and episodes.py, with stubs in place of ffmpeg and whisper."""
 
 import os
 from pathlib import Path

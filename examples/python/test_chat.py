@@ -1,4 +1,4 @@
-"""Tests of chat.py, with the model that it has without a key."""
+"""Tests for chat.py with the scripted model."""
 
 import pytest
 from chat import Chat, agent, ask_a_person, pay_back

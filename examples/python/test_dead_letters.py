@@ -1,4 +1,4 @@
-"""Tests of dead_letters.py, with its hook."""
+"""Tests for dead_letters.py, with its hook."""
 
 import json
 import time

@@ -1,4 +1,4 @@
-"""Tests of door.py."""
+"""Tests for door.py."""
 
 import pytest
 from door import Door, ring

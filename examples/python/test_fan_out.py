@@ -1,4 +1,4 @@
-"""Tests of fan_out.py."""
+"""Tests for fan_out.py."""
 
 import pytest
 from fan_out import count_words
@@ -16,4 +16,4 @@ def test_thousand_calls_wake_their_caller_once(
     )
     run = durable.run(count_words, ["one two", "two"] * 500)
     assert run.result == {"one": 500, "two": 1000}
-    assert len(begun) <= 3  # at its start, when all had ended, and in the replay of each test
+    assert len(begun) <= 3  # the start, the resumption, and the fixture's replay check

@@ -1,4 +1,4 @@
-"""Tests of from_celery.py."""
+"""Tests for from_celery.py."""
 
 from from_celery import bill, is_paid, mail, make_invoice
 

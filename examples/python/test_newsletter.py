@@ -1,4 +1,4 @@
-"""Tests of newsletter.py."""
+"""Tests for newsletter.py."""
 
 from newsletter import send, store, subscribe
 

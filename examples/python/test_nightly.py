@@ -1,4 +1,4 @@
-"""Tests of nightly.py."""
+"""Tests for nightly.py."""
 
 from nightly import close_day, send_mail, shop
 
@@ -10,7 +10,7 @@ def test_runs_every_night_and_every_quarter_of_an_hour(durable: Durable) -> None
     durable.stub(send_mail, mails.append)
     durable.serve(shop)  # the other examples have schedules too
     durable.run_schedules()
-    durable.start(close_day)  # also without its schedule
+    durable.start(close_day)  # it can also be called directly
     durable.advance(days=3)
     counted = mails.count("counted the warehouse")
     assert 3 * 24 * 4 - 1 <= counted <= 3 * 24 * 4

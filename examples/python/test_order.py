@@ -1,6 +1,6 @@
-"""Tests of order.py: time, faults, crashes and cancellations.
+"""Tests for order.py, covering timers, failures, crashes and cancellation.
 
-Pytest brings the fixture ``durable`` with perdure.
+The ``durable`` fixture comes from perdure's pytest plugin.
 """
 
 import pytest

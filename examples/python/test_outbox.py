@@ -1,4 +1,4 @@
-"""Tests of outbox.py."""
+"""Tests for outbox.py."""
 
 from outbox import confirm
 

@@ -1,4 +1,4 @@
-"""Tests of payment.py."""
+"""Tests for payment.py."""
 
 import pytest
 from payment import fetch_status, open_payment, pay, remind, webhook

@@ -1,4 +1,4 @@
-"""Tests of rate_limit.py."""
+"""Tests for rate_limit.py."""
 
 from datetime import timedelta
 from itertools import pairwise

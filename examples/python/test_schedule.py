@@ -1,4 +1,4 @@
-"""Tests of schedule.py."""
+"""Tests for schedule.py."""
 
 from datetime import time
 from zoneinfo import ZoneInfo

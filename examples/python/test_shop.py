@@ -1,4 +1,4 @@
-"""Tests of shop.py: pytest brings the fixture with perdure."""
+"""Tests for shop.py. The ``durable`` fixture comes from perdure's pytest plugin."""
 
 from shop import buy, charge
 

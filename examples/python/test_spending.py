@@ -1,4 +1,4 @@
-"""Tests of spending.py. ``tests/ai/test_spending.py`` has the limits themselves."""
+"""Tests for spending.py. The limits themselves are tested in ``tests/ai/test_spending.py``."""
 
 import pytest
 from pydantic_ai.models.test import TestModel

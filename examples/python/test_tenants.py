@@ -1,4 +1,4 @@
-"""Tests of tenants.py."""
+"""Tests for tenants.py."""
 
 from tenants import answer, ask_model
 

@@ -1,4 +1,4 @@
-"""Tests of tokens.py."""
+"""Tests for tokens.py."""
 
 import asyncio
 

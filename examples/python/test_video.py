@@ -1,4 +1,4 @@
-"""Tests of video.py, with shell scripts in place of ffmpeg, ffprobe and whisper-cli."""
+"""Tests for video.py, with shell scripts in place of ffmpeg, ffprobe and whisper-cli."""
 
 import os
 from pathlib import Path

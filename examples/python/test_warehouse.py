@@ -1,4 +1,4 @@
-"""Tests of warehouse.py."""
+"""Tests for warehouse.py."""
 
 from warehouse import Stock, order_more
 

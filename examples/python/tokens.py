@@ -1,9 +1,9 @@
-"""An answer that people see while it is written, in any number of browsers.
+"""Streams a model's answer to any number of browsers as it is generated.
 
     perdure dev examples/python/tokens.py
 
-Then open ``tokens.html`` beside this file. Reload the page, cut its connection or stop the program
-while the answer comes: it goes on, and nothing is there twice.
+Then open ``tokens.html`` in this folder. Try reloading the page, disconnecting it or restarting the
+program in the middle of an answer. The answer resumes without any duplicated text.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ writer = Service("Writer")
 
 
 async def think(question: str) -> AsyncIterator[str]:
-    """Stands for a model. Replace it by the stream of a real one."""
+    """Simulates a model. Replace it with a real model's stream."""
     text = f"You ask: {question} There are many answers, and all of them take their time. "
     for word in (text * 3).split():
         await asyncio.sleep(0.05)
@@ -24,7 +24,7 @@ async def think(question: str) -> AsyncIterator[str]:
 
 @step
 async def answer(question: str) -> str:
-    """Asks the model once. If that fails, the next try takes the place of this one."""
+    """Calls the model. If the attempt fails, the retry's output replaces this attempt's."""
     text = ""
     async with streams.open(piece="answer") as out:
         async for token in think(question):

@@ -1,6 +1,6 @@
 """Stock levels from a Kafka topic: ``perdure dev examples/python/warehouse.py``.
 
-Records have an article as their key, and a change as their value: ``-2``.
+Each record's key is an article, and its value is the change in stock, such as ``-2``.
 
 perdure kafka-clusters create main bootstrap.servers=localhost:9092
 perdure subscriptions create kafka://main/movements service://Stock/move
@@ -14,12 +14,12 @@ LOW = 5
 
 @step
 async def order_more(article: str) -> None:
-    """Here you would call the supplier's API."""
+    """A real application would call the supplier's API here."""
     print(f"ordered more {article}")
 
 
 class Stock(Object):
-    """One for each article. Its records come one at a time, in order, and each once."""
+    """The stock of one article. Its records are processed in order, exactly once."""
 
     count = state(0)
 

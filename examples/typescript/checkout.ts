@@ -1,7 +1,7 @@
 // A checkout that survives crashes: node examples/typescript/checkout.ts.
 //
-// Each step writes a line to steps.log (or to the file named by STEPS_FILE). A step that ran twice
-// would be there twice.
+// Each step appends a line to steps.log (or to STEPS_FILE, if set), so you can see whether any step
+// ran twice.
 import { appendFileSync } from "node:fs";
 import * as restate from "@restatedev/restate-sdk";
 import type { ObjectContext, WorkflowContext, WorkflowSharedContext } from "@restatedev/restate-sdk";
@@ -19,7 +19,7 @@ const stock = restate.object({
       ctx.set("left", left);
       return left;
     },
-    // Takes items from the stock. Calls for one item run one at a time, so none is sold twice.
+    // Removes items from stock. Calls for one item run one at a time, so none is sold twice.
     reserve: async (ctx: ObjectContext, count: number) => {
       const left = (await ctx.get<number>("left")) ?? 0;
       if (left < count) {
@@ -57,7 +57,7 @@ const checkout = restate.workflow({
       });
       return { payment, parcel, stock_left: left, confirmed };
     },
-    // The id of the awakeable that confirms this order; nothing before the bank has paid.
+    // The id of the awakeable that confirms this order, available once the payment has cleared.
     confirmation: async (ctx: WorkflowSharedContext) => await ctx.get<string>("confirmation"),
   },
 });

@@ -1,4 +1,4 @@
-{{- /* Changes the specification of the StatefulSet as the values say. It has no output. */}}
+{{- /* Applies the chart's values to the StatefulSet's spec. Renders nothing. */}}
 {{- define "perdure.nodes" }}
 {{- $values := .root.Values }}
 {{- $pod := .spec.template.spec }}
@@ -29,7 +29,7 @@
 {{- $secret = dict "name" (include "perdure.text" $secret) }}
 {{- $_ := set $pod "imagePullSecrets" (append ($pod.imagePullSecrets | default list) $secret) }}
 {{- end }}
-{{- /* With --reuse-values, a release of an earlier chart has no such value. */}}
+{{- /* With --reuse-values, this value is missing if the release was installed from an earlier chart. */}}
 {{- if eq (toString $values.fixedUser) "false" }}
 {{- $_ := set $pod "securityContext" (omit $pod.securityContext "runAsUser" "runAsGroup" "fsGroup") }}
 {{- end }}
@@ -46,7 +46,7 @@
 {{- end }}
 {{- end }}
 
-{{- /* Applies the patch of the component `zones` to the pod. It has no output. */}}
+{{- /* Applies the `zones` component's patch to the pod. Renders nothing. */}}
 {{- define "perdure.zones" }}
 {{- $pod := .pod }}
 {{- $container := first $pod.containers }}

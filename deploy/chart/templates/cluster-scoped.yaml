@@ -1,4 +1,4 @@
-{{- /* These names end in the namespace, so that releases in different namespaces don't conflict. */}}
+{{- /* These names are suffixed with the namespace, so that releases in different namespaces don't conflict. */}}
 {{- $namespace := .Release.Namespace }}
 {{- if .Values.updatePolicy }}
 {{- $text := .Files.Get "manifests/update-policy.yaml" | replace "perdure-updates" (print "perdure-updates-" $namespace) }}

@@ -1,4 +1,4 @@
-# At most one node may be down. The other two are a quorum of the logs and of the metadata.
+# At most one node may be down, so that the other two still form a quorum for the logs and the metadata.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

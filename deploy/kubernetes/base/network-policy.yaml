@@ -1,4 +1,4 @@
-# Effective only with a network plugin that supports policies.
+# This only takes effect if your network plugin supports network policies.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -9,14 +9,14 @@ spec:
     matchLabels: { app.kubernetes.io/name: perdure }
   policyTypes: [Ingress]
   ingress:
-    # Calls, from everywhere.
+    # The ingress, from anywhere.
     - ports: [{ port: ingress }]
-    # The admin API, from pods of this namespace with the label `perdure-admin: allowed`.
+    # The admin API, from pods in this namespace that are labelled `perdure-admin: allowed`.
     - ports: [{ port: admin }]
       from:
         - podSelector:
             matchLabels: { perdure-admin: allowed }
-    # Metrics, from all pods of the Kubernetes cluster.
+    # Metrics, from any pod in the Kubernetes cluster.
     - ports: [{ port: monitoring }]
       from:
         - namespaceSelector: {}

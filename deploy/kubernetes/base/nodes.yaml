@@ -8,8 +8,7 @@ spec:
   replicas: 3
   # No node is ready without the others, so pods must start together. update-policy.yaml keeps updates safe.
   podManagementPolicy: Parallel
-  # A node is ready once it has caught up. In this time, the others reconnect to it, before the next one
-  # is updated.
+  # A node is ready once it has caught up. This delay lets its peers reconnect before the next node is updated.
   minReadySeconds: 10
   selector:
     matchLabels: { app.kubernetes.io/name: perdure }
@@ -17,11 +16,11 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: perdure }
     spec:
-      # PERDURE_SHUTDOWN_TIMEOUT for running requests, then half a minute to hand over the partitions.
+      # Allows PERDURE_SHUTDOWN_TIMEOUT for in-flight requests, plus 30 seconds to hand over partitions.
       terminationGracePeriodSeconds: 120
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # These pods meet the profile "restricted" of the Pod Security Standards.
+      # These pods meet the "restricted" profile of the Pod Security Standards.
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -29,7 +28,7 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
-      # The loss of a machine must not take two nodes.
+      # Losing one machine must not take down two nodes.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -74,7 +73,7 @@ spec:
             - name: NAMESPACE
               valueFrom:
                 fieldRef: { fieldPath: metadata.namespace }
-            # Services get this address for streams.
+            # Services use this address to write to streams.
             - name: PERDURE_INGRESS__ADVERTISED_ADDRESS
               value: http://perdure.$(NAMESPACE):8080
             - name: PERDURE_CLUSTER__SECRET_FILE
@@ -82,16 +81,16 @@ spec:
             # The network policy protects the admin port. Without one, set `closed`, and use API keys.
             - name: PERDURE_ADMIN__ACCESS
               value: open
-            # Kubernetes sets this label from version 1.35 on. For older versions, add the component `zones`.
+            # Kubernetes 1.35 and later set this label. On older versions, add the `zones` component.
             - name: PERDURE_CLUSTER__ZONE
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
-          # For a moment after the start of the termination, clients are still sent to this pod.
+          # Traffic is still routed to a pod for a moment after it starts terminating.
           lifecycle:
             preStop:
               exec: { command: [sleep, "5"] }
-          # A busy node may need seconds to respond. With the default of one second, a busy machine would take all
-          # nodes out of the Service at once, which then refuses calls.
+          # A busy node can take several seconds to respond. With the default timeout of one second, heavy load could
+          # remove all nodes from the Service at the same time, and calls would be refused.
           startupProbe:
             httpGet: { path: /health, port: monitoring }
             timeoutSeconds: 5
@@ -102,7 +101,7 @@ spec:
             timeoutSeconds: 5
             periodSeconds: 10
             failureThreshold: 6
-          # Waits for the metadata member, the log and the tables of a node that has just started.
+          # After a restart, this waits until the node's metadata member, log and tables are ready.
           readinessProbe:
             httpGet: { path: /ready, port: monitoring }
             timeoutSeconds: 5
@@ -116,9 +115,9 @@ spec:
             - { name: cluster, mountPath: /run/secrets/perdure, readOnly: true }
       volumes:
         - name: cluster
-          # The group of fsGroup can read it. `perdure doctor` warns if everybody can.
+          # Readable by the fsGroup. `perdure doctor` warns if the file is world-readable.
           secret: { secretName: perdure-cluster, defaultMode: 0440 }
-  # Without the drain of a node, its volume must not be deleted.
+  # A node's volume must not be deleted until the node has been drained.
   persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
   volumeClaimTemplates:
     - metadata:

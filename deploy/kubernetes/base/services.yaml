@@ -1,4 +1,4 @@
-# Clients call any ready node.
+# Routes client calls to any ready node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -9,7 +9,7 @@ spec:
   ports:
     - { name: ingress, port: 8080, targetPort: ingress }
 ---
-# Operators and deployments use the admin API. By default, it needs no API key: see network-policy.yaml.
+# The admin API, for operators and deployments. It requires no API key by default (see network-policy.yaml).
 apiVersion: v1
 kind: Service
 metadata:
@@ -20,7 +20,7 @@ spec:
   ports:
     - { name: admin, port: 9070, targetPort: admin }
 ---
-# Nodes reach each other even before they are ready.
+# Lets nodes reach each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:

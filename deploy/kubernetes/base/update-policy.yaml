@@ -1,4 +1,4 @@
-# Stops a rolling update from deleting a running pod while another pod is down, which would take the quorum.
+# Stops a rolling update from deleting a running pod while another pod is down, which would lose the quorum.
 # The StatefulSet controller of most Kubernetes versions doesn't check that for `Parallel` pods, and it ignores the
 # PodDisruptionBudget. It retries the deletion, so the update continues once all pods are available.
 # These two resources are cluster-scoped, and need Kubernetes 1.30 or later. Don't delete them: an API server
@@ -15,7 +15,7 @@ spec:
     resourceRules:
       - { apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [DELETE] }
   matchConditions:
-    # People can always delete a pod.
+    # Users can always delete a pod manually.
     - name: by-the-controller
       expression: >-
         request.userInfo.username in
@@ -42,7 +42,7 @@ metadata:
 spec:
   policyName: perdure-updates
   validationActions: [Deny]
-  # The StatefulSet of this name in the namespace of the pod.
+  # Refers to the StatefulSet with this name in the pod's namespace.
   paramRef: { name: perdure, parameterNotFoundAction: Allow }
   matchResources:
     objectSelector:

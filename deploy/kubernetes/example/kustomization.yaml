@@ -7,16 +7,16 @@ resources:
   - ../base
 components:
   - ../components/metadata-backup
-  - ../components/zones           # not needed from Kubernetes 1.35 on
-  # - ../components/monitoring    # with the Prometheus Operator
-  # - ../components/one-machine   # for trials with kind or minikube
-  # - ../components/tls           # with cert-manager; after the others
+  - ../components/zones           # not needed on Kubernetes 1.35 and later
+  # - ../components/monitoring    # requires the Prometheus Operator
+  # - ../components/one-machine   # for testing with kind or minikube
+  # - ../components/tls           # requires cert-manager; list it last
 
-# The image of your registry. A new tag upgrades the nodes one by one.
+# The image in your registry. Changing the tag triggers a rolling upgrade.
 images:
   - { name: perdure, newName: registry.example.com/perdure, newTag: 0.6.0 }
 
-# Settings of all nodes: docs/configuration.md has their names. A change restarts the nodes one by one.
+# Settings for all nodes (see docs/configuration.md). Changing them triggers a rolling restart.
 configMapGenerator:
   - name: perdure-settings
     literals:

@@ -1,4 +1,4 @@
-"""Stands for a payment provider: a page to pay, and a signed webhook afterwards."""
+"""A fake payment provider with a payment page and a signed webhook."""
 
 import base64
 import hashlib
@@ -32,7 +32,7 @@ async def show_payment(order: str) -> HTMLResponse:
 
 @router.post("/payments/{order}")
 async def pay(order: str) -> str:
-    """Reports the payment as Standard Webhooks say, until that has worked."""
+    """Reports the payment in the Standard Webhooks format, retrying until it is delivered."""
     body = json.dumps({"order": order, "reference": f"bank-{order}"})
     id, now = str(uuid.uuid4()), str(int(time.time()))
     key = base64.b64decode(SECRET.removeprefix("whsec_"))

@@ -1,4 +1,4 @@
-"""The tables of the application, and its sessions."""
+"""The application's tables and database sessions."""
 
 import asyncio
 import os
@@ -17,7 +17,7 @@ class Base(DeclarativeBase): ...
 
 
 class Order(Base):
-    """An order as people see it. ``status`` follows the purchase."""
+    """An order as shown to users. ``status`` tracks the progress of the purchase."""
 
     __tablename__ = "orders"
     id: Mapped[str] = mapped_column(primary_key=True)

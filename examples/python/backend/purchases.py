@@ -1,4 +1,4 @@
-"""What happens with an order: approval, payment, invoice, report. ``perdure up purchases.py``."""
+"""Order processing: approval, payment, invoice and report. Run ``perdure up purchases.py``."""
 
 import asyncio
 import os
@@ -28,7 +28,7 @@ class NewOrder:
 
 @dataclass
 class Payment:
-    """The webhook of the bank."""
+    """The payload of the bank's webhook."""
 
     order: str
     reference: str
@@ -54,14 +54,14 @@ async def set_status(db: AsyncSession, id: str, status: Status) -> None:
 
 @step
 async def ask_for_payment(id: str, cents: int) -> None:
-    """Opens the payment. A second request changes nothing: the bank knows the order by its id."""
+    """Creates the payment. This is idempotent, because the bank identifies orders by id."""
     client = await bank()
     (await client.put(f"/payments/{id}", json={"cents": cents})).raise_for_status()
 
 
 @step
 async def print_invoice(id: str) -> str:
-    """Stands for a PDF, and takes as long as one."""
+    """Simulates the slow rendering of a PDF."""
     await asyncio.sleep(0.5)
     return f"invoice-{id}.pdf"
 
@@ -71,12 +71,12 @@ documents = Service("Documents", private=True)
 
 @documents.handler(pools="@documents/{input:/tenant}")
 async def write_invoice(tenant: str, order: str) -> str:
-    """Counts in a pool, so that a busy tenant doesn't delay the others."""
+    """Runs in a per-tenant pool, so that a busy tenant doesn't delay the others."""
     return await print_invoice(order)
 
 
 class Purchase(Workflow):
-    """One for each order, from its first request until it is paid."""
+    """The workflow for one order, from the first request until it is paid."""
 
     approval = promise(bool)
     payment = promise(str)
@@ -100,7 +100,7 @@ class Purchase(Workflow):
         return await self.report("paid")
 
     async def report(self, status: Status) -> Status:
-        """Shows a status in lists, and to people who follow the order."""
+        """Stores the status for order lists, and publishes it to clients that follow the order."""
         await set_status(self.key, status)
         await stream(status)
         return status
@@ -111,7 +111,7 @@ class Purchase(Workflow):
 
     @handler
     async def pay(self, event: Payment) -> None:
-        """Gets the webhook of the bank."""
+        """Receives the bank's webhook."""
         await self.payment.resolve(event.reference)
 
 

@@ -1,4 +1,4 @@
-"""Tests of purchases.py: without a server, a bank, or days of waiting."""
+"""Tests for purchases.py, which need no server or bank and skip over long waits."""
 
 import asyncio
 from pathlib import Path
@@ -79,7 +79,7 @@ def test_any_crash_leaves_one_paid_order(durable: Durable) -> None:
 
     for run in durable.crashes(Purchase("1").run, TEA, meanwhile=pay):
         assert (run.result, statuses()) == ("paid", ["paid"])
-        asyncio.run(delete_orders())  # the next run begins anew
+        asyncio.run(delete_orders())  # start the next run from scratch
 
 
 def test_report_has_each_tenant(durable: Durable) -> None:

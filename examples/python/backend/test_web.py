@@ -1,4 +1,4 @@
-"""Tests of web.py: its routes call handlers on an engine in memory."""
+"""Tests for web.py, whose routes call handlers on an in-memory engine."""
 
 import asyncio
 

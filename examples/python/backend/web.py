@@ -1,4 +1,4 @@
-"""The web application: takes orders, and shows how they go on. ``uvicorn web:app``."""
+"""The web application, which accepts orders and shows their progress: ``uvicorn web:app``."""
 
 import os
 from collections.abc import AsyncIterator
@@ -24,7 +24,7 @@ async def lifespan(_: FastAPI) -> AsyncIterator[None]:
 
 
 app = FastAPI(lifespan=lifespan)
-app.include_router(bank.router)  # stands for the payment provider
+app.include_router(bank.router)  # a fake payment provider
 
 
 @app.exception_handler(TerminalError)
@@ -59,7 +59,7 @@ async def approve(id: str, is_approved: Annotated[bool, Body()]) -> None:
 async def follow(
     id: str, stream: str, last_event_id: Annotated[str | None, Header()] = None
 ) -> StreamingResponse:
-    """Sends each status to a page, also the earlier ones, and after a lost connection."""
+    """Streams status updates to the page, including earlier ones and any it missed offline."""
     events = client.invocation(Purchase.run, stream).events(after=last_event_id)
     return StreamingResponse(await events, media_type="text/event-stream")
 

@@ -1,4 +1,4 @@
-"""The agent, and its conversations. README.md beside this file says how to run it."""
+"""The agent and its conversations. See README.md in this folder for how to run it."""
 
 import asyncio
 import os
@@ -36,15 +36,15 @@ from perdure import (
 )
 from perdure.ai.pydantic_ai import Durable
 
-# What a message does that comes while an answer is written: "queue", "cancel" or "refuse".
+# How to handle a message that arrives during an answer: "queue", "cancel" or "refuse".
 SECOND_MESSAGE: Literal["queue", "cancel", "refuse"] = "queue"
-WORD_S = 0.1  # between the words of ``rehearse``
+WORD_S = 0.1  # the delay between words in ``rehearse``
 
 
 async def rehearse(
     messages: list[ModelMessage], info: AgentInfo
 ) -> AsyncIterator[str | dict[int, DeltaToolCall]]:
-    """Answers by rules, so that the example needs no key."""
+    """Returns scripted responses, so that the example runs without an API key."""
     last = messages[-1].parts[-1]
     order = re.search(r"order-\d+", str(getattr(last, "content", "")))
     if isinstance(last, ToolReturnPart):
@@ -65,7 +65,7 @@ def as_json(value: BaseModel) -> dict[str, Any]:
 
 
 async def show(ctx: RunContext[None], events: AsyncIterable[AgentStreamEvent]) -> None:
-    """Publishes what the page shows. If a request is repeated, its text replaces the former."""
+    """Publishes events for the page. A retried request replaces the earlier attempt's text."""
     page = VercelAIEventStream[None, str](sdk_version=6)
     async with streams.open(piece="answer") as out:
         await out.send({"type": "start", "messageId": ctx.run_id})
@@ -89,11 +89,11 @@ async def pay_back(order: str, cents: int) -> None:
 
 @agent.tool
 async def refund(ctx: RunContext[None], order: str, cents: int) -> str:
-    """Pays money back, if a person agrees."""
+    """Issues a refund if a person approves it."""
     answer = awakeable(bool)
     question = ToolApprovalRequestChunk(approval_id=answer.id, tool_call_id=ctx.tool_call_id or "")
     await stream(as_json(question))
-    if not await answer:  # for days, if need be
+    if not await answer:  # this can take days
         return "refused"
     await pay_back(order, cents)
     return "paid"
@@ -101,7 +101,7 @@ async def refund(ctx: RunContext[None], order: str, cents: int) -> str:
 
 @dataclass
 class Turn:
-    """A question and its answer. ``answer``: the invocation that writes it, and its stream."""
+    """A question and its answer. ``answer`` identifies the answering invocation and its stream."""
 
     id: str
     answer: str
@@ -110,15 +110,15 @@ class Turn:
 
 
 class Chat(Object):
-    """A conversation. No call takes long, so the page can always ask for it."""
+    """A conversation. Its handlers all return quickly, so the page can read it at any time."""
 
     turns = state(factory=list[Turn])
 
     @handler
     async def ask(self, id: str, question: str) -> str:
-        """Lets the agent answer, and returns the answer that is being written.
+        """Starts the agent's answer, and returns the answer that is in progress.
 
-        ``id``: of the message, which may come twice.
+        ``id`` is the message's id, which is used to detect duplicates.
         """
         if any(turn.id == id for turn in self.turns):
             return next(turn.answer for turn in self.turns if turn.is_open or turn.id == id)
@@ -146,13 +146,13 @@ class Chat(Object):
 
 
 class Answers(Object):
-    """Writes the answers of a conversation, one after the other."""
+    """Generates a conversation's answers, one at a time."""
 
     @handler
     async def write(self, question: str) -> None:
         chat, this = Chat(self.key), invocation().id
         async with Saga() as saga:
-            saga.undo(chat.end, this)  # after a failure, too
+            saga.undo(chat.end, this)  # runs even after a failure
             turns = await chat.read()
             history = [each for turn in turns if not turn.is_open for each in turn.messages]
             answer = await agent.run(question, message_history=history)

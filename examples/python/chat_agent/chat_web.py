@@ -1,4 +1,4 @@
-"""The web application: the page, and what it asks for. ``uvicorn chat_web:app``."""
+"""The web application, which serves the page and its API: ``uvicorn chat_web:app``."""
 
 import os
 from pathlib import Path
@@ -29,13 +29,13 @@ async def read(id: str) -> dict[str, Any]:
 
 
 def show(turn: Turn) -> list[dict[str, Any]]:
-    """Returns a question and its answer, if that has ended, as messages of the AI SDK."""
+    """Returns a question and, if it is finished, its answer in the AI SDK's message format."""
     question, *answers = map(as_json, VercelAIAdapter.dump_messages(turn.messages, sdk_version=6))
     messages = [question | {"id": turn.id}]
     if not turn.is_open:
         parts = [part for message in answers for part in message["parts"]]
         unfinished = [{"type": "text", "text": "This answer wasn't finished."}]
-        id = turn.messages[0].run_id or turn.answer  # as in its stream
+        id = turn.messages[0].run_id or turn.answer  # the same id as in its stream
         messages.append({"id": id, "role": "assistant", "parts": parts or unfinished})
     return messages
 
@@ -44,7 +44,7 @@ def show(turn: Turn) -> list[dict[str, Any]]:
 async def ask(
     id: Annotated[str, Body()], messages: Annotated[list[dict[str, Any]], Body()]
 ) -> Response:
-    """Takes the last message. The page then reads the answer that is being written."""
+    """Accepts the latest message. The page then streams the answer."""
     message = messages[-1]
     text = "".join(part.get("text", "") for part in message["parts"])
     return address(await client.call(Chat(id).ask, message["id"], text))
@@ -52,7 +52,7 @@ async def ask(
 
 @app.get("/api/chat/{id}/stream")
 async def follow(id: str) -> Response:
-    """Returns the address of the answer that is being written."""
+    """Returns the stream URL of the answer that is in progress."""
     turns = await client.call(Chat(id).read)
     answer = next((turn.answer for turn in turns if turn.is_open), None)
     return Response(status_code=204) if answer is None else address(answer)

@@ -1,4 +1,4 @@
-"""Tests of agent.py, with the model that it has without a key. ``tests/ui`` has the page."""
+"""Tests for agent.py with the scripted model. The page is tested in ``tests/ui``."""
 
 import agent
 import pytest

@@ -45,7 +45,7 @@ spec:
                 capabilities: { drop: [ALL] }
               env:
                 - { name: PERDURE_ADMIN_URL, value: "http://perdure-admin:9070" }
-              # Copies that are older than a day can't be restored: leaders have changed since.
+              # Backups older than a day can't be restored, because leaders will have changed since then.
               command: [sh, -ec]
               args:
                 - |

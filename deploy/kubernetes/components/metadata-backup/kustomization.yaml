@@ -1,4 +1,4 @@
-# Copies the metadata every five minutes, for the loss of a majority of the nodes that hold it.
+# Backs up the metadata every five minutes, so that you can recover from losing the metadata quorum.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:

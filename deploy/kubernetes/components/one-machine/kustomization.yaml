@@ -1,4 +1,4 @@
-# For trials with kind or minikube: all nodes may run on one machine.
+# Allows all nodes to run on one machine, for testing with kind or minikube.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

@@ -1,5 +1,5 @@
-# A private authority, and the certificate that it signs for all nodes. To use an issuer that you have, name it
-# in the last issuerRef, and remove the other resources.
+# A private certificate authority, and the certificate that it signs for all nodes. To use an existing issuer, put it in
+# the last issuerRef and remove the other resources.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
@@ -36,7 +36,7 @@ metadata:
   labels: { app.kubernetes.io/name: perdure }
 spec:
   secretName: perdure-tls
-  # The names of the Services, within the namespace "perdure" and from others, and of a pod for itself.
+  # The Services' names as seen from the "perdure" namespace and from others, and the name a pod uses for itself.
   dnsNames:
     - perdure
     - perdure.perdure

@@ -1,5 +1,5 @@
-# TLS on the ports for clients, with a certificate of cert-manager. List it after the other components: it
-# changes them, too. docs/tls.md describes how clients trust the certificate.
+# Enables TLS on the client-facing ports, with a certificate from cert-manager. List this component last, because it
+# also patches the others. See docs/tls.md for how to make clients trust the certificate.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:
@@ -14,7 +14,7 @@ patches:
           spec:
             containers:
               - name: perdure
-                env: # a patch moves these to the front, where the second needs the first
+                env: # patching moves these to the front, and the second refers to the first
                   - name: NAMESPACE
                     valueFrom:
                       fieldRef: { fieldPath: metadata.namespace }
