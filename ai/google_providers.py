@@ -1,4 +1,4 @@
-"""Makes the ids and times that Google's Agent Development Kit generates the same in each replay.
+"""Makes the ids and timestamps that Google's Agent Development Kit generates deterministic.
 
 ADK stores its providers in context variables, so they apply to one invocation. Its steps inherit
 them, and get random ids and the real time.
@@ -30,7 +30,7 @@ def install_providers() -> None:
 
 @contextmanager
 def agent_run() -> Iterator[None]:
-    """Within an agent's run, the time is recorded once instead of once for each event."""
+    """Records the time once per agent run instead of once per event."""
     if not is_in_handler():
         yield
         return
@@ -41,7 +41,7 @@ def agent_run() -> Iterator[None]:
     try:
         yield
     finally:
-        _run_clock.set(outer)  # a generator may be closed in another context, so no token
+        _run_clock.set(outer)  # no token, because a generator may be closed in another context
 
 
 def _get_time() -> float:

@@ -121,7 +121,7 @@ class StateSessions(BaseSessionService):  # type: ignore[misc]  # google-adk is 
         return event
 
     def _find(self, app_name: str, user_id: str, session_id: str) -> str | None:
-        """Returns the key of a session. Release 0.5.0 didn't strip ids."""
+        """Returns a session's key, allowing for the unstripped ids of release 0.5.0."""
         stripped = session_id.strip()
         for key in (session_id, stripped, _key(app_name, user_id, stripped)):
             found = self._entries.get(key, {})

@@ -56,7 +56,7 @@ R = TypeVar("R")
 
 
 class _Steps(HandlerExecutor):
-    """Makes steps of the plain functions that LangChain would run in threads."""
+    """Runs synchronous functions as steps, where LangChain would run them in threads."""
 
     def run(self, work: Callable[[], R]) -> "asyncio.Future[R]":
         return asyncio.get_running_loop().create_task(self._record(work))
@@ -131,7 +131,7 @@ def _with_steps(tool: StructuredTool, retry: Retry, timeout: float | None) -> St
     """Returns a tool whose calls are steps."""
     function, explain = tool.coroutine, tool.handle_tool_error
     if function is None:
-        return tool  # it is a plain function, and a step anyway
+        return tool  # synchronous functions already run as steps
 
     @wraps(function)
     async def call(*args: Any, **kwargs: Any) -> Any:
@@ -206,14 +206,14 @@ class DurableModel(BaseChatModel):
 
     @property
     def model_name(self) -> str:
-        """The model's own name, from which LangChain concludes what it can do."""
+        """The wrapped model's name, from which LangChain infers its capabilities."""
         names = (getattr(self.model, field, None) for field in ("model_name", "model", "model_id"))
         return next((name for name in names if isinstance(name, str) and name), self._llm_type)
 
     def bind_tools(
         self, tools: Sequence[Any], *, tool_choice: str | None = None, **kwargs: Any
     ) -> Runnable[LanguageModelInput, AIMessage]:
-        """Returns the model with tools that it can call."""
+        """Returns the model with these tools bound to it."""
         if tool_choice is not None:
             kwargs["tool_choice"] = tool_choice
         bound = self.model.bind_tools(tools, **kwargs)
@@ -253,7 +253,7 @@ class DurableModel(BaseChatModel):
         return _result(message)
 
     async def _ask(self, messages: list[BaseMessage], **kwargs: Any) -> BaseMessage:
-        # The callbacks of the graph belong to the handler: they get the message from there.
+        # The graph's callbacks run in the handler, which passes them the message.
         config: RunnableConfig = {"callbacks": []}
         if self.on_chunk is None:
             return await self.model.ainvoke(messages, config, **kwargs)

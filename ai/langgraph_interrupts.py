@@ -23,7 +23,7 @@ from langgraph.types import interrupt
 
 from perdure.sdk.errors import StepFailed
 
-# Where a task of a graph keeps its answers, and what it writes: LangGraph has no public names.
+# The config keys for a task's answers and writes. LangGraph has no public names for them.
 _ANSWERS, _WRITE = "__pregel_scratchpad", "__pregel_send"
 _RAISED = b"raised "
 R = TypeVar("R")
@@ -31,7 +31,7 @@ _serializer = JsonPlusSerializer()
 
 
 class Run(AbstractContextManager["Run"]):
-    """One run of a function in a step, with the answers to its questions so far."""
+    """One run of a function in a step, with the answers that it has received so far."""
 
     def __init__(self, answers: list[Any]) -> None:
         self.result: Any = None
@@ -72,11 +72,11 @@ class Run(AbstractContextManager["Run"]):
         return self._raised is not None
 
     def encode(self) -> bytes:
-        """Returns the result or what was raised, for the journal."""
+        """Returns the result or the exception, encoded for the journal."""
         return _dump(self.result) if self._raised is None else _RAISED + _dump(self._raised)
 
     def _with_answers(self, config: Any) -> Any:
-        """Returns a config that gives the answers. Other values stay as they are."""
+        """Returns a config that supplies the answers, leaving other values unchanged."""
         task = _task_of(config)
         if task is None:
             return config
@@ -100,7 +100,8 @@ class Run(AbstractContextManager["Run"]):
 async def run_asking(record: Callable[[list[Any]], Awaitable[bytes]]) -> Any:
     """Runs a function until it has all answers, and returns its result.
 
-    ``record`` makes a ``Run`` in a step with the answers so far, and returns how it is encoded.
+    ``record`` executes a ``Run`` in a step with the answers so far, and returns its encoded
+    outcome.
     """
     config: Any = var_child_runnable_config.get()
     task = _task_of(config)
@@ -132,14 +133,14 @@ async def run_asking(record: Callable[[list[Any]], Awaitable[bytes]]) -> Any:
         turn.set()
 
 
-# The functions of a task share its answers. So they ask in the order in which they began.
+# A task's functions share its answers, so they must ask in the order in which they started.
 _turns: WeakKeyDictionary[Any, list[asyncio.Event]] = WeakKeyDictionary()
-# By attempt, task and function: questions that it has asked, and needn't run for again.
+# The questions already asked, by attempt, task and function. They don't require another run.
 _questions: WeakKeyDictionary[Any, dict[Any, list[dict[str, Any]]]] = WeakKeyDictionary()
 
 
 def _raise_again(raised: dict[str, Any]) -> None:
-    """Raises in the handler what was raised in a step, unless it is a question."""
+    """Re-raises a step's exception in the handler, unless it is an interrupt."""
     if "command" in raised:
         raise ParentCommand(raised["command"])
     if "problem" in raised:
@@ -147,7 +148,7 @@ def _raise_again(raised: dict[str, Any]) -> None:
 
 
 def _task_of(config: Any) -> Any:
-    """Returns what a graph remembers of the task that runs. None: this isn't its config."""
+    """Returns the graph's state for the current task, or None if the config isn't a task's."""
     found = config.get("configurable") if isinstance(config, dict) else None
     return found.get(_ANSWERS) if isinstance(found, dict) else None
 

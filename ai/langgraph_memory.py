@@ -1,7 +1,8 @@
-"""The memory of graphs in handlers.
+"""Gives each attempt of a handler its own LangGraph checkpoints.
 
-Programs compile a graph once, with an ``InMemorySaver``. A replay would find in it what earlier
-attempts of the invocation have left. So in a handler it stands for a new one in each attempt.
+Programs compile a graph once, with an ``InMemorySaver``. A replay would find the checkpoints of the
+invocation's earlier attempts in it, so inside a handler the saver delegates to a fresh one for each
+attempt.
 """
 
 import asyncio
@@ -15,13 +16,14 @@ from langgraph.checkpoint.memory import InMemorySaver
 
 from perdure.sdk.runtime.loop import DurableLoop
 
-# By attempt, and by what copies of a saver share. That is kept, so that its id stays its own.
+# Keyed by attempt and by the object that copies of a saver share. We hold a reference to that
+# object so that its id isn't reused.
 _savers: WeakKeyDictionary[DurableLoop, dict[int, tuple[object, InMemorySaver]]]
 _savers = WeakKeyDictionary()
 
 
 def _of_attempt(method: Callable[..., Any]) -> Callable[..., Any]:
-    """Lets a method of a saver work on the one of the attempt that calls it."""
+    """Redirects a saver's method to the saver of the calling attempt."""
 
     @wraps(method)
     def call(saver: InMemorySaver, *args: Any, **kwargs: Any) -> Any:

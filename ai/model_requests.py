@@ -32,7 +32,7 @@ async def request_model(
     async def attempt() -> Any:
         try:
             return await request()
-        except Exception as error:  # bulkhead: the step decides whether to try it again
+        except Exception as error:  # bulkhead: the step decides whether to retry
             text = f"{type(error).__name__}: {error}"
             if is_final(error):
                 raise StepFailed(text) from error
@@ -45,7 +45,7 @@ async def request_model(
 
 
 def retry_after(error: Exception, now_ms: int) -> float | None:
-    """Returns the seconds after which a provider wants to be asked again, if it says so."""
+    """Returns the retry delay that the provider requested, in seconds, if there is one."""
     headers = next(filter(None, map(_headers_of, causes_of(error))), None)
     if headers is None:
         return None

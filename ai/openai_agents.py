@@ -119,7 +119,7 @@ class DurableModel(Model):
         self._name = f"model {name}" if name else "model"
 
     def get_default_model_settings(self) -> ModelSettings | None:
-        """Returns the model's own settings. In a handler, they turn off the retries of the SDK."""
+        """Returns the model's settings. In a handler, they disable the Agents SDK's retries."""
         settings = self._model.get_default_model_settings()
         if not is_in_handler():
             return settings
@@ -174,7 +174,7 @@ class DurableModel(Model):
 
 
 def _is_final(error: Exception) -> bool:
-    """Returns whether a request fails each time. The SDK has put the code into a message."""
+    """Returns whether an error is non-retryable, using the code in the Agents SDK's message."""
     if not isinstance(error, ModelBehaviorError):
         return is_refused(error)
     code = re.search(r"\bcode(?:=|': )'?(?!None\b)([\w-]+)", error.message)
@@ -186,7 +186,7 @@ def _is_final(error: Exception) -> bool:
 def _check_tools() -> None:
     """Raises the error of a tool that used a file, the network or a thread.
 
-    The SDK has caught it, and would let the model read it.
+    The Agents SDK catches this error, and would otherwise pass it to the model.
     """
     refusal = running_invocation().loop.refusal
     if refusal is not None:

@@ -12,7 +12,7 @@ from perdure.sdk.errors import StepFailed
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 
 R = TypeVar("R")
-_WRONG_REQUEST = range(-32700, -32599)  # codes of JSON-RPC
+_WRONG_REQUEST = range(-32700, -32599)  # JSON-RPC error codes
 
 
 class DurableMCPServer(MCPServer):
@@ -35,7 +35,7 @@ class DurableMCPServer(MCPServer):
         self._unconnected = make()
 
     def __getattr__(self, name: str) -> Any:
-        """Returns a setting of the server, such as what needs an approval."""
+        """Returns one of the server's settings, such as which tools require approval."""
         if name.startswith("__") or name == "_unconnected":
             raise AttributeError(name)
         return getattr(self._unconnected, name)
@@ -45,7 +45,7 @@ class DurableMCPServer(MCPServer):
         return self._unconnected.name
 
     async def connect(self) -> None:
-        """Does nothing: each call connects itself."""
+        """Does nothing, because each call opens its own connection."""
 
     async def cleanup(self) -> None:
         """Does nothing: each call closes its connection."""
@@ -87,7 +87,7 @@ class DurableMCPServer(MCPServer):
             try:
                 await server.connect()
                 return codec.dump_python(await request(server), mode="json", by_alias=True)
-            except Exception as error:  # bulkhead: the step decides whether to try it again
+            except Exception as error:  # bulkhead: the step decides whether to retry
                 if getattr(getattr(error, "error", None), "code", None) in _WRONG_REQUEST:
                     raise StepFailed(f"{type(error).__name__}: {error}") from error
                 raise

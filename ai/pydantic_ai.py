@@ -77,8 +77,8 @@ from perdure.sdk.runtime.invocation import current, is_in_handler
 errors.results += (AgentRunError, FallbackExceptionGroup)
 
 _MAY_HEAL = (ModelRateLimitError, ModelUnavailableError, ModelServerError, ModelConnectionError)
-_INSTANCE = "@process-"  # begins a number that differs in each replay, so no step is named with it
-_LONGEST_WAIT_S = 86_400.0  # that a provider can ask for
+_INSTANCE = "@process-"  # prefixes an id that differs on replay, so step names must omit it
+_LONGEST_WAIT_S = 86_400.0  # the cap on a provider's Retry-After
 
 
 class Durable(BaseDurabilityCapability[AgentDepsT]):
@@ -124,7 +124,9 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
     ) -> None:
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
         self._retry = retry
-        self._instances = WeakValueDictionary[str, Model]()  # without a name, as tests choose them
+        self._instances = WeakValueDictionary[
+            str, Model
+        ]()  # unnamed models, such as those in tests
 
     @property
     def in_durable_context(self) -> bool:
@@ -132,7 +134,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
         return is_in_handler()
 
     def get_durable_operation_backend(self) -> "_Steps":
-        """Returns what runs requests and tools as steps."""
+        """Returns the executor that runs requests and tools as steps."""
         options = StepOptions(retry=self._retry or Retry())
         model = options
         if self._retry is None and self._handles_model_errors():
@@ -155,23 +157,23 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
     async def wrap_run(
         self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler
     ) -> AgentRunResult[Any]:
-        """Runs the agent. In a handler it does without threads, and traces no replays."""
+        """Runs the agent. In a handler, it uses no threads and doesn't trace replays."""
         if not self.in_durable_context:
             return await super().wrap_run(ctx, handler=handler)
         with (
             Agent.using_thread_executor(IN_HANDLER),
-            external_event_scope(_Awakeables()),  # before 2.82 its method isn't asked
+            external_event_scope(_Awakeables()),  # before 2.82, the method isn't called
             replay_scope(),
             RunClock().installed(),
         ):
             result = await super().wrap_run(ctx, handler=handler)
             last = result.all_messages()[-1]
-            if isinstance(last, ModelRequest):  # what output tools have returned
+            if isinstance(last, ModelRequest):  # the results of output tools
                 stamp(last)
             return result
 
     def _find_model_id(self, model: Model) -> str | None:
-        """Returns the id of any model: steps run in the process of their handler, which has it."""
+        """Returns an id for any model. Steps run in their handler's process, so they can find it."""
         try:
             return super()._find_model_id(model)
         except UserError:
@@ -211,7 +213,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
         return now if self.in_durable_context else None
 
     async def _patched(self, patch_id: str) -> bool:
-        """Lets runs continue as they began, if a new version of pydantic-ai does something else."""
+        """Keeps in-flight runs on their original code path when pydantic-ai changes behaviour."""
         return changed(patch_id)
 
     async def durable_sleep(self, seconds: float) -> None:
@@ -219,7 +221,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
         await asyncio.sleep(seconds)
 
     def external_event_waiter(self) -> ExternalEventWaiter:
-        """Returns what waits for answers from outside: its tokens are ids of awakeables."""
+        """Returns the provider of external events, whose tokens are awakeable ids."""
         return _Awakeables()
 
 
@@ -275,7 +277,7 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
                     "use @step"
                 )
                 raise OutsideHandler(f"{error}: {text}") from error
-            except Exception as error:  # bulkhead: the step decides whether to try it again
+            except Exception as error:  # bulkhead: the step decides whether to retry
                 is_final = isinstance(error, config.final) or _is_final(error, is_request)
                 if is_final or current_step().is_last_attempt:
                     recorded = encode_error(error)
@@ -303,7 +305,7 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
         return outcome["value"]
 
     def _readable(self, operation_id: DurableOperationId, name: str) -> str:
-        """Returns the name of a step: that of a tool, or as in ``helper model``."""
+        """Returns a step's name: either the tool's name, or a name such as ``helper model``."""
         operation = name.removeprefix(f"{self._agent_name}__")
         if isinstance(operation_id, ToolsetCallToolId) and ":" in operation:
             return operation.rpartition(":")[2]

@@ -1,4 +1,4 @@
-"""The times of an agent's messages, the same in each replay."""
+"""Deterministic timestamps for an agent's messages."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,7 +12,7 @@ from perdure.sdk.runtime.invocation import current
 
 
 class RunClock:
-    """The clock of one run of an agent. It moves when a step or a timer ends."""
+    """The clock of one agent run. It advances when a step or a timer completes."""
 
     def __init__(self) -> None:
         self._loop = current().loop
@@ -33,14 +33,14 @@ _clock: ContextVar[RunClock | None] = ContextVar("run_clock", default=None)
 
 
 def move_clock(moment_ms: int) -> None:
-    """Moves the clock of the present run forward, to the end of a step."""
+    """Advances the current run's clock to the time at which a step finished."""
     clock = _clock.get()
     if clock is not None:
         clock._latest = max(clock._latest, datetime.fromtimestamp(moment_ms / 1000, UTC))
 
 
 def stamp(message: ModelMessage) -> None:
-    """Gives a new message the time of the present run. pydantic-ai has read the system's clock."""
+    """Replaces a new message's timestamp, taken from the system clock, with the run's time."""
     clock = _clock.get()
     if clock is None:
         return

@@ -1,6 +1,6 @@
-"""Errors of pydantic-ai as JSON, so that a replay raises them again with their own class.
+"""Serializes pydantic-ai's errors, so that a replay raises them with their original class.
 
-Capabilities such as ``ModelFallback`` look at the class.
+Capabilities such as ``ModelFallback`` depend on the class.
 """
 
 from typing import Any
@@ -15,7 +15,7 @@ _LEFT_OUT = ("headers",)
 
 
 def encode_error(error: Exception) -> dict[str, Any] | None:
-    """Returns an error as JSON. None: it isn't one that a run of an agent raises."""
+    """Returns an error as JSON, or None if it isn't one that agent runs raise."""
     if not isinstance(error, AgentRunError):
         return None
     fields = {
@@ -44,5 +44,5 @@ def decode_error(recorded: dict[str, Any]) -> Exception:
                 return kind(message=message, **fields)
             return kind(message)
         except TypeError:
-            pass  # it takes something else by now
+            pass  # its constructor has changed
     return StepFailed(f"{recorded['class']}: {message}")

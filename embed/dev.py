@@ -35,7 +35,7 @@ from perdure.embed.dev_process import (
 from perdure.embed.source_times import changed_at
 
 _LOOK_S = 0.05
-_LOOK_AT_FILE_S = 0.0001  # so that looking takes a small part of the time
+_LOOK_AT_FILE_S = 0.0001  # per file, so that polling uses little CPU
 _TRACE_S = 0.2
 _STOP_S = 30.0
 _END_S = 1.0
@@ -57,10 +57,10 @@ class Reloader:
         numbers = tuple(port.fileno() for port in self._ports)
         self._options = msgspec.structs.replace(options, ports=numbers)
         self._on_report = on_report
-        self._next: _Process | None = None  # it has loaded the engine, for the next version
+        self._next: _Process | None = None  # preloads the engine for the next version
         self._loading: _Process | None = None
         self._serving: _Process | None = None
-        self._files: Mapping[Path, int] = {}  # of the newest version, with their last changes
+        self._files: Mapping[Path, int] = {}  # the newest version's modification times
 
     def run(self) -> None:
         """Runs until the engine fails or the program can't be found."""
@@ -144,7 +144,7 @@ class _Process:
         self.pipe, other = Pipe()
         self.trace, trace = os.pipe()
         numbers = other.fileno(), trace
-        # With -P no file in this folder hides a module that Python itself needs.
+        # -P stops files in the working directory from shadowing modules that Python needs.
         flags = [*_args_from_interpreter_flags(), "-P"]
         command = [sys.executable, *flags, "-c", _MAIN.format(*numbers)]
         self._child = start_child(command, pass_fds=(*numbers, *ports))
@@ -152,7 +152,7 @@ class _Process:
         os.close(trace)
 
     def receive(self) -> Report | None:
-        """Returns the next report of the process, or None if it has read more files."""
+        """Returns the process's next report, or None if it only reported more files."""
         try:
             message: Report | dict[Path, int] = self.pipe.recv()
         except (EOFError, ConnectionResetError):
@@ -218,10 +218,10 @@ def _open_ports(*addresses: str) -> list[socket.socket]:
 
 
 def find_blocked(traceback: str) -> Blocked | None:
-    """Returns the line of the program in a traceback of ``faulthandler``."""
+    """Finds the program's source location in a ``faulthandler`` traceback."""
     from perdure.sdk.source_location import is_users
 
-    main = traceback.rpartition("Thread ")[2]  # the others come before
+    main = traceback.rpartition("Thread ")[2]  # the main thread is listed last
     found = re.findall(r'File "(.+)", line (\d+) in (.+)', main)
     lines = [each for each in found if is_users(each[0])]
     if not lines:

@@ -1,6 +1,6 @@
 """The process that ``perdure dev`` starts for each version of a program.
 
-The parent process imports this module, too. So the engine is imported only where it runs.
+The parent process also imports this module, so the engine is imported lazily.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ _NEEDED = (
     "perdure.server.administration",
 )
 _COMPARE_S = 5.0
-# The engine's messages name settings, for which these flags are shorter.
+# The engine's messages refer to settings. Suggest these shorter flags instead.
 _OPTIONS: dict[type[PerdureError], str] = {
     AddressInUse: "--ingress-address ADDRESS, --admin-address ADDRESS",
     DataDirectoryLocked: "--base-dir FOLDER",
@@ -79,7 +79,7 @@ class Started(msgspec.Struct, frozen=True, tag="started"):
 
 
 class Failed(msgspec.Struct, frozen=True, tag="failed"):
-    """The program can't be loaded, or the engine can't run."""
+    """Reports that the program failed to load, or that the engine can't run."""
 
     reason: str
     files: tuple[Path, ...] = ()
@@ -96,17 +96,17 @@ Report = Loaded | Started | Failed | Blocked
 
 
 def main(pipe_number: int, trace_number: int) -> None:
-    """Loads a program, and serves it from the message ``SERVE`` until ``STOP``.
+    """Loads a program, and serves it between the ``SERVE`` and ``STOP`` messages.
 
-    The first message from the pipe has the options. It gets the files of the program while they are
-    read, each with the time of its last change, then all of them, and then a report. If loading
-    takes long, a traceback follows through ``trace_number``.
+    The first message on the pipe contains the options. This process sends back each source file and
+    its modification time as the file is read, then the complete list, and finally a report. If
+    loading is slow, it writes a traceback to the descriptor ``trace_number``.
     """
     for number in (pipe_number, trace_number):
         os.set_inheritable(number, False)
     if isinstance(sys.stdout, TextIOWrapper):  # show prints immediately, even when redirected
         sys.stdout.reconfigure(line_buffering=True)
-    for name in _NEEDED:  # while the version before is running
+    for name in _NEEDED:  # preload while the previous version is still running
         import_module(name)
     from perdure.embed.check.interfaces import find_refusal
 
@@ -132,7 +132,7 @@ def main(pipe_number: int, trace_number: int) -> None:
         pipe.send(Loaded(files, differences))
         if pipe.recv() == SERVE:
             asyncio.run(_serve_until_closed(report, options, pipe))
-            pipe.send(STOPPED)  # its data is free, before this process has ended
+            pipe.send(STOPPED)  # the data directory is unlocked before this process exits
 
 
 def run_here(options: Options, on_report: Callable[[Report], None]) -> None:
@@ -153,7 +153,7 @@ async def _find_differences(app: "App", admin_url: str) -> tuple[str, ...]:
     from perdure.sdk.errors import TerminalError, Unreachable
 
     comparison = Comparison(app)
-    with suppress(TimeoutError, TerminalError, Unreachable):  # then the engine finds out
+    with suppress(TimeoutError, TerminalError, Unreachable):  # the engine will detect any mismatch
         async with asyncio.timeout(_COMPARE_S), Client(admin_url) as client:
             async for invocation, recording in fetch_journals(client, IN_FLIGHT):
                 await comparison.add(invocation, recording)
@@ -194,7 +194,7 @@ async def _serve_until_closed(app: "App", options: Options, pipe: Connection) ->
     closed, loop = asyncio.Event(), asyncio.get_running_loop()
 
     def close() -> None:
-        loop.remove_reader(pipe.fileno())  # the message stays there: this would be called forever
+        loop.remove_reader(pipe.fileno())  # the unread message would trigger this forever
         closed.set()
 
     loop.add_reader(pipe.fileno(), close)
@@ -238,7 +238,7 @@ async def _serve(
 def program_files(failed: Iterable[str] = ()) -> tuple[Path, ...]:
     """Returns the files of all loaded modules that belong to no installed package.
 
-    ``failed``: files that could not be loaded.
+    ``failed`` lists the files that could not be loaded.
     """
     loaded = [
         getattr(module, "__file__", None)
@@ -246,6 +246,6 @@ def program_files(failed: Iterable[str] = ()) -> tuple[Path, ...]:
         if name.partition(".")[0] != "perdure"
     ]
     named = {Path(name) for name in (*loaded, *failed) if name and not name.startswith("<")}
-    # Debian has links among the modules of Python, to files that its users may change.
+    # On Debian, some standard library modules are symlinks to user-editable files.
     found = {file.resolve() for file in named if not is_installed(file)}
     return tuple(sorted(file for file in found if not is_installed(file)))

@@ -28,10 +28,10 @@ from perdure.web.connection_pool import HttpClient
 from perdure.web.in_process import InProcessServer
 
 HOST = "embedded.invalid"
-"""The host of an embedded deployment. No name below ``.invalid`` ever exists."""
+"""The host name of an embedded deployment. Names under ``.invalid`` never resolve."""
 
 URL = f"http://{HOST}"
-_NUMBERS = count(1)  # of the engines in this process
+_NUMBERS = count(1)  # numbers the engines in this process
 
 
 class EmbeddedNode:
@@ -87,7 +87,7 @@ class EmbeddedNode:
         return ready
 
     async def share(self, name: Listener, bound: socket) -> None:
-        """Uses a port of another process, which keeps it open when this one ends."""
+        """Uses a socket from another process, which keeps it open after this process exits."""
         await self._listeners.share(name, bound)
 
     async def _register_services(self) -> None:
@@ -128,7 +128,7 @@ class EmbeddedNode:
         await self.supervisor.aclose()
 
     async def abandon(self) -> None:
-        """Closes a node that has failed; open calls fail. The folder has all acknowledged data."""
+        """Closes a failed node, failing any open calls. All acknowledged data is already on disk."""
         local_servers.pop(self._host, None)
         await self._listeners.aclose()
         await self.node.stop(is_clean=False)

@@ -1,4 +1,4 @@
-"""Reports the settings in the environment, none of which an embedded engine applies."""
+"""Warns about settings in environment variables, which an embedded engine ignores."""
 
 import os
 

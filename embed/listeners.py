@@ -13,7 +13,7 @@ from perdure.web.exchange import Application, Exchange
 from perdure.web.in_process import InProcessServer
 
 _OWN_PROCESS = Caller("process", [EVERYTHING])
-"""The program around the node needs no API key."""
+"""The host application needs no API key."""
 
 
 class EmbeddedListeners(HttpListeners):
@@ -35,7 +35,7 @@ class EmbeddedListeners(HttpListeners):
 
     @property
     def urls(self) -> dict[Listener, str]:
-        """The URL of each port; empty if it isn't open."""
+        """The URL of each port, or an empty string if the port isn't open."""
         return {**dict.fromkeys(self.servers, ""), **super().urls}
 
     def ingress_url(self) -> str:
@@ -50,12 +50,11 @@ class EmbeddedListeners(HttpListeners):
         address: Address,
         advertised_url: str | None,
     ) -> str:
-        """Listens at ``address`` if this port is wanted.
+        """Listens on ``address`` if this port was requested.
 
-        Otherwise the application is made with its first request.
+        Otherwise, the application is created on its first request.
 
-        Raises:
-            AddressInUse: another process listens there.
+        another process listens there => Another process is listening on the address
         """
         application = _MadeWhenNeeded(make_application)
         self.servers[name] = InProcessServer(application, caller=_OWN_PROCESS)
@@ -64,14 +63,14 @@ class EmbeddedListeners(HttpListeners):
         return await super().open(name, lambda: application.made, address, advertised_url)
 
     async def aclose(self) -> None:
-        """Ends all calls of this process, and closes the ports."""
+        """Aborts all in-process calls and closes the ports."""
         for server in self.servers.values():
             server.close()
         await super().aclose()
 
 
 class _MadeWhenNeeded:
-    """Makes an application for its first request."""
+    """Creates an application lazily, on its first request."""
 
     def __init__(self, make: Callable[[], Application]) -> None:
         self._make = make

@@ -17,16 +17,16 @@ class SourceTimes:
     """An import finder that delegates to the others, and records the times of their files."""
 
     def __init__(self, on_read: Callable[[dict[Path, int]], None]) -> None:
-        """``on_read`` gets each file of the program with its time, before Python reads it."""
+        """``on_read`` receives each source file and its modification time before it is read."""
         self._times: dict[Path, int] = {}
         self._on_read = on_read
 
     def install(self) -> None:
-        """Notes all modules that are imported from now on."""
+        """Starts recording the modules that are imported."""
         sys.meta_path.insert(0, self)
 
     def of(self, files: Iterable[Path]) -> dict[Path, int]:
-        """Returns files with the times of what was read of them."""
+        """Returns the files with the modification times that they had when they were read."""
         return {file: self._times.get(file) or changed_at(file) for file in files}
 
     def find_spec(
@@ -46,8 +46,8 @@ class SourceTimes:
             return
         self._times[file] = time = changed_at(file)
         self._on_read({file: time})
-        # Python would take this for current, if the size is the same and only a fraction of a
-        # second has passed between two changes.
+        # Python would treat this as up to date if the size is unchanged and two edits were less
+        # than a second apart.
         with suppress(OSError, NotImplementedError):
             compiled = Path(cache_from_source(str(file)))
             if compiled.stat().st_mtime_ns <= time:
@@ -55,11 +55,11 @@ class SourceTimes:
 
 
 def changed_at(file: Path) -> int:
-    """Returns the time of a file's last change; 0 while it doesn't exist."""
+    """Returns a file's modification time, or 0 if it doesn't exist."""
     try:
         return file.stat().st_mtime_ns
     except OSError:
-        return 0  # an editor replaces it just now
+        return 0  # an editor is replacing the file
 
 
 def is_installed(file: Path) -> bool:

@@ -19,7 +19,7 @@ class ThreadRunner:
         self._thread.start()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Waits for the result of a coroutine. Any thread may call this, several at a time."""
+        """Waits for a coroutine's result. Multiple threads can call this concurrently."""
         return asyncio.run_coroutine_threadsafe(work, self.loop).result()
 
     def close(self) -> None:

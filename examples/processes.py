@@ -133,7 +133,9 @@ def wait_until(
         if found:
             return found
         if process is not None and process.poll() is not None:
-            raise Broken(f"the process exited with code {process.returncode} while waiting until {what}")
+            raise Broken(
+                f"the process exited with code {process.returncode} while waiting until {what}"
+            )
         if time.monotonic() > deadline:
             raise Broken(f"timed out after {WAIT_TIMEOUT_S:.0f} s while waiting until {what}")
         time.sleep(0.005)

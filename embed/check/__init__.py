@@ -1,1 +1,1 @@
-"""Compares new code with a server: see ``cli/check.py``."""
+"""Checks new code for compatibility with a running server. See ``cli/check.py``."""

@@ -1,4 +1,4 @@
-"""Fetches journals from a server, as the bytes of a replay."""
+"""Fetches journals from a server, encoded as they would be sent for a replay."""
 
 from collections.abc import AsyncIterator, Callable
 from http import HTTPStatus
@@ -20,13 +20,14 @@ _GONE = (
     HTTPStatus.NOT_FOUND,
     HTTPStatus.TOO_EARLY,
 )
-# These concern one journal: no deployment serves it, or it is too large for an older server.
+# These errors affect only one journal: no deployment serves it, or it is too large for an older
+# server.
 _UNAVAILABLE = (HTTPStatus.CONFLICT, HTTPStatus.UNPROCESSABLE_ENTITY)
 _KNOWN_ENTRIES_FIELD = 3  # of StartMessage
 
 
 class Admin(Protocol):
-    """A client for the admin API: ``perdure.Client``, or that of a command."""
+    """A client for the admin API: either ``perdure.Client`` or the command line's client."""
 
     async def request(
         self, method: str, path: str, body: bytes, headers: dict[str, str]
@@ -50,7 +51,7 @@ async def fetch_journals(
     A journal that the server can't send is skipped, and reported to ``on_skipped``.
 
     Raises:
-        TerminalError, Unreachable: the server refuses, or doesn't respond.
+        TerminalError, Unreachable: The server rejects the request or doesn't respond.
     """
     path = f"/perdure/invocations?status={statuses}&order=newest&limit={_PAGE}"
     cursor = ""
@@ -80,7 +81,9 @@ async def _fetch_frames(admin: Admin, invocation: str) -> bytes:
         content = await admin.request("GET", path, b"", {})
         page = FrameReader(len(content)).feed(content)
         if not page:
-            raise TerminalError(f"the journal of {invocation} no longer exists", code=HTTPStatus.NOT_FOUND)
+            raise TerminalError(
+                f"the journal of {invocation} no longer exists", code=HTTPStatus.NOT_FOUND
+            )
         if not frames:
             count += dict(wire.fields(page[0].payload)).get(_KNOWN_ENTRIES_FIELD, 0)
         frames += (encode_frame(frame.type, frame.payload, frame.flags) for frame in page)

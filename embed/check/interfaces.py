@@ -1,4 +1,4 @@
-"""Compares the handlers of a program with those that a server knows. Pure."""
+"""Compares a program's handlers with those registered on a server. This module is pure."""
 
 import json
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ Document = dict[str, Any]
 
 
 def find_refusal(app: App) -> str:
-    """Returns why a server would refuse a program, such as for a wrong schedule; else nothing."""
+    """Returns the reasons why a server would reject a program, such as an invalid schedule."""
     manifest = make_manifest(app.services.values(), VERSIONS[-1], is_streaming=True)
     try:
         check_discovered(parse_manifest(manifest, None))
@@ -26,10 +26,10 @@ def find_refusal(app: App) -> str:
 
 
 def find_changes(app: App, services: list[Document], deployments: list[Document]) -> list[str]:
-    """Returns in words what callers can do today and can't do with the new code.
+    """Describes the changes in the new code that would break existing callers.
 
-    ``services``, ``deployments``: as the admin API lists them. A service has vanished if it was in
-    one deployment with those of the program.
+    ``services`` and ``deployments`` are the admin API's listings. A missing service counts as
+    removed if it shared a deployment with one of the program's services.
     """
     manifest = make_manifest(app.services.values(), VERSIONS[-1], is_streaming=True)
     now = {each["name"]: each for each in json.loads(manifest)["services"]}
@@ -37,7 +37,7 @@ def find_changes(app: App, services: list[Document], deployments: list[Document]
 
 
 def _ours(names: set[str], deployments: list[Document]) -> set[str]:
-    """Returns the deployments that serve something of the program."""
+    """Returns the deployments that serve any of the program's services."""
     return {
         each["id"]
         for each in deployments
@@ -66,7 +66,7 @@ def _changes(now: dict[str, Document], services: list[Document], ours: set[str])
 
 
 def _took_input(old: Document) -> bool:
-    """Returns whether a handler had arguments. One without them declares no input at all."""
+    """Returns whether a handler had arguments. A handler without arguments declares no input."""
     if old["input_description"] == "*/*":
         return not old.get("metadata", {}).get(METADATA, ":").startswith(":")
     return bool(old["input_description"] != "none")
@@ -85,9 +85,10 @@ def _narrowed(old: Document, handler: Document) -> Iterator[str]:
 
 
 def _schema_for(old: Document, handler: Document) -> Document:
-    """Returns the schema for callers of the handler as it was.
+    """Returns the schema that applies to callers of the handler's previous version.
 
-    If it had one argument, they send its value, which is enough if the others have defaults.
+    If that version had one argument, callers send just its value. This still works if the other
+    arguments have defaults.
     """
     schema: Document = handler["input"]["jsonSchema"]
     first, *others = _arguments(handler)
@@ -97,6 +98,6 @@ def _schema_for(old: Document, handler: Document) -> Document:
 
 
 def _arguments(handler: Document) -> list[str]:
-    """Returns the names of a handler's arguments, if it is one of this SDK."""
+    """Returns a handler's argument names, if it was written with perdure's SDK."""
     declared: str = handler.get("metadata", {}).get(METADATA, "")
     return declared.partition(":")[0].split(",")

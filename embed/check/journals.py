@@ -1,7 +1,7 @@
-"""Recorded journals as files, and the differences that new code has from them.
+"""Saves journals to files, and finds mismatches between them and new code.
 
-A file ``Shop/buy/inv_….v7`` has the bytes of a replay in version 7 of the service protocol. They
-contain users' payloads, so only the owner may read them.
+A file such as ``Shop/buy/inv_….v7`` contains a replay in version 7 of the service protocol.
+Journals contain users' payloads, so only the owner can read the files.
 """
 
 import re
@@ -16,14 +16,14 @@ from perdure.sdk.serving.replay import Recording, check_replay
 from perdure.storage.disk import OsDisk
 
 _VERSION = re.compile(r"(.+)\.v(\d+)")
-# What differs between invocations that took the same way: keys, values and numbers.
+# Keys, values and numbers can differ between invocations that took the same code path.
 _KEYS = re.compile(r"((?:call of|send to) [^/ ]+)/.*/")
 _SHOWN_VALUES = re.compile(r" with .*")
-_NUMBERS = re.compile(r"(?<![:\d])\d+")  # but not those of lines
+_NUMBERS = re.compile(r"(?<![:\d])\d+")  # except line numbers
 
 
 class Difference(msgspec.Struct):
-    """A way in which new code doesn't fit, and how many invocations it concerns."""
+    """A journal mismatch, and the number of invocations that it affects."""
 
     target: str
     text: str
@@ -63,7 +63,7 @@ def load(folder: Path) -> Iterator[tuple[str, Recording]]:
 
 
 class Comparison:
-    """Replays journals with the code of an application, and collects what doesn't fit."""
+    """Replays journals against an application's code, and collects the mismatches."""
 
     def __init__(self, app: App) -> None:
         self.count = 0
@@ -71,7 +71,7 @@ class Comparison:
         self._found: dict[tuple[str, str], Difference] = {}
 
     async def add(self, invocation: str, recording: Recording) -> None:
-        """Replays a journal, and reports where the code departs from it."""
+        """Replays a journal, and reports where the code diverges from it."""
         self.count += 1
         problem = await check_replay(self._app, recording)
         if problem is None:
@@ -85,12 +85,12 @@ class Comparison:
 
     @property
     def differences(self) -> list[Difference]:
-        """The differences, those that matter and the most frequent ones first."""
+        """The differences, sorted by severity and then by frequency."""
         return sorted(self._found.values(), key=lambda each: (each.is_harmless, -each.count))
 
 
 def describe(difference: Difference) -> str:
-    """Returns a paragraph about a difference."""
+    """Describes a difference in one paragraph."""
     noun = "1 invocation" if difference.count == 1 else f"{difference.count} invocations"
     what = "can't continue"
     if difference.is_harmless:
@@ -106,6 +106,6 @@ def _shape(text: str) -> str:
 
 
 def _escape(name: str) -> str:
-    """Returns a name as one part of a path. No name of a service needs this."""
+    """Escapes a name for use as a path segment. Valid service names are unchanged."""
     quoted = quote(name, safe="")
     return f"%2E{quoted[1:]}" if quoted.startswith(".") else quoted

@@ -1,6 +1,6 @@
-"""Finds values that one JSON schema allows and a newer one refuses. Pure.
+"""Finds values that an old JSON schema accepts and a new one rejects. This module is pure.
 
-It knows what the SDKs write into schemas: types, fields, alternatives, enumerations and bounds.
+It supports the keywords that the SDKs generate: types, fields, unions, enumerations and bounds.
 """
 
 import math
@@ -9,8 +9,8 @@ from typing import Any
 
 Schema = dict[str, Any]
 
-_DEPTH_MAX = 16  # types may contain themselves
-# Bounds, and what holds without them.
+_DEPTH_MAX = 16  # types can be recursive
+# The bounds, with their defaults.
 _LOWER = {
     **dict.fromkeys(("minimum", "exclusiveMinimum"), -math.inf),
     **dict.fromkeys(("minLength", "minItems", "minProperties"), 0),
@@ -20,12 +20,12 @@ _EXACT = ("pattern", "format", "multipleOf")
 
 
 def find_narrowing(old: Schema, new: Schema) -> list[str]:
-    """Returns in words what ``old`` allows and ``new`` doesn't."""
+    """Describes the values that ``old`` accepts and ``new`` rejects."""
     return list(_Comparison(old, new).compare(old, new, "", 0))
 
 
 class _Comparison:
-    """Two documents, to whose definitions their parts refer."""
+    """The two schema documents, which contain the definitions that subschemas refer to."""
 
     def __init__(self, old: Schema, new: Schema) -> None:
         self._old, self._new = old, new
@@ -94,7 +94,7 @@ def _resolve(schema: Any, document: Schema) -> Any:
 
 
 def _alternatives(schema: Schema) -> list[Any]:
-    """Returns the schemas of which a value must fit one."""
+    """Returns the alternative schemas, one of which a value must match."""
     found = schema.get("anyOf") or schema.get("oneOf")
     if found:
         return list(found)

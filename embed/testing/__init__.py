@@ -1,1 +1,1 @@
-"""Tests of durable programs: see ``plugin.py``."""
+"""Support for testing durable programs. See ``plugin.py``."""

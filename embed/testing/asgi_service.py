@@ -1,4 +1,4 @@
-"""Runs an ASGI application as the service of a test, such as one of Restate's SDK."""
+"""Runs an ASGI application, such as one built with Restate's SDK, as a service in a test."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, MutableMapping
@@ -15,15 +15,15 @@ AsgiApplication = Callable[
     [Message, Callable[[], Awaitable[Message]], Callable[[Message], Awaitable[None]]],
     Awaitable[None],
 ]
-# The fields of commands with a moment that the service has computed.
+# The command fields that contain a timestamp computed by the service.
 _MOMENTS: dict[int, int] = {MessageType.SLEEP_COMMAND: 1, MessageType.ONE_WAY_CALL_COMMAND: 4}
 
 
 class AsgiService:
     """Passes each request to the application; implements ``web.exchange.Application``.
 
-    Attempts go turn by turn, so a service works exactly while one of them is open. The application
-    knows only real time, so its timers are moved to the time of the test.
+    Attempts run in request-response mode, so a service is busy exactly while an attempt is open.
+    The application only knows real time, so its timers are shifted to the test's virtual time.
     """
 
     body_bytes_max = FRAME_BYTES_MAX
@@ -49,7 +49,7 @@ class AsgiService:
         exchange.on_disconnect = stop
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
-        """Refuses a request that is too long."""
+        """Rejects a request that is too large."""
         exchange.refuse(413, "the request is too long")
 
     async def _run(self, exchange: Exchange) -> None:

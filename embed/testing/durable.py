@@ -48,7 +48,7 @@ R = TypeVar("R")
 T = TypeVar("T")
 Replay = Literal["once", "each", "never"]
 
-_GARBAGE_MAX = 50_000  # new objects between two collections, which are those of several runs
+_GARBAGE_MAX = 50_000  # allocations between collections, which spans several runs
 _COMMAND_FIELDS = (11, 12)  # completion and name
 _NOTIFICATION_FIELDS = (1, 2, 3)  # completion, or number or name of a signal
 _JSON = {"content-type": "application/json"}
@@ -81,12 +81,12 @@ class Durable:
         self._open_runs: list[Run[Any]] = []
         self._stubs: list[Stub] = []
         self._replayed = set[str]()
-        self._failing_steps: list[str] = []  # those that never work
+        self._failing_steps: list[str] = []  # steps that fail on every attempt
         self._limits: dict[str, bytes] = {}  # rules by pattern, for every engine of the test
         self._calls = 0
         self._called: asyncio.Future[str]  # the id of the invocation to interrupt
-        self._interruption: Interruption | None = None  # of the next engine
-        self._ways: set[Any] | None = None  # of journals that need no other replay
+        self._interruption: Interruption | None = None  # applies to the next engine
+        self._ways: set[Any] | None = None  # the shapes of journals already replayed
         self.tries: Counter[tuple[str, str]] = Counter()
         guard.install()
         patch.setattr(step_execution, "pause", self._pause)
@@ -320,7 +320,7 @@ class Durable:
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
-        """The event loop of the engine. It runs while handlers do."""
+        """The engine's event loop, which runs only while handlers are running."""
         return self._engine.loop
 
     async def send_value(self, awakeable_id: str, value: Any) -> None:
@@ -373,7 +373,7 @@ class Durable:
         return failures or [(f"the handler waits{self._engine.name_waits()}, and no timer is set")]
 
     def signal(self, invocation_id: str, name: str, value: Any = None, times: int = 1) -> None:
-        """Sends signals to an invocation, also within a stub."""
+        """Sends signals to an invocation. This also works from inside a stub."""
         self._act(self.send_signal(invocation_id, name, value, times))
 
     async def send_signal(self, invocation_id: str, name: str, value: Any, times: int) -> None:
@@ -401,15 +401,15 @@ class Durable:
     # --- Inside -----------------------------------------------------------------------------------
 
     def _act(self, work: Coroutine[Any, Any, Any]) -> None:
-        """Does something from outside, and lets handlers go on until they wait again."""
-        if self.loop.is_running():  # a stub does this
+        """Performs an external action, and runs handlers until they wait again."""
+        if self.loop.is_running():  # called from a stub
             self._engine.start_task(work)
             return
         self._do(work)
         self.settle(until_ms=self._engine.clock.now_ms())
 
     def _request(self, send: Callable[[], Coroutine[Any, Any, T]], *, skips_time: bool) -> T:
-        """Makes a request of ``client``, and lets handlers run until they wait again."""
+        """Sends one of ``client``'s requests, and runs handlers until they wait again."""
         self._do(self._open(None))
         self._services.use_context()
         request = self.loop.create_task(send())
@@ -495,13 +495,13 @@ class Durable:
         act: Callable[[], None],
         is_crash: bool,
     ) -> Iterator[Run[Any]]:
-        """Makes a call again and again, each time on a new engine, and interrupts it somewhere.
+        """Repeats a call on a fresh engine each time, interrupting it at a different point.
 
-        The code is the same each time. So it is watched and replayed in the first run, and later if
-        it takes another way.
+        Because the code is the same in every run, it is only checked for side effects and replayed
+        in the first run, and in later runs that take a different code path.
         """
         self._ways = set()
-        gc.freeze()  # the program and its libraries, which each collection would search
+        gc.freeze()  # exclude the program and its libraries from garbage collection
         thresholds = gc.get_threshold()
         gc.set_threshold(_GARBAGE_MAX, *thresholds[1:])
         try:
@@ -538,7 +538,7 @@ class Durable:
         return run
 
     def _deliver(self, run: Run[Any], meanwhile: Callable[..., Any] | None) -> None:
-        """Calls a function each time that a handler waits for something from outside."""
+        """Calls a function whenever a handler waits for outside input."""
         known = set[Wait]()
         while True:
             self._do(self._settle(run, None, partial(self._engine.has_other_waits, known)))
@@ -572,13 +572,13 @@ class Durable:
         try:
             await self._engine.admin.request("PATCH", path, b"", {})
         except TerminalError as error:
-            if error.code != HTTPStatus.CONFLICT:  # it has ended meanwhile
+            if error.code != HTTPStatus.CONFLICT:  # it has already completed
                 raise
 
     async def _pause(
         self, seconds: float, step: Step[Any, Any], tries: int, error: BaseException
     ) -> None:
-        """Waits for the next try of a step. Time doesn't move for one that never works."""
+        """Waits for a step's next attempt. Time isn't skipped for a step that always fails."""
         retry = step.options.retry
         if retry.tries is not None or retry.total is not None or tries <= FAILURES_MAX:
             await self._engine.pause(seconds)
@@ -595,7 +595,7 @@ class Durable:
         self._engine.note_repeat(f"a handler has run step {step}", invocation_id)
 
     async def _replay_ended(self) -> None:
-        """Replays the journals of all handlers that have ended since the last time."""
+        """Replays the journals of all invocations that have completed since the last check."""
         comparison = Comparison(self._services.app)
         async for id, recording in self._engine.read_ended_journals(self._replayed):
             if not recording.has_result or not self._services.has_handler(recording):

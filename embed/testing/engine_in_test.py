@@ -1,4 +1,4 @@
-"""An engine in memory and in virtual time, which can crash and start again."""
+"""An in-memory engine that runs in virtual time, and can crash and restart."""
 
 import asyncio
 import heapq
@@ -33,13 +33,13 @@ from perdure.storage.memory import MemoryStorage
 from perdure.storage.wal import WalSizes
 
 FAILURES_MAX = 100
-"""Time doesn't move for the next try of what has failed more often in a row."""
+"""After this many consecutive failures, time is no longer skipped to the next retry."""
 
 JUMPS_MAX = 5000
-"""Time moves so often for one call of ``settle``, unless it ends at a moment."""
+"""The maximum number of time skips in one call to ``settle``, unless it has an end time."""
 
 REPEATS_MAX = 10_000
-"""While time stands still, an invocation runs a step so often, or a handler is called."""
+"""The maximum number of times that a step or handler may run while no time passes."""
 
 _ATTEMPTS = 5
 _NEVER_MS = 2**42
@@ -55,9 +55,9 @@ _WAL_SIZES = WalSizes(first_file=MIB)  # each start reads the free space of the 
 
 
 class EngineInTest:
-    """Runs the engine on an event loop of its own. Time jumps when nothing else happens.
+    """Runs the engine on its own event loop, skipping time whenever it is idle.
 
-    ``is_working``: whether a service computes or waits for the world, in real time.
+    ``is_working`` returns whether a service is computing or waiting for I/O in real time.
     """
 
     def __init__(self, is_working: Callable[[], bool]) -> None:
@@ -67,23 +67,23 @@ class EngineInTest:
         self.has_schedules = False
         self.link: ServiceLink
         self.ingress: Client
-        self.payloads = UNCHANGED  # of the services
+        self.payloads = UNCHANGED  # the services' codec
         self.admin: Client
-        self._node: EmbeddedNode | None = None  # None after a crash, too
+        self._node: EmbeddedNode | None = None  # also None after a crash
         self._is_up = asyncio.Event()
         self._storage = MemoryStorage()
         self._dice = random.Random()
         self._delayed: list[Callable[[], None]] = []
-        self._pauses: list[int] = []  # of failing steps, when they end
+        self._pauses: list[int] = []  # when failing steps are next retried
         self._tasks = set[asyncio.Task[None]]()
         self._quiet: asyncio.Future[None] | None = None
         self._until_ms: int | None = None
         self._jumps = 0
-        self._repeats = Counter[tuple[str, ...]]()  # since the time has moved
+        self._repeats = Counter[tuple[str, ...]]()  # since time last advanced
         self._is_done: Callable[[], bool] = lambda: False
 
     async def open(self, link: ServiceLink) -> None:
-        """Starts the engine, with the services behind a link."""
+        """Starts the engine, connected to the services through a link."""
         self.link = link
         link.on_call = self._note_call
         parts = HostProcess(self.clock, InlineExecutor, storage=self._storage, wal_sizes=_WAL_SIZES)
@@ -101,12 +101,12 @@ class EngineInTest:
         self.note_repeat(f"{handler} was called")
 
     async def crash(self) -> None:
-        """Ends the engine like a process, and starts another one with its data."""
+        """Simulates a process crash, and starts a new engine with the same data."""
         await self._abandon()
         await self.open(self.link)
 
     async def close(self) -> None:
-        """Ends the engine, and forgets its data."""
+        """Stops the engine and discards its data."""
         await self._abandon()
         self._storage, self.is_open = MemoryStorage(), False
 
@@ -115,7 +115,7 @@ class EngineInTest:
         await self._is_up.wait()
 
     def start_task(self, work: Coroutine[Any, Any, None]) -> None:
-        """Does something beside what the engine does."""
+        """Runs a task concurrently with the engine."""
         task = self.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)
@@ -135,7 +135,7 @@ class EngineInTest:
     # --- Time -------------------------------------------------------------------------------------
 
     async def settle(self, is_done: Callable[[], bool], until_ms: int | None) -> None:
-        """Goes on until ``is_done``, or until nothing more happens by itself until a moment."""
+        """Runs until ``is_done`` is true, or until nothing else is due before the end time."""
         self._is_done, self._until_ms, self._jumps = is_done, until_ms, 0
         self._repeats.clear()
         self._quiet = self.loop.create_future()
@@ -152,9 +152,9 @@ class EngineInTest:
             heapq.heapify(self._pauses)
 
     def note_repeat(self, *what: str) -> None:
-        """Called when something begins. What goes on endlessly without a timer is ``Stuck``.
+        """Counts a repetition, so that an infinite loop without a timer is reported as ``Stuck``.
 
-        ``what``: its description, and where it happens.
+        ``what`` describes the repeated action and where it happens.
         """
         self._repeats[what] += 1
         if self._repeats[what] > REPEATS_MAX:
@@ -169,9 +169,9 @@ class EngineInTest:
             self._quiet.set_exception(Stuck(reason))
 
     def shuffled(self, function: Callable[..., None], seed: int) -> Callable[..., None]:
-        """Returns a function whose calls are delayed until nothing else happens.
+        """Returns a function whose calls are delayed until the engine is idle.
 
-        Then one of them is made, which the seed chooses.
+        The seed then determines which of the delayed calls is made.
         """
         self._dice = random.Random(seed)
 
@@ -188,20 +188,20 @@ class EngineInTest:
         return any(isinstance(row, Completed) for row in rows)
 
     def find_waits(self) -> set[Wait]:
-        """Returns which handlers wait for something from outside."""
+        """Returns the handlers that are waiting for outside input."""
         return set(find_outside_waits(self._node.node.partitions)) if self._node else set()
 
     def name_waits(self) -> str:
-        """Returns what handlers wait for from outside."""
+        """Describes the outside input that handlers are waiting for."""
         return name_outside_waits(self._node.node.partitions) if self._node else ""
 
     def has_other_waits(self, known: set[Wait]) -> bool:
         return not self.find_waits() <= known
 
     async def read_ended_journals(self, known: set[str]) -> AsyncIterator[tuple[str, Recording]]:
-        """Yields the journals of invocations that have ended, with their ids.
+        """Yields the journals of completed invocations, with their ids.
 
-        ``known``: ids to leave out; the others are added.
+        Ids in ``known`` are skipped, and the others are added to it.
         """
         assert self._node is not None
         node = self._node.node
@@ -213,15 +213,15 @@ class EngineInTest:
                 if id in known or not isinstance(row, Completed):
                     continue
                 known.add(id)
-                with suppress(NotFound):  # its journal was never kept
+                with suppress(NotFound):  # its journal wasn't retained
                     replay = await read_replay(store, node.registry.catalogue, target)
                     called = row.spec.target
                     yield id, Recording(called.service, called.handler, *replay)
 
     def _on_idle(self, next_timer_s: float | None) -> bool:
-        """Moves the time to the next event. Without one, everything is quiet.
+        """Advances time to the next event. If there is none, the engine has settled.
 
-        ``next_timer_s``: until the event loop wakes up by itself.
+        ``next_timer_s`` is the delay until the event loop's next timer.
         """
         if self._delayed:
             self._delayed.pop(self._dice.randrange(len(self._delayed)))()
@@ -230,7 +230,7 @@ class EngineInTest:
             return True
         if self._node is None or self._quiet is None or self._quiet.done():
             return False
-        # A schedule never ends. So it goes on only while a limited time passes.
+        # Schedules never finish, so they only run while time advances by a limited amount.
         next_event_ms = _next_event_at_ms(
             self._node.node.partitions, FAILURES_MAX, has_schedules=self._until_ms is not None
         )
@@ -257,10 +257,10 @@ class EngineInTest:
 def _next_event_at_ms(
     partitions: Iterable[LocalPartition], failures_max: int, *, has_schedules: bool
 ) -> int | None:
-    """Returns the time of the next durable timer or retry. None: nothing happens by itself.
+    """Returns the time of the next durable timer or retry, or None if there isn't one.
 
-    Invocations that have failed more often in a row than ``failures_max`` don't count.
-    ``has_schedules``: the next time of a schedule counts, too.
+    Invocations with more than ``failures_max`` consecutive failures are ignored. If
+    ``has_schedules`` is true, the next run of each schedule counts too.
     """
     moments = list[int | None]()
     for local in partitions:

@@ -1,4 +1,4 @@
-"""Finds the handlers that wait for something from outside: a signal, an awakeable or a promise."""
+"""Finds the handlers that are waiting for outside input: a signal, an awakeable or a promise."""
 
 import sys
 from collections.abc import Iterable, Iterator
@@ -15,11 +15,11 @@ from perdure.sdk.protocol import wire
 _COMPLETION = 11  # a field of the command that asks for a promise
 
 Wait = tuple[InvocationId, int]
-"""An invocation, and the length of its journal when it began to wait."""
+"""An invocation, and the length of its journal when it started waiting."""
 
 
 def name_outside_waits(partitions: Iterable[LocalPartition]) -> str:
-    """Returns what handlers wait for, such as `` for signal paid``; nothing if that is unclear."""
+    """Describes what handlers are waiting for, such as `` for signal paid``, if it is known."""
     names = dict[str, None]()
     for _, _, awaited, promises in _find_awaited(partitions):
         for future in _flatten(awaited):
@@ -30,7 +30,7 @@ def name_outside_waits(partitions: Iterable[LocalPartition]) -> str:
 
 
 def find_outside_waits(partitions: Iterable[LocalPartition]) -> Iterator[Wait]:
-    """Yields what waits until something from outside comes, or a timeout."""
+    """Yields the waits that end only on outside input or a timeout."""
     for invocation, length, awaited, promises in _find_awaited(partitions):
         if any(_is_from_outside(each, promises) for each in _flatten(awaited)):
             yield invocation, length
@@ -67,7 +67,7 @@ def _is_from_outside(awaited: Future, promises: set[int]) -> bool:
 
 
 def _find_promises(store: PartitionStore, invocation: bytes) -> set[int]:
-    """Returns the numbers under which an invocation gets promises."""
+    """Returns the completion ids of the promises that an invocation has requested."""
     entries = [entry for _, entry in store.journal.scan(invocation)]
     asked = [each for each in entries if each.type == MessageType.GET_PROMISE_COMMAND]
     return {dict(wire.fields(entry.payload))[_COMPLETION] for entry in asked}

@@ -1,6 +1,6 @@
 """The pytest plugin: its fixtures, and ``--durable-seed``.
 
-It imports the engine when a test asks for it.
+The engine is only imported when a test requests a fixture.
 """
 
 from collections.abc import Generator, Iterator
@@ -40,9 +40,9 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Imports perdure as it is. Pytest would rewrite all assertions of a plugin's package.
+    """Imports perdure without the assertion rewriting that pytest applies to plugins.
 
-    That costs a second in each fresh environment, and has no public switch.
+    Rewriting takes a second in each fresh environment, and there is no public way to disable it.
     """
     marked: set[str] = getattr(config.pluginmanager.rewrite_hook, "_must_rewrite", set())
     marked.discard("perdure")

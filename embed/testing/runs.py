@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "m"), (1, "s"))
-# What handlers write for a command, by its type in the protocol.
+# The SDK's name for each command, by protocol message type.
 _WORDS = {
     "Run": "step",
     "Call": "call",
@@ -67,7 +67,7 @@ class Run(Generic[R]):
         return f"<Run with .result {self.outcome!r}>" if self.has_ended else "<Run without result>"
 
     def end(self, outcome: R | Exception) -> None:
-        """Called with the result, or the error of the handler."""
+        """Records the handler's result or error."""
         self.outcome, self.has_ended = outcome, True
 
     @property
@@ -138,7 +138,7 @@ class Run(Generic[R]):
 
 
 def describe_entry(entry: dict[str, Any]) -> str:
-    """Returns a command of a journal in a few words."""
+    """Summarizes a journal command in a few words."""
     if entry["type"] == "Sleep":
         due, since = (datetime.fromisoformat(entry[name]) for name in ("wake_up_at", "appended_at"))
         return f"sleep {_duration((due - since).total_seconds())}"

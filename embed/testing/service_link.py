@@ -1,7 +1,8 @@
-"""The way from services to the engine of a test: what they send may be lost or delayed.
+"""The link between a test's services and its engine, which can delay or drop messages.
 
-A journal has places, one for each entry that services record. ``Interruption`` chooses one. For a
-crash, the place of a step is its result: the step has had its effect then, and runs again.
+Each journal entry that a service records is a crash point, and ``Interruption`` selects one of
+them. A step's crash point is its result: the side effect has already happened, and the step runs
+again.
 """
 
 import random
@@ -18,9 +19,9 @@ from perdure.web.request_stream import RequestStream, StreamListener
 
 
 class Interruption(msgspec.Struct):
-    """Calls ``act`` when services send the entry with the number ``place``, counted from 1.
+    """Calls ``act`` when the services send entry number ``place``, counting from 1.
 
-    ``is_crash``: the engine gets neither this entry nor what follows.
+    If ``is_crash`` is true, the engine receives neither this entry nor any later ones.
     """
 
     place: int
@@ -32,8 +33,9 @@ class Interruption(msgspec.Struct):
 class ServiceLink(InProcessServer):
     """Connects an engine with the services of a test.
 
-    ``seed``: draws the order in which the engine gets what several attempts send. 0: as sent.
-    ``without_places``: begins the paths of handlers that belong to the fixture.
+    ``seed`` shuffles the order in which the engine receives messages from concurrent attempts, and
+    0 leaves it unchanged. ``without_places`` is the path prefix of the fixture's own handlers,
+    which have no crash points.
     """
 
     def __init__(
@@ -47,10 +49,8 @@ class ServiceLink(InProcessServer):
         self._without_places = without_places
         self._helpers = set[ClientSide]()  # calls of such handlers
         self.interruption: Interruption | None = None
-        self.is_held = (
-            False  # what services send waits, until this is False and nothing else happens
-        )
-        self.on_call: Callable[[str], None] = lambda _: None  # gets the name of each called handler
+        self.is_held = False  # while True, messages from services are held back
+        self.on_call: Callable[[str], None] = lambda _: None  # receives each called handler's name
         self._dice = random.Random(seed) if seed else None
         self._held: dict[ClientSide, list[Callable[[], None]]] = {}
         self._place = 0
@@ -59,7 +59,7 @@ class ServiceLink(InProcessServer):
     def open(
         self, method: str, target: str, headers: Headers, listener: StreamListener
     ) -> RequestStream:
-        """Begins a request, which calls a handler if its path ends with one."""
+        """Starts a request, which invokes a handler if its path ends in a handler's name."""
         _, is_call, handler = target.partition("/invoke/")
         if is_call:
             self.on_call(handler)
@@ -69,7 +69,7 @@ class ServiceLink(InProcessServer):
         return stream
 
     def pass_on(self, client: ClientSide, event: Callable[[], None], data: bytes = b"") -> None:
-        """Passes on, delays or loses a part of a response."""
+        """Forwards, delays or drops part of a response."""
         if self._is_down:
             return
         if data and self.interruption is not None and client not in self._helpers:
@@ -84,7 +84,7 @@ class ServiceLink(InProcessServer):
             self._held.setdefault(client, []).append(event)
 
     def release(self) -> bool:
-        """Passes on what one attempt has sent, if anything is delayed."""
+        """Forwards the delayed messages of one attempt, if there are any."""
         if not self._held or self.is_held:
             return False
         waiting = [*self._held]
@@ -94,7 +94,7 @@ class ServiceLink(InProcessServer):
         return True
 
     def restart(self, application: Application, on_head: Callable[[Exchange], None] | None) -> None:
-        """Breaks all connections, and lets other services answer from now on."""
+        """Breaks all connections, and routes later requests to new services."""
         self.disconnect()
         self._held.clear()
         self._helpers.clear()
@@ -102,7 +102,7 @@ class ServiceLink(InProcessServer):
         self._is_down = False
 
     def reach_place(self) -> bool:
-        """Counts a place. Returns whether the interruption happens here."""
+        """Counts a crash point, and returns whether the interruption happens there."""
         self._place += 1
         if self.interruption is None or self._place != self.interruption.place:
             return False
@@ -111,7 +111,7 @@ class ServiceLink(InProcessServer):
         return True
 
     def _find_place(self, data: bytes, is_crash: bool) -> int | None:
-        """Counts the places in some frames. Returns where that of the interruption begins."""
+        """Counts the crash points in some frames, and returns the interruption's offset."""
         at = 0
         while at < len(data):
             kind, size = int.from_bytes(data[at : at + 2]), int.from_bytes(data[at + 4 : at + 8])

@@ -1,4 +1,4 @@
-"""The services of a test: those of this SDK, or an ASGI application of another one."""
+"""A test's services, written with perdure's SDK or provided as another SDK's ASGI application."""
 
 import sys
 from collections.abc import Callable
@@ -42,7 +42,7 @@ class ServicesInTest:
     """Selects the services for a test, and restarts them after a simulated crash."""
 
     def __init__(self, seed: int, module: str) -> None:
-        """``module``: the one of the test."""
+        """``module`` is the test's module."""
         self.app = App(_helper)
         self.replay = "once"
         self._seed = seed
@@ -52,7 +52,7 @@ class ServicesInTest:
         self._asgi: AsgiService | None = None
 
     def add(self, service: Any) -> None:
-        """Serves one more service, which may be declared as that of another program."""
+        """Serves an additional service, which may be declared as belonging to another program."""
         self._added[service.service_name] = service
 
     def choose(self, services: tuple[Any, ...], replay: str) -> None:
@@ -60,9 +60,9 @@ class ServicesInTest:
         self._chosen, self.replay = services, replay
 
     def connect(self, handler: Any, clock: VirtualClock) -> ServiceLink:
-        """Returns the way from the services to an engine.
+        """Returns the link between the services and an engine.
 
-        ``handler``: the first to be called. None: schedules begin.
+        ``handler`` is the first handler to be called, or None if schedules are starting.
         """
         first = self._chosen[0] if self._chosen else None
         if first is not None and not hasattr(first, "service_name") and not isinstance(first, App):
@@ -97,11 +97,11 @@ class ServicesInTest:
         return first.payloads if isinstance(first, App) else None
 
     def use_context(self) -> None:
-        """Gives handlers the context variables of the test, which may replace a model with them."""
+        """Passes the test's context variables to handlers, for example to override a model."""
         self.app.context = copy_context()
 
     def restart(self, link: ServiceLink, clock: VirtualClock) -> None:
-        """Ends the services like a process, and starts others."""
+        """Simulates a worker crash, and starts new services."""
         step_execution.end_all()
         self.app = self.app.copy()
         link.restart(*self._start(clock))
@@ -116,7 +116,7 @@ class ServicesInTest:
         return self.app.find(recording.service, recording.handler) is not None
 
     def are_working(self) -> bool:
-        """Returns whether a service computes or waits for the world."""
+        """Returns whether a service is computing or waiting for I/O."""
         return step_execution.are_running() or (self._asgi is not None and self._asgi.is_working)
 
     def _start(self, clock: VirtualClock) -> tuple[Application, OnHead | None]:
@@ -140,8 +140,8 @@ async def call_by_name(ingress: Client, target: str, args: tuple[Any, ...]) -> s
 def _find_services(handler: Handler[..., Any] | None, module_name: str) -> list[Any]:
     """Returns all declared services.
 
-    Several test modules may declare the same name. Then the service in the handler's own module is
-    meant, or without a handler that of the test.
+    If several test modules declare the same name, the service in the handler's module wins. Without
+    a handler, the service in the test's module wins.
     """
     module = sys.modules.get(handler.function.__module__ if handler else module_name)
     near = {id(member) for member in vars(module).values()} if module else set()

@@ -33,7 +33,7 @@ class Stub:
         self.reset()
 
     def replace(self, found: Replaceable, patch: pytest.MonkeyPatch) -> None:
-        """Takes the place of something until the end of the test."""
+        """Replaces a step, handler or resource until the end of the test."""
         if isinstance(found, Resource | SyncResource):
             patch.setattr(found, "stand_in", self.give)
             return
@@ -48,7 +48,7 @@ class Stub:
         patch.setattr(owner, "function", stand_in)
 
     def reset(self) -> None:
-        """Forgets all calls, and fails again as in the beginning."""
+        """Clears the recorded calls and restores the initial failures."""
         self.calls.clear()
         self._failures = iter(self._fails)
         self._lost_left = self._lost
@@ -67,7 +67,7 @@ class Stub:
         return result
 
     async def repeat(self, *args: Any, **kwargs: Any) -> Any:
-        """Returns the result again, for a replay of a handler."""
+        """Returns the same result again when a handler is replayed."""
         result = self._result(*args, **kwargs) if callable(self._result) else self._result
         return await result if inspect.isawaitable(result) else result
 

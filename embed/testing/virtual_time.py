@@ -1,4 +1,4 @@
-"""Time that jumps to the next event of an engine when a program has nothing else to do."""
+"""Virtual time, which skips to the engine's next event whenever the program is idle."""
 
 import asyncio
 import selectors
@@ -9,14 +9,14 @@ from perdure.core.clock import SystemClock
 
 T = TypeVar("T")
 
-# Timers of the event loop that are as near as this belong to work that is under way.
+# Event loop timers that are due this soon are treated as part of work in progress.
 _SOON_S = 0.5
-# While callbacks are waiting, the kernel is asked for events once in so many turns of the loop.
+# While callbacks are pending, the kernel is only polled once in this many loop iterations.
 _TURNS_BETWEEN_POLLS = 16
 
 
 class VirtualClock:
-    """The system's clock, and what was skipped; implements ``core.clock.Clock``."""
+    """The system clock plus all skipped time. Implements ``core.clock.Clock``."""
 
     def __init__(self) -> None:
         self._system = SystemClock()
@@ -30,7 +30,7 @@ class VirtualClock:
 
     @property
     def skipped_ms(self) -> int:
-        """Milliseconds that this is ahead of the system's clock."""
+        """The number of milliseconds by which this clock is ahead of the system clock."""
         return round(self._skipped_s * 1000)
 
     def skip(self, seconds: float) -> None:
@@ -41,9 +41,9 @@ class VirtualClock:
 class VirtualLoop(asyncio.SelectorEventLoop):
     """An event loop whose time is that of a ``VirtualClock``.
 
-    ``is_working``: whether something outside of the loop is under way, which takes real time.
-    ``on_idle`` gets the seconds until the next timer, when nothing happens before. It returns False
-    if the loop has to wait in real time.
+    ``is_working`` returns whether work that takes real time is in progress outside the loop. When
+    the loop is idle, ``on_idle`` receives the number of seconds until the next timer. It returns
+    False if the loop has to wait in real time.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class _IdleSelector(selectors.DefaultSelector):
 
 
 class InlineExecutor:
-    """Runs jobs at once instead of in a thread; implements ``core.executor.Executor``."""
+    """Runs jobs inline instead of in a thread. Implements ``core.executor.Executor``."""
 
     def __init__(self, name: str) -> None:
         self._call_soon = asyncio.get_running_loop().call_soon

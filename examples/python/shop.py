@@ -14,7 +14,7 @@ async def charge(card: str, cents: int) -> str:  # a step: its result is recorde
     return "payment 1"
 
 
-class Stock(Object):  # one for each item, and one call at a time
+class Stock(Object):  # one per item, handling one call at a time
     left = state(10)
 
     @handler

@@ -38,7 +38,7 @@ def test_demo(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "examples.demo", "--directory", str(tmp_path)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr + (tmp_path / "shop.log").read_text()
-    assert "As promised." in done.stdout
+    assert "All checks passed." in done.stdout
 
 
 @pytest.mark.slow
@@ -52,7 +52,7 @@ def test_checkout_demo(tmp_path: Path, language: str) -> None:
 
     logs = "".join(path.read_text() for path in tmp_path.glob("*.log"))
     assert done.returncode == 0, done.stdout + done.stderr + logs
-    assert "As promised." in done.stdout
+    assert "All checks passed." in done.stdout
     steps = (tmp_path / "steps.log").read_text().splitlines()
     assert [line for line in steps if line.startswith("step ")] == [
         "step reserve 2 tea",

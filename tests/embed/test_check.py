@@ -93,7 +93,7 @@ def test_server_is_asked_for_what_is_in_flight(tmp_path: Path) -> None:
             server = ("--server", engine.admin_url, "--save", str(tmp_path / "journals"))
             fits = _write(tmp_path, _KEPT)
             code, text = await asyncio.to_thread(_check, fits, *server)
-            assert code == 1 and "Shop/refund is no longer there" in text
+            assert code == 1 and "Shop/refund was removed" in text
             assert "3 of 3 in-flight invocations can continue" in text
             noisy = "print(item); __import__('logging').error(item)"
             swapped = _write(tmp_path, f"{noisy}; await charge(900); await reserve(item)")
@@ -258,8 +258,8 @@ def test_interfaces_are_compared(tmp_path: Path) -> None:
     ]
     assert find_changes(program, services, deployments) == [
         "Shop/buy: the input was integer and is string now",
-        "Shop/sell is no longer there",
-        "Stock is no longer there",
+        "Shop/sell was removed",
+        "Stock was removed",
     ]
     known[0] |= {"input_description": "string", "input_json_schema": {"type": "string"}}
     assert "Shop/buy" not in str(find_changes(program, services, deployments))
@@ -293,7 +293,7 @@ def test_unchanged_handlers_without_arguments_have_no_difference() -> None:
         return find_changes(App(lamp), [old], [])
 
     assert find(":1", "content:2") == []
-    assert find("content:2", "content:2") == ["Lamp/light: it no longer takes input"]
+    assert find("content:2", "content:2") == ["Lamp/light: it no longer accepts input"]
 
 
 _OPTIONAL = {"anyOf": [{"type": "string"}, {"type": "null"}]}
