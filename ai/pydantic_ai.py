@@ -173,7 +173,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
             return result
 
     def _find_model_id(self, model: Model) -> str | None:
-        """Returns an id for any model. Steps run in their handler's process, so they can find it."""
+        """Returns an id for any model, since steps run in the same process as their handler."""
         try:
             return super()._find_model_id(model)
         except UserError:

@@ -128,7 +128,7 @@ class EmbeddedNode:
         await self.supervisor.aclose()
 
     async def abandon(self) -> None:
-        """Closes a failed node, failing any open calls. All acknowledged data is already on disk."""
+        """Closes a failed node, failing any open calls. Acknowledged data is already on disk."""
         local_servers.pop(self._host, None)
         await self._listeners.aclose()
         await self.node.stop(is_clean=False)

@@ -92,7 +92,7 @@ async def run(ctx: WorkflowContext, order: Order) -> Receipt:
 
 @checkout.handler()
 async def confirmation(ctx: WorkflowSharedContext) -> str | None:
-    """Returns the id of the awakeable that confirms this order, or None until the payment clears."""
+    """Returns the id of the awakeable that confirms this order, or None if it is unpaid."""
     return await ctx.get("confirmation", type_hint=str)
 
 
