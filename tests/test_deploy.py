@@ -22,7 +22,7 @@ ROOT = Path(__file__).resolve().parent.parent
 DEPLOY = ROOT / "deploy"
 # Extras of programs that serve handlers; `server` includes what a node needs of them.
 FOR_SERVICES = {
-    *("django", "fast", "google-adk", "identity"),
+    *("django", "encryption", "fast", "google-adk", "identity"),
     *("langchain", "langgraph", "openai-agents", "pydantic-ai"),
 }
 PORTS = {
