@@ -17,7 +17,7 @@ _AT = "/perdure/access/sources"
 def _claims(
     context: click.Context, parameter: click.Parameter, value: tuple[str, ...]
 ) -> dict[str, Any]:
-    """Parses conditions: ``name=value``, or a JSON object for values that are no text."""
+    """Parses conditions: ``name=value``, or a JSON object for values that are not text."""
     found: dict[str, Any] = {}
     for text in value:
         if text.lstrip().startswith("{"):

@@ -18,30 +18,25 @@ from tests.syntax import nodes
 
 
 class Mistake(NamedTuple):
-    """A recurring error.
-
-    ``baseline`` is the number of occurrences left in older text across the whole project. Lower it
-    when you fix some, and never raise it.
-    """
+    """A recurring error, and what to write instead."""
 
     pattern: str
     correction: str
-    baseline: int = 0
 
 
 _VALID_AFTER_NO = (
     r"longer|more|less|fewer|better|worse|different|\w+er than|guarantee|substitute|use|problem"
 )
 MISTAKES = {
-    "belongs into": Mistake(r"\bbelong(?:s|ed)? into\b", "belongs in", 7),
+    "belongs into": Mistake(r"\bbelong(?:s|ed)? into\b", "belongs in"),
     "is no <noun>": Mistake(
-        rf"\b(?<![Tt]here )(?:is|are) no (?!(?:{_VALID_AFTER_NO})\b)", "is not a <noun>", 90
+        rf"\b(?<![Tt]here )(?:is|are) no (?!(?:{_VALID_AFTER_NO})\b)", "is not a <noun>"
     ),
-    "anew": Mistake(r"\banew\b", "again, or from the start", 31),
-    "a mail": Mistake(r"\b(?:[Aa] mail(?! (?:server|service|client))|mails(?!:))\b", "an email", 2),
-    "also if": Mistake(r"\b(?<!and )(?<!but )[Aa]lso if\b", "even if", 42),
-    "Else ...": Mistake(r"\bElse\b", "Otherwise, ...", 3),
-    "for ever": Mistake(r"\bfor ever\b", "forever", 0),
+    "anew": Mistake(r"\banew\b", "again, or from the start"),
+    "a mail": Mistake(r"\b(?:[Aa] mail(?! (?:server|service|client))|mails(?!:))\b", "an email"),
+    "also if": Mistake(r"\b(?<!and )(?<!but )[Aa]lso if\b", "even if"),
+    "Else ...": Mistake(r"\bElse\b", "Otherwise, ..."),
+    "for ever": Mistake(r"\bfor ever\b", "forever"),
 }
 _ANY_MISTAKE = re.compile("|".join(each.pattern for each in MISTAKES.values()))
 _CONTEXT_CHARS = 40
@@ -87,20 +82,13 @@ def _files() -> list[Path]:
     return sorted(path for path in found if "_pb2" not in path.name)
 
 
-def test_no_new_mistakes() -> None:
-    found: dict[str, list[str]] = {name: [] for name in MISTAKES}
-    for path in _files():
-        for name, context in find_mistakes(read_texts(path)):
-            found[name].append(f"  {path.relative_to(ROOT.resolve())}: {context}")
-    report = []
-    for name, mistake in MISTAKES.items():
-        if len(found[name]) > mistake.baseline:
-            report.append(
-                f"{name!r} occurs {len(found[name])} times, but the baseline is "
-                f"{mistake.baseline}. Write {mistake.correction!r} instead:"
-            )
-            report += found[name]
-    assert not report, "\n".join(report)
+def test_no_mistakes() -> None:
+    found = [
+        f"{path.relative_to(ROOT.resolve())}: {context} (write {MISTAKES[name].correction!r})"
+        for path in _files()
+        for name, context in find_mistakes(read_texts(path))
+    ]
+    assert not found, "\n".join(found)
 
 
 @pytest.mark.parametrize(

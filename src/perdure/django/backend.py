@@ -199,7 +199,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         for queue in self.queues:
             if not _QUEUE.fullmatch(queue):
                 hint = "A queue has up to 36 letters, digits, underscores, dots and hyphens."
-                yield checks.Error(f"QUEUES: {queue!r} is no name.", hint, name, "perdure.E003")
+                yield checks.Error(f"QUEUES: {queue!r} is invalid.", hint, name, "perdure.E003")
 
     def _submit(self, entry: outbox.Entry, result: Any) -> None:
         """Stores or sends a task, now or after the commit."""
