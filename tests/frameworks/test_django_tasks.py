@@ -357,7 +357,7 @@ def test_checks_find_what_cant_work() -> None:
     assert find(OPTIONS={"database": "x"}) == ["OPTIONS: DATABASES has no 'x'."]
     assert find(OPTIONS={"outbox": 1}) == ["OPTIONS: 'outbox' takes bool, not 1."]
     assert "needs PostgreSQL, and DATABASES['default'] is SQLite" in find(OPTIONS=OUTBOX)[0]
-    assert find(QUEUES=["my mail"]) == ["QUEUES: 'my mail' is no name."]
+    assert find(QUEUES=["my mail"]) == ["QUEUES: 'my mail' is invalid."]
     with override_settings(INSTALLED_APPS=[]):
         assert find() == ["perdure.django is not installed."]
 
