@@ -35,6 +35,7 @@ palette = [{{ media = "(prefers-color-scheme: light)", scheme = "default" }},
 toc.permalink = true
 toc.slugify = {{ object = "pymdownx.slugs.slugify", kwds = {{ case = "lower" }} }}
 tables = {{}}
+sane_lists = {{}}  # keeps the numbers of steps that are separated by code blocks
 pymdownx.highlight = {{}}
 pymdownx.superfences = {{}}
 """
