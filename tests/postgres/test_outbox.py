@@ -149,7 +149,7 @@ def test_each_row_calls_once_while_all_die(
 
 def test_wrong_settings_are_explained(database: Database, node: RunningNode) -> None:
     for properties, reason in (
-        ({"options": "-c x"}, "no property options"),
+        ({"options": "-c x"}, "unknown property options"),
         ({"sslkey": "engine:x"}, "path of a file"),
         ({"dbname": "postgres://joe:secret@db/shop"}, "URLs are not accepted"),
     ):
