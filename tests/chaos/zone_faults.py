@@ -130,7 +130,7 @@ async def _stay_away(context: FaultContext, zone: list[Container]) -> None:
 
 
 async def _mark_lost(run: ChaosRun, zone: list[Container], voters: list[str]) -> None:
-    """Follows "Replace a node with a lost disk" in the manual, for all nodes of a zone."""
+    """Follows the manual's steps for replacing a lost disk, for all nodes of a zone."""
     run.removed |= {node.name for node in zone}
     for node in zone:
         await _patch(run, node, f"/perdure/nodes/{node.name}/mark-lost")
