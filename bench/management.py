@@ -54,7 +54,7 @@ class Servers(PerdureCluster):
         self.client = Client(url, admin_url=self.admin_url, codec=program.codec, timeout=120)
 
     async def revive(self, nodes: Sequence[Node]) -> None:
-        """Starts those of the nodes that are down, and connects to the busiest one."""
+        """Restarts the given nodes if they are down, and connects to the busiest one."""
         down = [node for node in nodes if node.process is None]
         for node in down:
             self.start(node)
