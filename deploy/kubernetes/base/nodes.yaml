@@ -43,7 +43,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: perdure }
       containers:
         - name: perdure
-          image: perdure:0.6.0
+          image: perdure:0.7.0
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }
