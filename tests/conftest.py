@@ -33,7 +33,7 @@ os.environ.setdefault("PYTEST_ADDOPTS", "-p no:langsmith_plugin")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
-        "--rewrite", action="store_true", help="replace the expected output of scripted dialogues"
+        "--rewrite", action="store_true", help="replace golden files with the current output"
     )
     parser.addoption(
         "--suite", choices=[*map(str, Suite)], help="run only the tests of this make target"
