@@ -58,6 +58,15 @@ from perdure.node.invoker.placement import Placement
 from perdure.node.invoker.retries import GiveUp, Retry, RetryState, back_off
 from perdure.node.invoker.route_choice import choose_former, choose_route
 from perdure.node.invoker.session_statistics import SessionStatistics, label_text
+from perdure.node.invoker.session_waits import (
+    AwaitingHost,
+    AwaitingLeadership,
+    AwaitingLimiter,
+    AwaitingSlot,
+    AwaitingWorker,
+    BackingOff,
+    Wait,
+)
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.waiting_order import rank_of
 from perdure.node.invoker.worker_slots import DeploymentSlots
@@ -84,9 +93,6 @@ def _ignore(_: Outcome) -> None:
 class InvocationSession:
     # These are class-level defaults, because most sessions never change them, and CPython is faster
     # with objects that have at most 30 instance attributes.
-    _slot_wait: QueuedStart | None = None
-    _limiter_wait: QueuedStart | None = None
-    missing_host = ""  # the host that a sticky invocation is waiting for
     _step_failure: StepFailure | None = None  # the failure of a step that the worker is retrying
     _step_failed_at_ms = 0
     _last_server: str | None = None
@@ -127,11 +133,11 @@ class InvocationSession:
         self._on_back_off = on_back_off
         self._on_retry_due = on_retry_due
         self.has_slot = False  # set by the invoker
-        self.lacks_process = False  # waiting for a worker of the service to connect
         self.misfits: set[str] = set()  # deployments that are incompatible with the journal
         self._attempt: AttemptStream | None = None
-        self._timer: asyncio.TimerHandle | None = None
-        self.queued_start: QueuedStart | None = None  # at the origin's limiter, or at the fence
+        # What the next attempt is waiting for. It is None while the session is in the invoker's
+        # retry queue, whose entries are skipped when they are stale rather than cancelled.
+        self.wait: Wait | None = None
         self._route: Route | None = None
         self._pin = NO_PIN  # of the running attempt
         self._worker_slot: tuple[DeploymentSlots, str] | None = None  # of the running attempt
@@ -161,7 +167,7 @@ class InvocationSession:
 
     @property
     def is_backing_off(self) -> bool:
-        return self._timer is not None
+        return isinstance(self.wait, BackingOff)
 
     @property
     def is_failing(self) -> bool:
@@ -175,9 +181,19 @@ class InvocationSession:
         return self.ports.clock.now_ms() - self.last_start_at_ms < _RECOVERED_MS
 
     @property
+    def lacks_process(self) -> bool:
+        """True if the next attempt is waiting for a suitable worker to connect."""
+        return isinstance(self.wait, (AwaitingWorker, AwaitingHost))
+
+    @property
+    def missing_host(self) -> str:
+        """The host that a sticky invocation is waiting for, or an empty string."""
+        return self.wait.host if isinstance(self.wait, AwaitingHost) else ""
+
+    @property
     def is_misfit(self) -> bool:
         """True if the next attempt is waiting for a version that is compatible with the journal."""
-        return self.lacks_process and bool(self.misfits) and not self.missing_host
+        return isinstance(self.wait, AwaitingWorker) and bool(self.misfits)
 
     @property
     def lacks_handler(self) -> bool:
@@ -187,20 +203,20 @@ class InvocationSession:
 
     @property
     def is_held_back(self) -> bool:
-        """True if the next attempt waits to start, because its service is busy."""
-        return self.queued_start is not None
+        """True if the next attempt is waiting for anything other than a retry delay."""
+        return self.wait is not None and not isinstance(self.wait, BackingOff)
 
     @property
     def lacks_worker_slot(self) -> bool:
         """True if the next attempt waits, because all workers are running as much as they can."""
-        return self.queued_start is not None and self.queued_start is self._slot_wait
+        return isinstance(self.wait, AwaitingSlot)
 
     @property
     def lacks_capacity(self) -> bool:
         """True if another worker would let the next attempt start."""
-        if self.lacks_process:
-            return not self.misfits and not self.missing_host
-        return self.is_held_back and self.queued_start in (self._slot_wait, self._limiter_wait)
+        if isinstance(self.wait, AwaitingWorker):
+            return not self.misfits
+        return isinstance(self.wait, (AwaitingSlot, AwaitingLimiter))
 
     def statistics(self) -> SessionStatistics:
         attempt = self._attempt
@@ -245,7 +261,7 @@ class InvocationSession:
             row: The invocation's row, if the caller has just read it.
             has_turn: Whether it has waited for a worker's slot and is next in line.
         """
-        self._timer = self.queued_start = None
+        self.wait = None
         row = row or self.ports.store.invocations.get(self.id)
         if self._has_ended or not isinstance(row, Invoked) or row.session != self.session:
             self._end()
@@ -269,7 +285,8 @@ class InvocationSession:
         # Another node may have taken over, and could be running the same invocation.
         fence = self.ports.fence()
         if fence is not None and not fence.is_fresh():
-            self.queued_start = fence.wait(partial(self.start, is_admitted, None, has_turn))
+            start = partial(self.start, is_admitted, None, has_turn)
+            self.wait = AwaitingLeadership(fence.wait(start))
             return
         step_report = None
         if (owners := self._owners) is not None and owners.workers.serve(route):
@@ -342,8 +359,7 @@ class InvocationSession:
         if not is_admitted and not limiter.can_start():
             former = choose_former(self.ports.catalogue(), row, self.ports.limiters.has_room)
             if former is None or host is not None:
-                self._limiter_wait = limiter.enqueue(self.handler, self._start_admitted)
-                self.queued_start = self._limiter_wait
+                self.wait = AwaitingLimiter(limiter.enqueue(self.handler, self._start_admitted))
                 return
             route, version = former
         slots = owners.workers.slots_of(route.deployment_id) if owners is not None else None
@@ -374,8 +390,7 @@ class InvocationSession:
             return worker
         rank = rank_of(self.ports.store, self.id, row.spec)
         start = partial(self.start, True, None, True)
-        self._slot_wait = slots.enqueue(self.handler, rank, start, limiter, host or "")
-        self.queued_start = self._slot_wait
+        self.wait = AwaitingSlot(slots.enqueue(self.handler, rank, start, limiter, host or ""))
         return None
 
     def open_attempt(
@@ -433,23 +448,26 @@ class InvocationSession:
         return self._owners.workers.is_responsive(self._attempt.find_worker())
 
     def wait_for_process(
-        self, row: Invoked, wait: Callable[[Callable[[], None]], QueuedStart]
+        self,
+        row: Invoked,
+        enqueue: Callable[[Callable[[], None]], QueuedStart],
+        missing_host: str = "",
     ) -> None:
-        """Waits for a compatible worker, or ends the invocation if a cancellation needs one."""
+        """Waits for a compatible worker, or ends the invocation if a cancellation needs one.
+
+        Args:
+            row: The invocation's row.
+            enqueue: Registers a callback for when a worker connects.
+            missing_host: The sticky invocation's host, if no worker there has the handler.
+        """
         failed = self.last_failure
         store = self.ports.store
         if self.misfits and failed and has_unanswered_cancel(store, self.id, row.progress):
             self._end_cancelled(failed)
             return
-        self.queued_start = wait(self._on_process)
-        self.lacks_process = True
+        entry = enqueue(self._end_wait)
+        self.wait = AwaitingHost(entry, missing_host) if missing_host else AwaitingWorker(entry)
         self._on_back_off(self)
-
-    def _on_process(self) -> None:
-        """Continues now that a worker of the service has connected."""
-        self.queued_start = None
-        self.lacks_process, self.missing_host = False, ""
-        self._resume()
 
     def _start_admitted(self) -> None:
         self.start(is_admitted=True)
@@ -460,12 +478,10 @@ class InvocationSession:
 
     def retry_now(self) -> None:
         """Ends the wait for the next attempt, if there is one."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._on_timer()
-        elif self.lacks_process:  # another deployment may serve the handler now
-            self._stop_waiting()
-            self._on_process()
+        # A wait for a worker ends too, because another deployment may serve the handler now.
+        if isinstance(self.wait, (BackingOff, AwaitingWorker, AwaitingHost)):
+            self.wait.cancel()
+            self._end_wait()
 
     def on_moved(self) -> None:
         """Makes the next attempt choose again, because an operator has changed the host."""
@@ -483,9 +499,8 @@ class InvocationSession:
 
         A running attempt is allowed to finish, but no new one starts.
         """
-        if self._timer is not None or self.queued_start is not None or not self.has_slot:
+        if self.wait is not None or not self.has_slot:
             self._stop_waiting()
-            self.lacks_process, self.missing_host = False, ""  # the pause may be withdrawn
             self._yield()
         else:
             self._is_winding_down = True
@@ -760,6 +775,9 @@ class InvocationSession:
         if self._is_winding_down and self._is_pausing():
             delay_ms = 0.0
         self.next_retry_at_ms = self.ports.clock.now_ms() + int(delay_ms)
+        # Every withdrawn pause schedules a retry once its `Yield` is recorded. By then the session
+        # may be waiting again, and two live waits would start two attempts.
+        self._stop_waiting()
         self._wait_until(self.ports.clock.monotonic() + delay_ms / 1000)
         if delay_ms > 0:
             self._on_back_off(self)
@@ -768,16 +786,14 @@ class InvocationSession:
         """Ends the backoff at ``due``. It rechecks often, as timers stop while a machine sleeps."""
         remaining = max(due - self.ports.clock.monotonic(), 0.0)
         if remaining > _TIMER_SECONDS_MAX:
-            self._timer = self._loop.call_later(_TIMER_SECONDS_MAX, self._wait_until, due)
+            timer = self._loop.call_later(_TIMER_SECONDS_MAX, self._wait_until, due)
         else:
-            self._timer = self._loop.call_later(remaining, self._on_timer)
+            timer = self._loop.call_later(remaining, self._end_wait)
+        self.wait = BackingOff(timer)
 
-    def _on_timer(self) -> None:
-        self._timer = None
-        self._resume()
-
-    def _resume(self) -> None:
-        """Starts the next attempt, now or when there is a slot for it."""
+    def _end_wait(self) -> None:
+        """Starts the next attempt, now or when the invoker has a slot for it."""
+        self.wait = None
         if self.has_slot:
             self.start()
         else:
@@ -786,7 +802,7 @@ class InvocationSession:
     def _end(self) -> None:
         if not self._has_ended:
             self._has_ended = True
-            if self._timer is not None or self.queued_start is not None:
+            if self.wait is not None:  # saves a call for sessions that aren't waiting
                 self._stop_waiting()
             if self._placement is not None:
                 self._placement.on_session_end()
@@ -795,12 +811,9 @@ class InvocationSession:
             self._attempt = None  # it refers to this session
 
     def _stop_waiting(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        if self.queued_start is not None:
-            self.queued_start.cancel()
-            self.queued_start = None
+        if self.wait is not None:
+            self.wait.cancel()
+            self.wait = None
 
 
 def hook_effects_at_end(store: PartitionStore, attempts: int, state: RetryState) -> list[Effect]:

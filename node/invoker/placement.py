@@ -25,6 +25,12 @@ from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.invoker.interfaces import Session
 from perdure.node.invoker.route_choice import route_to_worker, routes_among
 from perdure.node.invoker.session_statistics import label_text
+from perdure.node.invoker.session_waits import (
+    AwaitingExitStatus,
+    AwaitingIsolation,
+    AwaitingSteps,
+    Wait,
+)
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.suspects import Deaths, IsolatedWorker, Turn
 from perdure.node.registry.catalogue import Route
@@ -39,8 +45,7 @@ class PlacedSession(Session, Protocol):
 
     handler: str
     misfits: set[str]
-    missing_host: str
-    queued_start: QueuedStart | None
+    wait: Wait | None
 
     @property
     def attempt(self) -> AttemptStream | None: ...
@@ -63,7 +68,10 @@ class PlacedSession(Session, Protocol):
     ) -> None: ...
 
     def wait_for_process(
-        self, row: Invoked, wait: Callable[[Callable[[], None]], QueuedStart]
+        self,
+        row: Invoked,
+        enqueue: Callable[[Callable[[], None]], QueuedStart],
+        missing_host: str = "",
     ) -> None: ...
 
 
@@ -99,8 +107,8 @@ class Placement:
     ) -> None:
         """Starts the session's next attempt in the right place, or makes the session wait."""
         session, owners, is_remote = self._session, self._owners, route.origin.is_connected
-        session.queued_start = owners.hold_back(session.id, row, is_remote, session.start)
-        if session.queued_start is not None:
+        if (entry := owners.hold_back(session.id, row, is_remote, session.start)) is not None:
+            session.wait = AwaitingSteps(entry)
             return
         if self._deaths is not None and self._count_death(self._deaths, row):
             return
@@ -181,8 +189,8 @@ class Placement:
                     row, route, version, step_report, is_admitted, has_turn, host
                 )
                 return
-        session.missing_host = "" if routes else host
-        session.wait_for_process(row, partial(workers.wait_for_host, host))
+        missing_host = "" if routes else host
+        session.wait_for_process(row, partial(workers.wait_for_host, host), missing_host)
 
     def _on_host_recorded(self, _: Outcome) -> None:
         self._unrecorded_host = ""
@@ -196,7 +204,7 @@ class Placement:
         exit = None
         if isolated is not None and isolated.worker.id == lost.id:
             if not isolated.exit.done():
-                session.queued_start = isolated.wait_for_exit(session.start)
+                session.wait = AwaitingExitStatus(isolated.wait_for_exit(session.start))
                 return True
             exit = None if isolated.exit.cancelled() else isolated.exit.result()
         deaths.lost, name = None, format_invocation_id(session.id)
@@ -255,10 +263,12 @@ class Placement:
             self._turn = None
             return False
         if self._turn is None:
-            session.queued_start = workers.suspects.enqueue(
+            entry = workers.suspects.enqueue(
                 route.deployment_id, deaths, session.start, self._take_turn, self._is_using_turn
             )
-            return session.queued_start is not None
+            if entry is not None:
+                session.wait = AwaitingIsolation(entry)
+            return entry is not None
         isolated = self._turn.isolated
         if isolated is None or host not in ("", isolated.worker.machine):
             return False

@@ -183,6 +183,18 @@ def test_resume_while_the_old_stream_closes(book: Playbook) -> None:
     assert requests(book.run("end a", [])) == ["a/2"]
 
 
+def test_withdrawn_pauses_leave_only_one_wait(book: Playbook) -> None:
+    """Every withdrawn pause schedules a retry. If both fired, two attempts would overlap."""
+    book.run("deploy dp_2 P/h program=shop", [])
+    book.run("invoke a P/h", [])
+    book.run("log 10", [])
+    for operation in ("pause", "resume", "pause", "resume"):
+        book.run(f"{operation} a", [])
+        book.run("wait 1", [])
+    book.run("wait 100", [])
+    assert requests(book.run("processes dp_2 1", []) + book.run("wait 100", [])) == ["a/1"]
+
+
 def test_statistics_of_a_session(book: Playbook) -> None:
     book.run("deploy dp_7 S/seven version=7", [])
     book.run("invoke a S/seven", [])
