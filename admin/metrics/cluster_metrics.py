@@ -12,7 +12,17 @@ from perdure.admin.maintenance.cluster_status import (
 )
 from perdure.admin.maintenance.failure_domains import find_domains, risks_of, up_nodes
 from perdure.admin.maintenance.problem_types import Problem, Severity
-from perdure.admin.metrics.metric_types import Kind, Metric, Row, Sample, counter, gauge
+from perdure.admin.metrics.metric_types import (
+    Metric,
+    Row,
+    Sample,
+    Series,
+    counter,
+    gauge,
+    metrics_of,
+    sample_each,
+    sample_rows,
+)
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.trim_policy import TrimStatistics
@@ -20,39 +30,41 @@ from perdure.cluster.transport.interface import DropReason
 
 _TAKING_OVER = (ReplicaState.CLAIMING, ReplicaState.RECOVERING, ReplicaState.CANDIDATE)
 
-PROBLEMS = Metric(
-    "perdure_cluster_problems",
-    Kind.GAUGE,
-    "Problems reported by `perdure cluster status`, by severity. Alert on `critical`.",
-    ("severity",),
-)
-DOMAIN_DOWN = Metric(
-    "perdure_cluster_domain_is_down",
-    Kind.GAUGE,
-    "1 if this node can't reach any node of a failure domain. `level` is `zone`, or `host` for a "
-    "machine with several nodes.",
-    ("level", "domain"),
-)
-DOMAIN_RISK = Metric(
-    "perdure_cluster_domain_risk",
-    Kind.GAUGE,
-    "1 if losing this zone or host could lose data (`impact` is `data_loss`), or would stop "
-    "partitions or failover (`outage`).",
-    ("level", "domain", "impact"),
-)
-REPLICA_LAG = Metric(
-    "perdure_cluster_replica_lag_records",
-    Kind.GAUGE,
-    "Records that the leader has applied but the replica has not. Reported by the leader.",
-    ("partition", "node"),
-)
-DROPPED = Metric(
-    "perdure_fabric_dropped_total",
-    Kind.COUNTER,
-    "One-way messages between nodes that were dropped: there was no session to the other node "
-    "(`no_session`), the session ended while they were queued (`session_ended`), or this node "
-    "didn't handle them (`not_handled`).",
-    ("reason",),
+
+def _problems_by_severity(problems: Sequence[Problem]) -> Series:
+    for severity in Severity:
+        yield severity.name.lower(), sum(problem.severity is severity for problem in problems)
+
+
+def _domains_down(status: ClusterStatus) -> Series:
+    up = up_nodes(status)
+    for domain in find_domains(status):
+        yield (domain.level, domain.name), not domain.nodes & up
+
+
+def _domain_risks(status: ClusterStatus) -> Series:
+    up = up_nodes(status)
+    for domain in find_domains(status):
+        risks = risks_of(status, domain, up)
+        yield (domain.level, domain.name, "data_loss"), any(risk.is_data_loss for risk in risks)
+        yield (domain.level, domain.name, "outage"), bool(risks)
+
+
+def _replica_lags(status: ClusterStatus) -> Series:
+    for part in status.partitions:
+        if part.leader == status.seen_by:
+            for replica in part.replicas:
+                if replica.lag_records is not None and replica.node != status.seen_by:
+                    yield (str(part.partition), status.name_of(replica.node)), replica.lag_records
+
+
+PROBLEMS: tuple[Row[Sequence[Problem]], ...] = (
+    gauge(
+        "perdure_cluster_problems",
+        "Problems reported by `perdure cluster status`, by severity. Alert on `critical`.",
+        _problems_by_severity,
+        "severity",
+    ),
 )
 
 CLUSTER: tuple[Row[ClusterStatistics], ...] = (
@@ -198,6 +210,37 @@ CLUSTER: tuple[Row[ClusterStatistics], ...] = (
     ),
 )
 
+DOMAINS: tuple[Row[ClusterStatus], ...] = (
+    gauge(
+        "perdure_cluster_domain_is_down",
+        "1 if this node can't reach any node of a failure domain. `level` is `zone`, or `host` for "
+        "a machine with several nodes.",
+        _domains_down,
+        "level",
+        "domain",
+    ),
+    gauge(
+        "perdure_cluster_domain_risk",
+        "1 if losing this zone or host could lose data (`impact` is `data_loss`), or would stop "
+        "partitions or failover (`outage`).",
+        _domain_risks,
+        "level",
+        "domain",
+        "impact",
+    ),
+)
+
+DROPS: tuple[Row[ClusterStatistics], ...] = (
+    counter(
+        "perdure_fabric_dropped_total",
+        "One-way messages between nodes that were dropped: there was no session to the other node "
+        "(`no_session`), the session ended while they were queued (`session_ended`), or this node "
+        "didn't handle them (`not_handled`).",
+        lambda c: ((reason, c.transport.dropped.get(reason, 0)) for reason in DropReason),
+        "reason",
+    ),
+)
+
 PARTITION: tuple[Row[PartitionStatus], ...] = (
     gauge(
         "perdure_cluster_partition_epoch",
@@ -249,61 +292,52 @@ TRIM: tuple[Row[TrimStatistics], ...] = (
     ),
 )
 
-METRICS: tuple[Metric, ...] = (
-    PROBLEMS,
-    *(row.metric for row in CLUSTER),
-    DOMAIN_DOWN,
-    DOMAIN_RISK,
-    DROPPED,
-    *(row.metric for row in PARTITION),
-    *(row.metric for row in TRIM),
-    REPLICA_LAG,
+REPLICAS: tuple[Row[ClusterStatus], ...] = (
+    gauge(
+        "perdure_cluster_replica_lag_records",
+        "Records that the leader has applied but the replica has not. Reported by the leader.",
+        _replica_lags,
+        "partition",
+        "node",
+    ),
 )
 
+METRICS: tuple[Metric, ...] = (
+    *metrics_of(PROBLEMS),
+    *metrics_of(CLUSTER),
+    *metrics_of(DOMAINS),
+    *metrics_of(DROPS),
+    *metrics_of(PARTITION),
+    *metrics_of(TRIM),
+    *metrics_of(REPLICAS),
+)
 
-def collect_problems(found: Sequence[Problem]) -> Iterator[Sample]:
-    """Yields the number of problems. Single nodes have them, too."""
-    for severity in Severity:
-        count = sum(problem.severity is severity for problem in found)
-        yield Sample(PROBLEMS, (severity.name.lower(),), count)
+# A node may have no samples for these metrics, depending on the cluster's layout and leaders.
+DOMAIN_DOWN, DOMAIN_RISK = metrics_of(DOMAINS)
+(REPLICA_LAG,) = metrics_of(REPLICAS)
 
 
-def collect_cluster(cluster: ClusterStatistics) -> Iterator[Sample]:
-    """Yields the values of all cluster metrics, grouped by metric."""
+def collect_cluster(
+    cluster: ClusterStatistics, trims: Sequence[TrimStatistics]
+) -> Iterator[Sample]:
+    """Yields the samples that only a cluster node has, grouped by metric.
+
+    Args:
+        cluster: The cluster as this node sees it.
+        trims: Trimming statistics of the partitions that this node leads.
+    """
     status = cluster.status
-    for row in CLUSTER:
-        yield Sample(row.metric, (), row.read(cluster))
+    yield from sample_rows(CLUSTER, cluster)
     yield from collect_domains(status)
-    for reason in DropReason:
-        yield Sample(DROPPED, (reason,), cluster.transport.dropped.get(reason, 0))
-    for item in PARTITION:
-        for part in status.partitions:
-            yield Sample(item.metric, (str(part.partition),), item.read(part))
-    for part in status.partitions:
-        if part.leader == status.seen_by:
-            for replica in part.replicas:
-                if replica.lag_records is not None and replica.node != status.seen_by:
-                    labels = (str(part.partition), status.name_of(replica.node))
-                    yield Sample(REPLICA_LAG, labels, replica.lag_records)
+    yield from sample_rows(DROPS, cluster)
+    yield from sample_each(PARTITION, status.partitions, lambda p: str(p.partition))
+    yield from sample_each(TRIM, trims, lambda t: str(t.partition))
+    yield from sample_rows(REPLICAS, status)
 
 
 def collect_domains(status: ClusterStatus) -> Iterator[Sample]:
-    """Yields the values about zones and hosts. A cluster without them has none."""
-    domains, up = find_domains(status), up_nodes(status)
-    for domain in domains:
-        yield Sample(DOMAIN_DOWN, (domain.level, domain.name), not domain.nodes & up)
-    for domain in domains:
-        risks = risks_of(status, domain, up)
-        is_data_loss = any(impact.is_data_loss for impact in risks)
-        yield Sample(DOMAIN_RISK, (domain.level, domain.name, "data_loss"), is_data_loss)
-        yield Sample(DOMAIN_RISK, (domain.level, domain.name, "outage"), bool(risks))
-
-
-def collect_trims(trims: tuple[TrimStatistics, ...]) -> Iterator[Sample]:
-    """Yields the values about trimming, for the partitions that this node leads."""
-    for row in TRIM:
-        for trim in trims:
-            yield Sample(row.metric, (str(trim.partition),), row.read(trim))
+    """Yields the samples for zones and hosts, if the cluster has any."""
+    return sample_rows(DOMAINS, status)
 
 
 def count_node_states(cluster: ClusterStatistics) -> dict[NodeState, int]:

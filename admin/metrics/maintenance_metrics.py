@@ -5,25 +5,41 @@ from collections.abc import Iterator
 from perdure.admin.maintenance.cluster_status import ClusterStatus
 from perdure.admin.maintenance.log_maintenance import Verification
 from perdure.admin.maintenance.metadata_inspection import MetadataStatus
-from perdure.admin.metrics.metric_types import Kind, Metric, Row, Sample, gauge
-
-WAITS = Metric(
-    "perdure_cluster_partitions_waiting",
-    Kind.GAUGE,
-    "Partitions that this node can't take over yet, by reason: too few replicas respond to find "
-    "the end of the log (`seal_quorum`), too few nodes can store copies of the last records "
-    "(`repair_copies`), or no replica with the last records responds (`repair_source`). Should "
-    "last only seconds.",
-    ("reason",),
+from perdure.admin.metrics.metric_types import (
+    Row,
+    Sample,
+    Series,
+    gauge,
+    metrics_of,
+    sample_each,
+    sample_rows,
 )
-_REASONS = ("seal_quorum", "repair_copies", "repair_source")
 
-CERTIFICATES = Metric(
-    "perdure_certificate_expiry_timestamp_seconds",
-    Kind.GAUGE,
-    "Unix time at which a certificate file on this node expires, by setting. If a file contains "
-    "several CA certificates, the latest expiry is reported.",
-    ("setting",),
+_WAIT_REASONS = ("seal_quorum", "repair_copies", "repair_source")
+
+
+def _waiting_partitions(status: ClusterStatus) -> Series:
+    reasons = [part.waiting.reason for part in status.partitions if part.waiting is not None]
+    return ((reason, reasons.count(reason)) for reason in _WAIT_REASONS)
+
+
+STATUS: tuple[Row[ClusterStatus], ...] = (
+    gauge(
+        "perdure_cluster_partitions_waiting",
+        "Partitions that this node can't take over yet, by reason: too few replicas respond to "
+        "find the end of the log (`seal_quorum`), too few nodes can store copies of the last "
+        "records (`repair_copies`), or no replica with the last records responds "
+        "(`repair_source`). Should last only seconds.",
+        _waiting_partitions,
+        "reason",
+    ),
+    gauge(
+        "perdure_certificate_expiry_timestamp_seconds",
+        "Unix time at which a certificate file on this node expires, by setting. If a file "
+        "contains several CA certificates, the latest expiry is reported.",
+        lambda s: ((file.setting, file.expires_at_ms / 1000) for file in s.findings.certificates),
+        "setting",
+    ),
 )
 
 METADATA: tuple[Row[MetadataStatus], ...] = (
@@ -83,23 +99,11 @@ LOGS: tuple[Row[Verification], ...] = (
     ),
 )
 
-METRICS: tuple[Metric, ...] = (
-    WAITS,
-    CERTIFICATES,
-    *(row.metric for row in METADATA),
-    *(row.metric for row in LOGS),
-)
+METRICS = (*metrics_of(STATUS), *metrics_of(METADATA), *metrics_of(LOGS))
 
 
 def collect_findings(status: ClusterStatus) -> Iterator[Sample]:
     """Yields the values of these metrics, grouped by metric."""
-    waits = [part.waiting.reason for part in status.partitions if part.waiting is not None]
-    for reason in _REASONS:
-        yield Sample(WAITS, (reason,), waits.count(reason))
-    for file in status.findings.certificates:
-        yield Sample(CERTIFICATES, (file.setting,), file.expires_at_ms / 1000)
-    for row in METADATA:
-        yield Sample(row.metric, (), row.read(status.findings.metadata))
-    for item in LOGS:
-        for found in status.findings.verified:
-            yield Sample(item.metric, (str(found.partition),), item.read(found))
+    yield from sample_rows(STATUS, status)
+    yield from sample_rows(METADATA, status.findings.metadata)
+    yield from sample_each(LOGS, status.findings.verified, lambda v: str(v.partition))

@@ -1,6 +1,10 @@
-"""Types for metrics and their values. Pure."""
+"""Declarative metric definitions. Pure.
 
-from collections.abc import Callable
+A metric is declared once, as a row that holds both its description and the function that reads its
+value. Scrapes and the reference page are built from the same rows, so they can't disagree.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import Enum
 from typing import Generic, TypeVar
 
@@ -9,6 +13,10 @@ import msgspec
 from perdure.core.summary import SummaryStatistics
 
 S = TypeVar("S")
+
+Value = float | SummaryStatistics
+Series = Iterable[tuple[str | tuple[str, ...], Value]]
+"""Pairs of label values and a value. A single label value needs no tuple."""
 
 
 class Kind(Enum):
@@ -33,25 +41,74 @@ class Metric(msgspec.Struct, frozen=True):
 
 
 class Row(msgspec.Struct, Generic[S], frozen=True):
-    """A metric, and the function that reads its value from a node, partition or listener."""
+    """A metric, and the function that reads it from statistics of type ``S``."""
 
     metric: Metric
-    read: Callable[[S], float]
+    # Returns either a single value, or a series with one value per combination of labels.
+    read: Callable[[S], Value | Series]
 
 
 class Sample(msgspec.Struct, frozen=True):
-    """One value of a metric. ``labels`` has the label values, in the order of the metric."""
+    """One value of a metric."""
 
     metric: Metric
+    # The label values, in the order of ``metric.labels``.
     labels: tuple[str, ...]
-    value: float | SummaryStatistics
+    value: Value
 
 
-def counter(name: str, meaning: str, read: Callable[[S], float], label: str = "") -> Row[S]:
+def counter(name: str, meaning: str, read: Callable[[S], Value | Series], *labels: str) -> Row[S]:
     """Returns a row for a counter."""
-    return Row(Metric(name, Kind.COUNTER, meaning, (label,) if label else ()), read)
+    return Row(Metric(name, Kind.COUNTER, meaning, labels), read)
 
 
-def gauge(name: str, meaning: str, read: Callable[[S], float], label: str = "") -> Row[S]:
+def gauge(name: str, meaning: str, read: Callable[[S], Value | Series], *labels: str) -> Row[S]:
     """Returns a row for a gauge."""
-    return Row(Metric(name, Kind.GAUGE, meaning, (label,) if label else ()), read)
+    return Row(Metric(name, Kind.GAUGE, meaning, labels), read)
+
+
+def summary(name: str, meaning: str, read: Callable[[S], Value | Series], *labels: str) -> Row[S]:
+    """Returns a row for a summary, whose values are ``SummaryStatistics``."""
+    return Row(Metric(name, Kind.SUMMARY, meaning, labels), read)
+
+
+def count_only_summary(
+    name: str, meaning: str, read: Callable[[S], Value | Series], *labels: str
+) -> Row[S]:
+    """Returns a row for a summary that reports only ``_count``."""
+    return Row(Metric(name, Kind.COUNT, meaning, labels), read)
+
+
+def metrics_of(rows: Iterable[Row[S]]) -> tuple[Metric, ...]:
+    return tuple(row.metric for row in rows)
+
+
+def sample_rows(rows: Iterable[Row[S]], statistics: S) -> Iterator[Sample]:
+    """Reads the rows from one object, and yields their samples grouped by metric."""
+    for row in rows:
+        yield from _sample(row, statistics, ())
+
+
+def sample_each(
+    rows: Iterable[Row[S]], items: Sequence[S], label_of: Callable[[S], str]
+) -> Iterator[Sample]:
+    """Reads the rows from several objects, and yields their samples grouped by metric.
+
+    Args:
+        rows: Rows whose first label identifies the object. Their readers omit that label.
+        items: The objects, such as the statistics of each partition.
+        label_of: Returns the value of the first label for an object.
+    """
+    for row in rows:
+        for item in items:
+            yield from _sample(row, item, (label_of(item),))
+
+
+def _sample(row: Row[S], statistics: S, prefix: tuple[str, ...]) -> Iterator[Sample]:
+    reading = row.read(statistics)
+    if isinstance(reading, (int, float, SummaryStatistics)):
+        yield Sample(row.metric, prefix, reading)
+        return
+    for key, value in reading:
+        labels = (key,) if isinstance(key, str) else key
+        yield Sample(row.metric, prefix + labels, value)

@@ -2,83 +2,91 @@
 
 from collections.abc import Iterator
 
-from perdure.admin.metrics.metric_types import Kind, Metric, Sample
+import msgspec
+
+from perdure.admin.metrics.metric_types import (
+    Row,
+    Sample,
+    counter,
+    gauge,
+    metrics_of,
+    sample_rows,
+    summary,
+)
 from perdure.node.ingress.request_stats import IngressStatistics
+from perdure.node.streams.stream_access import StreamStatistics
 from perdure.node.streams.subscription_state import PULL_WAKE, WEBHOOK
 
-PUBLISH_SECONDS = Metric(
-    "perdure_stream_publish_seconds",
-    Kind.SUMMARY,
-    "Time until data appended to a stream becomes readable.",
-)
-READERS = Metric(
-    "perdure_stream_readers",
-    Kind.GAUGE,
-    "Stream readers on this node that are waiting for new data.",
-)
-ITEMS = Metric(
-    "perdure_stream_items_total", Kind.COUNTER, "Appends to streams that this node leads."
-)
-BYTES = Metric(
-    "perdure_stream_bytes_total", Kind.COUNTER, "Bytes appended to streams that this node leads."
-)
-WAITING = Metric(
-    "perdure_stream_waiting_bytes",
-    Kind.GAUGE,
-    "Appended bytes waiting to be written to the log. Above 8 MiB per partition, writers receive "
-    "status 429.",
-)
-WAKES = Metric(
-    "perdure_stream_wakes_total",
-    Kind.COUNTER,
-    "Calls to stream consumers: `delivered`, `failed` (always retried), or `expired` if the "
-    "consumer didn't finish in time.",
-    ("type", "outcome"),
-)
-BEHIND = Metric(
-    "perdure_stream_subscription_behind_streams",
-    Kind.GAUGE,
-    "Streams with data that their consumers have not read yet. Each subscription is counted by "
-    "its partition's leader.",
-)
-FAILED = Metric(
-    "perdure_stream_subscription_failed",
-    Kind.GAUGE,
-    "Stream subscriptions whose consumers can't be called. `perdure streams subscriptions list` "
-    "shows why.",
-)
-STALLED = Metric(
-    "perdure_stream_subscription_stalled_seconds",
-    Kind.GAUGE,
-    "Longest time that any subscription has had unread data without an acknowledgement from its "
-    "consumer.",
-)
-METRICS = (
-    PUBLISH_SECONDS,
-    READERS,
-    ITEMS,
-    BYTES,
-    WAITING,
-    WAKES,
-    BEHIND,
-    FAILED,
-    STALLED,
-)
 _OUTCOMES = ("delivered", "failed", "expired")
-_WAKES = [(type, outcome) for type in (WEBHOOK, PULL_WAKE) for outcome in _OUTCOMES]
+_WAKE_LABELS = [(type, outcome) for type in (WEBHOOK, PULL_WAKE) for outcome in _OUTCOMES]
+
+
+class _StreamActivity(msgspec.Struct, frozen=True):
+    """The part of the ingress statistics that concerns streams."""
+
+    streams: StreamStatistics
+    readers: int
+
+
+_STREAMS: tuple[Row[_StreamActivity], ...] = (
+    summary(
+        "perdure_stream_publish_seconds",
+        "Time until data appended to a stream becomes readable.",
+        lambda a: a.streams.durations,
+    ),
+    gauge(
+        "perdure_stream_readers",
+        "Stream readers on this node that are waiting for new data.",
+        lambda a: a.readers,
+    ),
+    counter(
+        "perdure_stream_items_total",
+        "Appends to streams that this node leads.",
+        lambda a: a.streams.appended,
+    ),
+    counter(
+        "perdure_stream_bytes_total",
+        "Bytes appended to streams that this node leads.",
+        lambda a: a.streams.appended_bytes,
+    ),
+    gauge(
+        "perdure_stream_waiting_bytes",
+        "Appended bytes waiting to be written to the log. Above 8 MiB per partition, writers "
+        "receive status 429.",
+        lambda a: a.streams.waiting_bytes,
+    ),
+    counter(
+        "perdure_stream_wakes_total",
+        "Calls to stream consumers: `delivered`, `failed` (always retried), or `expired` if the "
+        "consumer didn't finish in time.",
+        lambda a: ((labels, a.streams.wakes.get(labels, 0)) for labels in _WAKE_LABELS),
+        "type",
+        "outcome",
+    ),
+    gauge(
+        "perdure_stream_subscription_behind_streams",
+        "Streams with data that their consumers have not read yet. Each subscription is counted by "
+        "its partition's leader.",
+        lambda a: a.streams.backlog.behind_count,
+    ),
+    gauge(
+        "perdure_stream_subscription_failed",
+        "Stream subscriptions whose consumers can't be called. `perdure streams subscriptions "
+        "list` shows why.",
+        lambda a: len(a.streams.backlog.failing),
+    ),
+    gauge(
+        "perdure_stream_subscription_stalled_seconds",
+        "Longest time that any subscription has had unread data without an acknowledgement from "
+        "its consumer.",
+        lambda a: a.streams.backlog.stalled_ms / 1000,
+    ),
+)
+
+METRICS = metrics_of(_STREAMS)
 
 
 def collect_streams(ingress: IngressStatistics) -> Iterator[Sample]:
-    """Yields the values of all metrics of streams."""
+    """Yields the samples of all stream metrics, if the node serves streams."""
     if ingress.streams is not None:
-        yield Sample(PUBLISH_SECONDS, (), ingress.streams.durations)
-        yield Sample(READERS, (), ingress.stream_readers)
-        yield Sample(ITEMS, (), ingress.streams.appended)
-        yield Sample(BYTES, (), ingress.streams.appended_bytes)
-        yield Sample(WAITING, (), ingress.streams.waiting_bytes)
-        for labels in _WAKES:
-            yield Sample(WAKES, labels, ingress.streams.wakes.get(labels, 0))
-        backlog = ingress.streams.backlog
-        yield Sample(BEHIND, (), backlog.behind_count)
-        yield Sample(FAILED, (), len(backlog.failing))
-        yield Sample(STALLED, (), backlog.stalled_ms / 1000)
+        yield from sample_rows(_STREAMS, _StreamActivity(ingress.streams, ingress.stream_readers))

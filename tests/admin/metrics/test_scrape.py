@@ -19,8 +19,8 @@ from perdure.admin.metrics import (
     maintenance_metrics,
     source_metrics,
 )
-from perdure.admin.metrics.collector import HANDLER_METRICS, HOOK_METRICS, METRICS, POOL_METRICS
-from perdure.admin.metrics.metric_types import Kind
+from perdure.admin.metrics.collector import HANDLERS, HOOKS, METRICS, POOLS
+from perdure.admin.metrics.metric_types import Kind, metrics_of
 from perdure.storage.kv_store import LmdbStore
 
 # Metrics of existing dashboards that apply here. The others are about Kafka, RocksDB and gossip.
@@ -66,11 +66,11 @@ TASKS = "restate_invoker_invocation_tasks_total"
 # A single node doesn't have the metrics of a cluster, but for its problems. Those of scopes, hooks
 # and subscriptions need an entry.
 _OF_SEVERAL = (
-    *(metric for metric in cluster_metrics.METRICS if metric is not cluster_metrics.PROBLEMS),
+    *set(cluster_metrics.METRICS) - set(metrics_of(cluster_metrics.PROBLEMS)),
     *maintenance_metrics.METRICS,
-    *POOL_METRICS,
-    *HOOK_METRICS,
-    *HANDLER_METRICS,
+    *metrics_of(POOLS),
+    *metrics_of(HOOKS),
+    *metrics_of(HANDLERS),
     *(metric for metric in source_metrics.METRICS if metric.labels),
 )
 _OF_ONE_NODE = [metric for metric in METRICS if metric not in _OF_SEVERAL]
