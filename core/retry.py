@@ -38,6 +38,31 @@ class RetryPolicy(msgspec.Struct, frozen=True, kw_only=True):
             return cap
 
 
+class Backoff:
+    """Exponential backoff without jitter: each delay is twice the previous one, up to a maximum.
+
+    It only computes delays. The caller does the waiting.
+    """
+
+    __slots__ = ("_initial_ms", "_max_ms", "delay_ms")
+
+    def __init__(self, initial_ms: int, max_ms: int) -> None:
+        self._initial_ms = initial_ms
+        self._max_ms = max_ms
+        # The delay that ``next_delay_ms`` will return next.
+        self.delay_ms = initial_ms
+
+    def next_delay_ms(self) -> int:
+        """Returns the current delay, and doubles it for the next call."""
+        delay_ms = self.delay_ms
+        self.delay_ms = min(2 * delay_ms, self._max_ms)
+        return delay_ms
+
+    def reset(self) -> None:
+        """Starts over with the initial delay."""
+        self.delay_ms = self._initial_ms
+
+
 class RestartBackoff:
     """Delays before the restarts of a process. They double until it stays up for ``max_ms``."""
 
