@@ -9,7 +9,7 @@ from msgspec import UNSET
 from perdure.admin.api.api_keys import Rights, rights_json
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given, Time, format_time
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, by_partition_parameter
 from perdure.admin.api.requests import Request
 from perdure.core.errors import BadRequest, Conflict, PerdureError
 from perdure.node.access.gate import Gate
@@ -100,7 +100,7 @@ async def get_me(context: Context, request: Request) -> Me:
     )
 
 
-@ROUTES.add("GET", _DOORS_AT, right=Right.OWN, query=(ONE_PARTITION,))
+@ROUTES.add("GET", _DOORS_AT, right=Right.OWN, routing=by_partition_parameter)
 async def get_doors(context: Context, request: Request) -> Doors:
     """Show which ports require authentication, and list unauthenticated callers on all nodes."""
     doors = [_status(gate, context.doors.store.table.access) for gate in context.doors.gates]

@@ -74,7 +74,7 @@ from perdure.admin.api import metadata as metadata_endpoints
 from perdure.admin.api.context import Context, Endpoint, Routes, respond
 from perdure.admin.api.invocations import FROM_ENTRY, FROM_STEP
 from perdure.admin.api.json_types import Document
-from perdure.admin.api.leader_forwarding import ForwardRequest, partition_of_request
+from perdure.admin.api.leader_forwarding import ForwardRequest
 from perdure.admin.api.openapi.admin_document import api_document
 from perdure.admin.api.payload_response import RANGE
 from perdure.admin.api.permissions import check_invocation, check_request, names_invocation
@@ -328,10 +328,7 @@ class AdminApplication:
         self, match: Match[Endpoint], request: ForwardRequest, exchange: Exchange
     ) -> Response:
         gateway, forwarder = self._context.gateway, self._context.forwarder
-        path = request.target.partition("?")[0]
-        partition = partition_of_request(
-            path, match.parameters, match.query, gateway.partition_count
-        )
+        partition = match.partition(gateway.partition_count)
         warnings = _check_unread(match, exchange)
         if FROM_STEP.name in match.query or FROM_ENTRY.name in match.query:
             # An older leader would ignore these parameters, and restart from the beginning.

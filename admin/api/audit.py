@@ -9,7 +9,7 @@ import msgspec
 
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, by_partition_parameter
 from perdure.admin.api.requests import Request
 from perdure.core.errors import NotImplementedHere, PerdureError
 from perdure.core.limits import AUDIT_PAGE_LINES_MAX
@@ -50,7 +50,9 @@ class AuditPage(msgspec.Struct, kw_only=True):
     published: Head
 
 
-@ROUTES.add("GET", _AT, right=Right.OWN, query=(LIMIT, TEXT, ONE_PARTITION), errors=(501,))
+@ROUTES.add(
+    "GET", _AT, right=Right.OWN, routing=by_partition_parameter, query=(LIMIT, TEXT), errors=(501,)
+)
 async def list_audit_lines(context: Context, request: Request) -> AuditLines:
     """List the latest audit log lines from all nodes, or from a partition's leader."""
     audit, limit, text = _log(context), request.get(LIMIT), request.get(TEXT) or ""

@@ -29,7 +29,7 @@ from perdure.admin.api.cluster_json import (
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.json_types import Count
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, by_partition_parameter
 from perdure.admin.api.requests import Request, Response, json_response
 from perdure.admin.api.routes import Success
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus, PartitionStatus
@@ -63,7 +63,7 @@ class NodeRemoved(msgspec.Struct):
 # --- Status -------------------------------------------------------------------------------------
 
 
-@ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
+@ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True, routing=by_partition_parameter)
 async def get_cluster(context: Context, request: Request) -> Cluster:
     """Get the cluster's status as this node sees it, including problems reported by other nodes.
 

@@ -91,8 +91,12 @@ class Routes(list[Route[Endpoint]]):
         """Returns a decorator that adds a route to its endpoint.
 
         Without ``returns``, the endpoint's type is that of the body. ``status`` is 200 by default,
-        and 204 without a body.
+        and 204 without a body. The query parameters of ``routing`` are appended to ``query``.
         """
+        if "routing" in options:
+            query = options.get("query", ())
+            implied = (each for each in options["routing"].query if each not in query)
+            options["query"] = (*query, *implied)
 
         def decorate(endpoint: EndpointT) -> EndpointT:
             returned = endpoint.__annotations__["return"]

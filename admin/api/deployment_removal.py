@@ -15,7 +15,7 @@ from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.deployments import check_services
 from perdure.admin.api.json_types import Count
-from perdure.admin.api.leader_forwarding import ONE_PARTITION
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.newest_invocations import START_PLACE, invocation_at, places_after
 from perdure.admin.api.requests import Request, check_deployment_id
 from perdure.admin.api.table_scan import store_of
@@ -132,7 +132,7 @@ async def count_pinned(context: Context, partition: int) -> Counter[str | None]:
     "/perdure/deployments/{id}",
     right=Right.LOOK,
     is_filtered=True,
-    query=(ONE_PARTITION,),
+    routing=by_partition_parameter,
     errors=(400, 404),
     group="reading",
 )

@@ -6,7 +6,7 @@ import msgspec
 
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Time, format_time
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, on_receiving_node
 from perdure.admin.api.requests import Request
 from perdure.admin.maintenance.scrub_progress import estimate_wait_ms, find_stuck_scrubs
 from perdure.cluster.protocol.log_types import NodeId
@@ -43,7 +43,7 @@ class ErasureStatus(msgspec.Struct, kw_only=True):
     nodes: list[NodeErasure]
 
 
-@ROUTES.add("GET", ERASURE_AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
+@ROUTES.add("GET", ERASURE_AT, right=Right.LOOK, is_filtered=True, routing=on_receiving_node)
 async def get_erasure_status(context: Context, request: Request) -> ErasureStatus:
     """Check whether erased data is gone from the tables, log and snapshots, or when it will be."""
     return await read_status(context, is_local=request.get(ONE_PARTITION) is not None)

@@ -11,7 +11,7 @@ from perdure.admin.api.hidden_services import visible_link
 from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.invocation_reading import ENTRIES_SHOWN, InvocationReader, link_of
 from perdure.admin.api.json_types import Given
-from perdure.admin.api.leader_forwarding import ForwardRequest
+from perdure.admin.api.leader_forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.requests import Request, parse_invocation
 from perdure.admin.api.waiting_chain import LINKS_MAX, Chain, Link, describe, follow, objects_of
 from perdure.admin.api.why import Action, actions_on
@@ -50,7 +50,12 @@ class Why(msgspec.Struct, kw_only=True):
 
 
 @ROUTES.add(
-    "GET", "/perdure/invocations/{id}/why", right=Right.LOOK, query=(LINKS,), errors=(400, 404)
+    "GET",
+    "/perdure/invocations/{id}/why",
+    right=Right.LOOK,
+    routing=by_invocation,
+    query=(LINKS,),
+    errors=(400, 404),
 )
 async def explain_invocation(context: Context, request: Request) -> Why:
     """Explain an invocation's status, including the chain of invocations it is waiting for.

@@ -21,7 +21,7 @@ from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.invocation_json import Invocation
 from perdure.admin.api.invocation_listing import read_by_id
 from perdure.admin.api.json_types import Given
-from perdure.admin.api.leader_forwarding import ONE_PARTITION
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.named_resources import Kind, find_in_cluster, find_in_partition, find_streams
 from perdure.admin.api.requests import Request
 from perdure.admin.api.table_scan import store_of
@@ -79,7 +79,14 @@ class Hits(msgspec.Struct, kw_only=True):
     is_complete: bool
 
 
-@ROUTES.add("GET", _FOUND_AT, right=Right.LOOK, is_filtered=True, query=(QUERY, ONE_PARTITION))
+@ROUTES.add(
+    "GET",
+    _FOUND_AT,
+    right=Right.LOOK,
+    is_filtered=True,
+    routing=by_partition_parameter,
+    query=(QUERY,),
+)
 async def find(context: Context, request: Request) -> Hits:
     """Search for an ID, key, name or error code."""
     text = request.get(QUERY) or ""

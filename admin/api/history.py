@@ -12,7 +12,7 @@ from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.invocation_times import TimeSpent
 from perdure.admin.api.json_types import Count, Given, Time, format_time
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, by_partition_parameter
 from perdure.admin.api.requests import Request
 from perdure.core.errors import PerdureError
 from perdure.core.ids import (
@@ -140,7 +140,8 @@ class History(msgspec.Struct, kw_only=True):
     _HISTORY_AT,
     right=Right.LOOK,
     is_filtered=True,
-    query=(SERVICE, HANDLER, RANGE, ONE_PARTITION),
+    routing=by_partition_parameter,
+    query=(SERVICE, HANDLER, RANGE),
     errors=(400,),
 )
 async def get_history(context: Context, request: Request) -> History:

@@ -15,7 +15,7 @@ from msgspec import UNSET
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.json_types import Count, Given
-from perdure.admin.api.leader_forwarding import ONE_PARTITION
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.requests import Request
 from perdure.admin.api.table_scan import store_of
 from perdure.admin.api.totals_history import MINUTE_MS, InFlightPoint
@@ -47,7 +47,7 @@ class InFlightHistory(msgspec.Struct, kw_only=True):
     now: Given[dict[PublicStatus, Count]] = UNSET
 
 
-@ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
+@ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True, routing=by_partition_parameter)
 async def get_in_flight_history(context: Context, request: Request) -> InFlightHistory:
     """Get per-minute counts of in-flight invocations by status for the last hour."""
     if limited_viewer(request.caller) is not None:

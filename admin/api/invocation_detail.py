@@ -9,6 +9,7 @@ from perdure.admin.api.entry_json import EntryDetail, entry_detail, payload_of
 from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.invocation_json import InvocationDetail, InvocationEvent, JournalEntry
 from perdure.admin.api.invocation_reading import ENTRIES_SHOWN, EncodedRows, InvocationReader
+from perdure.admin.api.leader_forwarding import by_invocation
 from perdure.admin.api.payload_response import RANGE, payload_response
 from perdure.admin.api.requests import Request, Response, json_response, parse_invocation
 from perdure.core.errors import NotFound
@@ -61,6 +62,7 @@ ROUTES = Routes("reading")
     "GET",
     "/perdure/invocations/{id}",
     right=Right.LOOK,
+    routing=by_invocation,
     query=(FROM, LIMIT, LAST),
     errors=(400, 404),
 )
@@ -106,6 +108,7 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
     "GET",
     "/perdure/invocations/{id}/journal/{index}",
     right=Right.LOOK,
+    routing=by_invocation,
     query=(PART, PAYLOAD_BYTES, RANGE),
     returns=EntryDetail,
     errors=(400, 404),

@@ -33,7 +33,11 @@ from perdure.admin.api.invocation_filter import (
 from perdure.admin.api.invocation_json import Invocations
 from perdure.admin.api.invocation_reading import EncodedRows, InvocationReader
 from perdure.admin.api.json_types import format_time, given
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, ForwardRequest
+from perdure.admin.api.leader_forwarding import (
+    ONE_PARTITION,
+    ForwardRequest,
+    by_partition_parameter,
+)
 from perdure.admin.api.newest_invocations import (
     START_PLACE,
     Index,
@@ -124,6 +128,8 @@ class InvocationIds(msgspec.Struct):
     _LISTED_AT,
     right=Right.LOOK,
     is_filtered=True,
+    routing=by_partition_parameter,
+    # Listing ONE_PARTITION here sets its position in the published API reference.
     query=(*FILTERS, ORDER, LIMIT, CURSOR, ONE_PARTITION, PARTIAL, BRIEF),
     returns=Invocations,
     errors=(400,),

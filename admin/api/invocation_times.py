@@ -4,6 +4,7 @@ import msgspec
 
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Time, format_time
+from perdure.admin.api.leader_forwarding import by_invocation
 from perdure.admin.api.requests import Request, parse_invocation
 from perdure.core.errors import NotFound
 from perdure.core.ids import partition_key_of
@@ -58,7 +59,13 @@ class InvocationTimes(TimeSpent, kw_only=True):
     is_complete: bool
 
 
-@ROUTES.add("GET", "/perdure/invocations/{id}/times", right=Right.LOOK, errors=(400, 404))
+@ROUTES.add(
+    "GET",
+    "/perdure/invocations/{id}/times",
+    right=Right.LOOK,
+    routing=by_invocation,
+    errors=(400, 404),
+)
 async def get_times(context: Context, request: Request) -> InvocationTimes:
     """Get the periods in which an invocation ran, failed and waited, with their totals."""
     id = parse_invocation(request.parameters["id"])

@@ -4,6 +4,7 @@ import msgspec
 
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
+from perdure.admin.api.leader_forwarding import by_invocation
 from perdure.admin.api.requests import (
     Request,
     Response,
@@ -288,6 +289,7 @@ def _add_verb(verb: str, summary: str) -> None:
         "PATCH",
         f"/invocations/{{id}}/{verb}",
         right=Right.ACT,
+        routing=by_invocation,
         returns=(_DONE,) if "purge" in verb else (_DONE, _ACCEPTED),
         errors=(400, 404, 409, 503),
         summary=summary,
@@ -309,6 +311,7 @@ _add_verb("pause", "Pause an invocation once its current step has been recorded.
     "PATCH",
     "/invocations/{id}/resume",
     right=Right.ACT,
+    routing=by_invocation,
     query=(DEPLOYMENT,),
     errors=(400, 404, 409, 425, 503),
 )
@@ -323,6 +326,7 @@ async def resume_invocation(context: Context, request: Request) -> Response:
     "PATCH",
     "/perdure/invocations/{id}/start",
     right=Right.ACT,
+    routing=by_invocation,
     errors=(400, 404, 409, 503),
 )
 async def start_invocation(context: Context, request: Request) -> Response:
@@ -334,6 +338,7 @@ async def start_invocation(context: Context, request: Request) -> Response:
     "PATCH",
     "/perdure/invocations/{id}/move",
     right=Right.ACT,
+    routing=by_invocation,
     query=(HOST,),
     errors=(400, 404, 409, 503),
 )
@@ -360,6 +365,7 @@ async def move_invocation(context: Context, request: Request) -> Response:
     "PATCH",
     "/invocations/{id}/restart-as-new",
     right=Right.ACT,
+    routing=by_invocation,
     query=(FROM, FROM_STEP, FROM_ENTRY, DEPLOYMENT),
     errors=(400, 404, 409, 410, 422, 425, 501, 503),
 )
@@ -387,6 +393,7 @@ async def restart_invocation(context: Context, request: Request) -> Restarted:
     "DELETE",
     "/invocations/{id}",
     right=Right.ACT,
+    routing=by_invocation,
     query=(MODE,),
     status=202,
     meaning="The request was accepted and will take effect shortly.",

@@ -2,8 +2,9 @@
 
 import asyncio
 import contextlib
+import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Annotated, cast
 
@@ -35,9 +36,14 @@ from perdure.admin.api.invocation_listing import (
 )
 from perdure.admin.api.job import FITTING, Job, JobStatus, Matches, Verb
 from perdure.admin.api.json_types import Count, format_time
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, ForwardRequest, OtherNode
+from perdure.admin.api.leader_forwarding import (
+    ONE_PARTITION,
+    ForwardRequest,
+    OtherNode,
+    by_partition_parameter,
+)
 from perdure.admin.api.requests import Request, Response, json_response, parse_invocation
-from perdure.admin.api.routes import Success
+from perdure.admin.api.routes import Routing, Success
 from perdure.admin.sql.invocation_status import STATUSES
 from perdure.core.entropy import ulid
 from perdure.core.errors import BadRequest, NotFound, PerdureError
@@ -52,6 +58,7 @@ from perdure.node.partition.hints import Topic
 
 _JOBS_AT = "/perdure/jobs"
 _SAMPLE_COUNT = 10
+_JOB_ID = re.compile(r"job_([0-9]{1,5})_[0-9a-f]+", re.ASCII)
 ROUTES = Routes("invocations")
 
 
@@ -124,6 +131,17 @@ class _Page(msgspec.Struct):
 _decode_row = msgspec.json.Decoder(_Row).decode
 
 
+def _job_partition(path: Mapping[str, str], _: Mapping[str, str], count: int) -> PartitionId:
+    """Returns the partition in a job's ID. Its leader runs the job."""
+    match = _JOB_ID.fullmatch(path["job"])
+    if match is None or int(match[1]) >= count:
+        raise BadRequest(f"{path['job']!r} is not a valid job ID")
+    return PartitionId(int(match[1]))
+
+
+_by_job = Routing(_job_partition)
+
+
 @ROUTES.add(
     "POST",
     _JOBS_AT,
@@ -180,7 +198,7 @@ async def create_job(context: Context, request: Request) -> Response:
     return json_response(201, status)
 
 
-@ROUTES.add("GET", _JOBS_AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
+@ROUTES.add("GET", _JOBS_AT, right=Right.LOOK, is_filtered=True, routing=by_partition_parameter)
 async def list_jobs(context: Context, request: Request) -> Jobs:
     """List running and recently finished jobs.
 
@@ -201,13 +219,22 @@ async def list_jobs(context: Context, request: Request) -> Jobs:
     return Jobs(newest)
 
 
-@ROUTES.add("GET", f"{_JOBS_AT}/{{job}}", right=Right.LOOK, is_filtered=True, errors=(404,))
+@ROUTES.add(
+    "GET", f"{_JOBS_AT}/{{job}}", right=Right.LOOK, is_filtered=True, routing=_by_job, errors=(404,)
+)
 async def get_job(context: Context, request: Request) -> JobStatus:
     """Get a job and its progress."""
     return _find(context, request, Right.LOOK).status
 
 
-@ROUTES.add("DELETE", f"{_JOBS_AT}/{{job}}", right=Right.ACT, is_filtered=True, errors=(404,))
+@ROUTES.add(
+    "DELETE",
+    f"{_JOBS_AT}/{{job}}",
+    right=Right.ACT,
+    is_filtered=True,
+    routing=_by_job,
+    errors=(404,),
+)
 async def stop_job(context: Context, request: Request) -> JobStatus:
     """Stop a job. Changes that it has already made are not reverted."""
     job = _find(context, request, Right.ACT)

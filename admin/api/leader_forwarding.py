@@ -1,14 +1,14 @@
 """Forwards a request of the admin API to the leader of its partition.
 
-An invocation, or the state of an object, belongs to one partition, and only its leader has the
-latest data. The partition follows from the path, or from ``partition`` in the query. A leader first
-confirms that no other node leads, because its tables may be outdated then. Its response is returned
-unchanged. While there is no leader, the request is retried.
+An invocation, or the state of an object, belongs to one partition, and only that partition's leader
+has the latest data. Each route declares how to find the partition with ``routing=``, and the common
+rules are defined here. Before it responds, a leader confirms that it hasn't been replaced, because
+its tables would then be stale. Its response is returned unchanged. While the partition has no
+leader, the request is retried.
 """
 
 import asyncio
-import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple
 from urllib.parse import urlencode
 
@@ -16,7 +16,7 @@ import msgspec
 
 from perdure.admin.api import parameters
 from perdure.admin.api.requests import Error, Response, parse_invocation
-from perdure.admin.api.routes import NO_ROUTE
+from perdure.admin.api.routes import NO_ROUTE, Routing
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Message, Peer, Request
 from perdure.cluster.transport.deferred_responses import DeferredResponses
@@ -42,36 +42,14 @@ from perdure.core.limits import (
     ROUTE_RETRY_MS_MAX,
     ROUTE_TIMEOUT_MS,
 )
-from perdure.engine.tables.sources import part_partition_key
 from perdure.node.access.caller import Caller
 from perdure.node.access.caller_message import CallerMessage, to_message
 from perdure.node.partition.gateway import Gateway
 from perdure.node.partition.leader_directory import LeaderDirectory
-from perdure.node.streams.subscription_names import subscription_key
 
 PARTITION = "partition"
 ONE_PARTITION = parameters.number(
     PARTITION, "Return only rows from this partition.", 0, PARTITIONS_MAX - 1, None
-)
-_INVOCATIONS = ("invocations", "perdure/invocations")
-_OBJECTS = ("perdure/state", "perdure/objects", "perdure/promises")
-_STREAM_SUBSCRIPTIONS = "perdure/stream-subscriptions"
-# The id of a job names a partition, whose leader runs it.
-_JOB = re.compile(r"job_([0-9]{1,5})_[0-9a-f]+", re.ASCII)
-_PER_PARTITION = (
-    "perdure/invocations",
-    "perdure/deployments",
-    "perdure/overview",
-    "perdure/cluster",
-    "perdure/find",
-    "perdure/objects",
-    "perdure/schedules",
-    "perdure/subscriptions",
-    _STREAM_SUBSCRIPTIONS,
-    "perdure/jobs",
-    "perdure/history",
-    "perdure/access",
-    "perdure/audit",
 )
 
 
@@ -111,38 +89,48 @@ Serve = Callable[[ForwardRequest], Awaitable[Response]]
 """Handles a request on this node."""
 
 
-def partition_of_request(
-    path: str, parameters: dict[str, str], query: dict[str, str], count: int
-) -> PartitionId | None:
-    """Returns the partition that a request is about; None: several, or none.
+def by_key(name: str) -> Routing:
+    """Returns a rule that routes requests by the hash of the path parameter ``name``."""
+    return Routing(lambda path, _, count: partition_of(key_partition_key(path[name]), count))
 
-    Raises:
-        BadRequest: the invocation id or the partition is not valid.
-    """
-    trimmed = path.strip("/")
-    if "id" in parameters and any(f"{each}/" in f"{trimmed}/" for each in _INVOCATIONS):
-        return partition_of(partition_key_of(parse_invocation(parameters["id"])), count)
-    if PARTITION in query and any(each in trimmed for each in _PER_PARTITION):
-        text = query[PARTITION]
-        if not (text.isascii() and text.isdecimal() and len(text) < 6 and int(text) < count):
-            raise BadRequest(f"partition {text!r}: expected a number below {count}")
-        return PartitionId(int(text))
-    if "key" in parameters and any(f"{each}/" in f"{trimmed}/" for each in _OBJECTS):
-        return partition_of(key_partition_key(query.get("scope", parameters["key"])), count)
-    if "subscription" in parameters and f"{_STREAM_SUBSCRIPTIONS}/" in trimmed:
-        key = subscription_key(parameters["subscription"])
-        return partition_of(key_partition_key(key), count)
-    if "schedule" in parameters:
-        return partition_of(key_partition_key(parameters["schedule"]), count)
-    if "part" in parameters:
-        home = part_partition_key(parameters["subscription"], parameters["part"])
-        return partition_of(home, count)
-    if "job" in parameters:
-        found = _JOB.fullmatch(parameters["job"])
-        if found is None or int(found[1]) >= count:
-            raise BadRequest(f"{parameters['job']!r} is not a valid job ID")
-        return PartitionId(int(found[1]))
-    return None
+
+def _invocation_partition(path: Mapping[str, str], _: Mapping[str, str], count: int) -> PartitionId:
+    return partition_of(partition_key_of(parse_invocation(path["id"])), count)
+
+
+def _object_partition(path: Mapping[str, str], query: Mapping[str, str], count: int) -> PartitionId:
+    return partition_of(key_partition_key(query.get("scope", path["key"])), count)
+
+
+def _requested_partition(
+    _: Mapping[str, str], query: Mapping[str, str], count: int
+) -> PartitionId | None:
+    text = query.get(PARTITION)
+    if text is None:
+        return None
+    if not (text.isascii() and text.isdecimal() and len(text) < 6 and int(text) < count):
+        raise BadRequest(f"partition {text!r}: expected a number below {count}")
+    return PartitionId(int(text))
+
+
+def _validate_partition(path: Mapping[str, str], query: Mapping[str, str], count: int) -> None:
+    _requested_partition(path, query, count)
+
+
+by_invocation = Routing(_invocation_partition)
+"""Routes a request by the invocation ``{id}`` in its path."""
+
+by_object = Routing(_object_partition)
+"""Routes a request by its ``scope`` query parameter, or otherwise by the ``{key}`` in its path."""
+
+by_partition_parameter = Routing(_requested_partition, (ONE_PARTITION,))
+"""Declares and validates the optional ``partition`` query parameter, and routes a request by it."""
+
+on_receiving_node = Routing(_validate_partition, (ONE_PARTITION,))
+"""Declares and validates ``partition``, but never forwards the request.
+
+This is for endpoints that report on nodes, where any partition means "only this node".
+"""
 
 
 class LeaderForwarder:

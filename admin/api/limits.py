@@ -12,7 +12,7 @@ from msgspec import UNSET
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given, Time, format_time, given
-from perdure.admin.api.leader_forwarding import ONE_PARTITION
+from perdure.admin.api.leader_forwarding import by_partition_parameter
 from perdure.admin.api.limit_json import (
     LimitRule,
     ListedRule,
@@ -82,7 +82,7 @@ class LimitsInUse(msgspec.Struct, kw_only=True):
     missing: list[Count]
 
 
-@ROUTES.add("GET", _LISTED_AT, right=Right.LOOK, query=(SCOPE, ONE_PARTITION))
+@ROUTES.add("GET", _LISTED_AT, right=Right.LOOK, routing=by_partition_parameter, query=(SCOPE,))
 async def list_limits(context: Context, request: Request) -> LimitsInUse:
     """List rules, shared pool members, and the running and queued invocations in each pool."""
     scope, ruleset = request.get(SCOPE), context.rule_store.ruleset

@@ -16,7 +16,7 @@ from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.invocation_json import Invocation, TerminalFailure
 from perdure.admin.api.invocation_reading import EncodedRows, InvocationReader
 from perdure.admin.api.json_types import Count, Given, Time, format_time
-from perdure.admin.api.leader_forwarding import ONE_PARTITION
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_object, by_partition_parameter
 from perdure.admin.api.object_place import SCOPE, place_of, scope_of
 from perdure.admin.api.partition_parts import ask_leaders
 from perdure.admin.api.payload_response import RANGE, payload_response
@@ -112,7 +112,8 @@ class ObjectDetail(ObjectSummary, kw_only=True):
     _LISTED_AT,
     right=Right.LOOK,
     is_filtered=True,
-    query=(PREFIX, AFTER, LIMIT, WITHIN, ONE_PARTITION),
+    routing=by_partition_parameter,
+    query=(PREFIX, AFTER, LIMIT, WITHIN),
     errors=(400,),
 )
 async def list_objects(context: Context, request: Request) -> Objects:
@@ -207,7 +208,12 @@ def _groups(
 
 
 @ROUTES.add(
-    "GET", "/perdure/objects/{service}/{key}", right=Right.LOOK, query=(SCOPE,), errors=(400,)
+    "GET",
+    "/perdure/objects/{service}/{key}",
+    right=Right.LOOK,
+    routing=by_object,
+    query=(SCOPE,),
+    errors=(400,),
 )
 async def get_object(context: Context, request: Request) -> ObjectDetail:
     """Get the lock, queue, recent invocations and promises of an object or workflow key."""
@@ -250,6 +256,7 @@ async def get_object(context: Context, request: Request) -> ObjectDetail:
     "GET",
     "/perdure/state/{service}/{key}/{name}",
     right=Right.READ,
+    routing=by_object,
     query=(SCOPE, RANGE),
     meaning="The value, as an attachment.",
     errors=(400, 404),

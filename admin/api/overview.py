@@ -19,7 +19,7 @@ from perdure.admin.api.hidden_services import visible_link, visible_objects
 from perdure.admin.api.invocation_filter import is_timer, is_visible, limited_viewer
 from perdure.admin.api.invocation_reading import InvocationReader
 from perdure.admin.api.json_types import Count, Given, Time, format_time
-from perdure.admin.api.leader_forwarding import ONE_PARTITION
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.requests import Request, Response, json_response
 from perdure.admin.api.table_scan import store_of
 from perdure.admin.api.totals import Deadlock, DeploymentTotal, Seen, Tally, Totals, merge
@@ -102,7 +102,7 @@ class DeploymentUses(msgspec.Struct, kw_only=True):
     _OVERVIEW_AT,
     right=Right.LOOK,
     is_filtered=True,
-    query=(ONE_PARTITION,),
+    routing=by_partition_parameter,
     returns=Overview,
 )
 async def get_overview(context: Context, request: Request) -> Response:
@@ -115,7 +115,9 @@ async def get_overview(context: Context, request: Request) -> Response:
     return json_response(200, await _overview(context, OVERVIEW_SHARED_MS, viewer))
 
 
-@ROUTES.add("GET", DEPLOYMENTS_AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
+@ROUTES.add(
+    "GET", DEPLOYMENTS_AT, right=Right.LOOK, is_filtered=True, routing=by_partition_parameter
+)
 async def list_deployment_uses(context: Context, request: Request) -> DeploymentUses:
     """List each deployment's in-flight invocations and the services it is the latest for.
 

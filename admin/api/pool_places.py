@@ -9,7 +9,7 @@ from msgspec import UNSET
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given, Time, format_time
-from perdure.admin.api.leader_forwarding import ONE_PARTITION
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.parameters import parse_time
 from perdure.admin.api.pool_wait import PoolWait, shared_pool_wait
 from perdure.admin.api.requests import Request, parse_invocation
@@ -50,7 +50,8 @@ class PoolPlace(msgspec.Struct, kw_only=True):
     "GET",
     _AT,
     right=Right.LOOK,
-    query=(POOL, INVOCATION, ONE_PARTITION),
+    routing=by_partition_parameter,
+    query=(POOL, INVOCATION),
     errors=(400, 404, 422, 503),
 )
 async def get_place(context: Context, request: Request) -> PoolPlace:

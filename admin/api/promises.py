@@ -1,6 +1,7 @@
 """/perdure/promises: completes a workflow's promise in place of the handler that should."""
 
 from perdure.admin.api.context import Context, Routes
+from perdure.admin.api.leader_forwarding import by_object
 from perdure.admin.api.object_place import SCOPE, place_of
 from perdure.admin.api.requests import Request, Response, empty_response
 from perdure.core.errors import Conflict, NotFound
@@ -25,6 +26,7 @@ _ERRORS = (400, 404, 409, 503)
     "POST",
     f"{_PROMISE_AT}/resolve",
     right=Right.COMPLETE,
+    routing=by_object,
     has_raw_body=True,
     query=(SCOPE,),
     meaning=_MEANING,
@@ -39,6 +41,7 @@ async def resolve_promise(context: Context, request: Request) -> Response:
     "POST",
     f"{_PROMISE_AT}/reject",
     right=Right.COMPLETE,
+    routing=by_object,
     has_raw_body=True,
     query=(SCOPE,),
     meaning=_MEANING,

@@ -2,6 +2,7 @@
 
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
+from perdure.admin.api.leader_forwarding import by_invocation
 from perdure.admin.api.requests import Request, Response, parse_invocation
 from perdure.admin.api.routes import Success
 from perdure.core.ids import partition_key_of
@@ -25,6 +26,7 @@ ROUTES = Routes("reading")
     "GET",
     "/perdure/invocations/{id}/replay",
     right=Right.READ,
+    routing=by_invocation,
     query=(FROM,),
     returns=(
         Success(

@@ -5,7 +5,7 @@ from routes. The whole API is mounted without a prefix and under ``/v2`` to ``/v
 handle the differences between versions.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from inspect import getdoc
 from typing import Any, Generic, Required, TypedDict, TypeVar
@@ -15,6 +15,7 @@ import msgspec
 
 from perdure.admin.api.parameters import Parameter
 from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound
+from perdure.core.ids import PartitionId
 from perdure.node.access.rights import Entry, Right
 from perdure.web.header_fields import decode_text
 
@@ -46,6 +47,16 @@ class Success(msgspec.Struct, frozen=True):
         return self.meaning or (_first_line(self.body) if self.body is not None else "Done.")
 
 
+class Routing(msgspec.Struct, frozen=True):
+    """A rule that selects the partition whose leader handles a request."""
+
+    # Takes the path parameters, the query and the number of partitions. Returns None if the node
+    # that received the request handles it, and raises BadRequest if a value is invalid.
+    select: Callable[[Mapping[str, str], Mapping[str, str], int], PartitionId | None]
+    # Query parameters that the rule adds to its route.
+    query: tuple[Parameter[Any], ...] = ()
+
+
 @dataclass(frozen=True, slots=True)
 class Route(Generic[E_co]):
     """A method and a path, their endpoint, and what is published of them.
@@ -66,6 +77,8 @@ class Route(Generic[E_co]):
     _: KW_ONLY
     right: Right | Entry
     is_filtered: bool = False
+    # Selects the leader that handles a request. By default, the receiving node handles it.
+    routing: Routing | None = None
     body: type | None = None
     has_raw_body: bool = False
     has_raw_query: bool = False
@@ -98,6 +111,7 @@ class RouteOptions(TypedDict, total=False):
     group: str
     right: Required[Right | Entry]
     is_filtered: bool
+    routing: Routing
     body: type
     has_raw_body: bool
     has_raw_query: bool
@@ -117,6 +131,17 @@ class Match(msgspec.Struct, Generic[E_co], frozen=True):
     version: int
     parameters: dict[str, str]
     query: dict[str, str]
+
+    def partition(self, partition_count: int) -> PartitionId | None:
+        """Returns the partition whose leader must handle the request, or None if any node can.
+
+        Raises:
+            BadRequest: The ID or the partition number in the request is invalid.
+        """
+        routing = self.route.routing
+        if routing is None:
+            return None
+        return routing.select(self.parameters, self.query, partition_count)
 
 
 class Router(Generic[E_co]):

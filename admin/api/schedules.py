@@ -11,7 +11,7 @@ from msgspec import UNSET
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given, Time, format_time
-from perdure.admin.api.leader_forwarding import ONE_PARTITION
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_key, by_partition_parameter
 from perdure.admin.api.partition_parts import ask_leaders
 from perdure.admin.api.requests import Request
 from perdure.admin.api.schedule_json import (
@@ -140,7 +140,8 @@ class Runs(msgspec.Struct):
     _AT,
     right=Right.LOOK,
     is_filtered=True,
-    query=(PREFIX, AFTER, LIMIT, RUNS, ONE_PARTITION),
+    routing=by_partition_parameter,
+    query=(PREFIX, AFTER, LIMIT, RUNS),
     errors=(400,),
 )
 async def list_schedules(context: Context, request: Request) -> Schedules:
@@ -187,6 +188,7 @@ def _read(context: Context, partition: int, request: Request) -> Iterator[Schedu
     f"{_AT}/{{schedule}}",
     right=Right.LOOK,
     is_filtered=True,
+    routing=by_key("schedule"),
     query=(RUNS,),
     errors=(400, 404),
 )
@@ -203,6 +205,7 @@ async def get_schedule(context: Context, request: Request) -> ScheduleDetail:
     f"{_AT}/{{schedule}}/next",
     right=Right.LOOK,
     is_filtered=True,
+    routing=by_key("schedule"),
     query=(COUNT,),
     errors=(400, 404),
 )
@@ -241,6 +244,7 @@ def _next(times: Times, now_ms: int, count: int) -> list[Time]:
     f"{_AT}/{{schedule}}",
     right=Right.ACT,
     is_filtered=True,
+    routing=by_key("schedule"),
     body=ScheduleFields,
     query=(DRY_RUN,),
     errors=(400, 404, 409, 415, 422, 501, 503),
@@ -268,6 +272,7 @@ async def put_schedule(context: Context, request: Request) -> ScheduleChange:
     f"{_AT}/{{schedule}}",
     right=Right.ACT,
     is_filtered=True,
+    routing=by_key("schedule"),
     status=200,
     errors=(404, 501, 503),
 )
@@ -283,6 +288,7 @@ async def remove_schedule(context: Context, request: Request) -> None:
     f"{_AT}/{{schedule}}/pause",
     right=Right.ACT,
     is_filtered=True,
+    routing=by_key("schedule"),
     status=200,
     errors=_VERB_ERRORS,
 )
@@ -296,6 +302,7 @@ async def pause_schedule(context: Context, request: Request) -> None:
     f"{_AT}/{{schedule}}/resume",
     right=Right.ACT,
     is_filtered=True,
+    routing=by_key("schedule"),
     status=200,
     errors=_VERB_ERRORS,
 )
@@ -318,6 +325,7 @@ async def _set_pause(context: Context, request: Request, *, is_paused: bool) -> 
     body=TriggerRequest,
     right=Right.ACT,
     is_filtered=True,
+    routing=by_key("schedule"),
     errors=_VERB_ERRORS,
 )
 async def trigger_schedule(context: Context, request: Request) -> Runs:
@@ -339,6 +347,7 @@ async def trigger_schedule(context: Context, request: Request) -> Runs:
     body=BackfillRequest,
     right=Right.ACT,
     is_filtered=True,
+    routing=by_key("schedule"),
     errors=_VERB_ERRORS,
 )
 async def backfill_schedule(context: Context, request: Request) -> Runs:

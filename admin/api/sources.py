@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given
-from perdure.admin.api.leader_forwarding import ONE_PARTITION
+from perdure.admin.api.leader_forwarding import by_partition_parameter
 from perdure.admin.api.partition_parts import ask_leaders
 from perdure.admin.api.requests import Request
 from perdure.admin.api.subscriptions import PartOfSource, part_json, rule_problem
@@ -68,7 +68,12 @@ class Sources(msgspec.Struct, kw_only=True):
 
 
 @ROUTES.add(
-    "GET", _AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,), id="list_event_sources"
+    "GET",
+    _AT,
+    right=Right.LOOK,
+    is_filtered=True,
+    routing=by_partition_parameter,
+    id="list_event_sources",
 )
 async def list_sources(context: Context, request: Request) -> Sources:
     """List Kafka and outbox subscriptions with their progress and lag."""

@@ -8,6 +8,7 @@ from msgspec import UNSET
 
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given
+from perdure.admin.api.leader_forwarding import by_object
 from perdure.admin.api.limit_rules import FEATURE
 from perdure.admin.api.object_place import SCOPE, place_of
 from perdure.admin.api.requests import Request
@@ -110,6 +111,7 @@ async def edit_state(context: Context, request: Request) -> None:
     "GET",
     "/perdure/state/{service}/{key}",
     right=Right.READ,
+    routing=by_object,
     query=(SCOPE,),
     errors=(400,),
     group="reading",

@@ -1,7 +1,7 @@
 """/perdure/stream-subscriptions: workers that are called when streams grow."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from heapq import merge
 from itertools import islice
 from typing import Any, Literal, NamedTuple, TypeVar
@@ -13,13 +13,14 @@ from msgspec import UNSET
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given, Time, format_time
-from perdure.admin.api.leader_forwarding import ONE_PARTITION
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.partition_parts import ask_leaders
 from perdure.admin.api.requests import Request, Response, json_response
-from perdure.admin.api.routes import Success
+from perdure.admin.api.routes import Routing, Success
 from perdure.admin.api.table_scan import store_of
 from perdure.core.errors import BadRequest, Conflict, NotFound, PerdureError, TooManyRequests
 from perdure.core.hashing import key_partition_key
+from perdure.core.ids import PartitionId, partition_of
 from perdure.core.structured_logging import logger
 from perdure.engine.apply_version import STREAM_SUBSCRIPTIONS
 from perdure.engine.objects import state_entries
@@ -151,7 +152,18 @@ class _Found(NamedTuple):
     row: StreamSubscription
 
 
-@ROUTES.add("GET", _AT, right=Right.LOOK, query=(STARTS_WITH, AFTER, LIMIT, ONE_PARTITION))
+def _subscription_partition(
+    path: Mapping[str, str], _: Mapping[str, str], count: int
+) -> PartitionId:
+    return partition_of(key_partition_key(subscription_key(path["subscription"])), count)
+
+
+_by_subscription = Routing(_subscription_partition)
+
+
+@ROUTES.add(
+    "GET", _AT, right=Right.LOOK, routing=by_partition_parameter, query=(STARTS_WITH, AFTER, LIMIT)
+)
 async def list_stream_subscriptions(context: Context, request: Request) -> StreamSubscriptions:
     """List stream subscriptions in URL order, one page at a time."""
     limit, parts = request.get(LIMIT), await ask_leaders(context, request, _AT)
@@ -213,7 +225,7 @@ def _group(name: str) -> bytes:
     return object_group(SERVICE, subscription_key(name))
 
 
-@ROUTES.add("GET", _ONE, right=Right.LOOK, errors=(404,))
+@ROUTES.add("GET", _ONE, right=Right.LOOK, routing=_by_subscription, errors=(404,))
 async def get_stream_subscription(context: Context, request: Request) -> StreamSubscriptionDetail:
     """Get a stream subscription and its consumer's progress."""
     return await _detail(context, request)
@@ -323,6 +335,7 @@ def _time(at_ms: int) -> Given[Time]:
     "PUT",
     _ONE,
     right=Right.RUN,
+    routing=_by_subscription,
     body=SubscriptionBody,
     returns=(
         Success(201, StreamSubscriptionDetail),
@@ -366,13 +379,15 @@ async def put_stream_subscription(context: Context, request: Request) -> Respons
     return json_response(answer.status, await _detail(context, request))
 
 
-@ROUTES.add("POST", f"{_ONE}/retry", right=Right.RUN, errors=(404, 409, 503))
+@ROUTES.add(
+    "POST", f"{_ONE}/retry", right=Right.RUN, routing=_by_subscription, errors=(404, 409, 503)
+)
 async def retry_stream_subscription(context: Context, request: Request) -> None:
     """Call the consumer immediately, instead of waiting for the retry delay."""
     await _change(context, request, "retry", Retry())
 
 
-@ROUTES.add("DELETE", _ONE, right=Right.RUN, errors=(404, 503))
+@ROUTES.add("DELETE", _ONE, right=Right.RUN, routing=_by_subscription, errors=(404, 503))
 async def delete_stream_subscription(context: Context, request: Request) -> None:
     """Remove a subscription and its read positions. The streams are not deleted."""
     await _change(context, request, "remove", None)

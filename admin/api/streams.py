@@ -8,6 +8,7 @@ import msgspec
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, format_time
+from perdure.admin.api.leader_forwarding import by_invocation
 from perdure.admin.api.requests import Request, Response
 from perdure.admin.api.routes import Success
 from perdure.core import limits
@@ -67,7 +68,7 @@ async def list_streams(context: Context, request: Request) -> StreamList:
     return StreamList(streams=[*map(_item, found)], next=following)
 
 
-@ROUTES.add("GET", "/perdure/invocations/{id}/streams", right=Right.LOOK)
+@ROUTES.add("GET", "/perdure/invocations/{id}/streams", right=Right.LOOK, routing=by_invocation)
 async def list_invocation_streams(context: Context, request: Request) -> StreamList:
     """List the streams that an invocation has published."""
     found = await context.streams.access.list(

@@ -1,6 +1,6 @@
 """/perdure/subscriptions: shows how far they are, and pauses, moves and repairs them."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import msgspec
 from msgspec import UNSET
@@ -9,11 +9,13 @@ from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given, Time, format_time, given
 from perdure.admin.api.kafka import subscription_id
-from perdure.admin.api.leader_forwarding import ONE_PARTITION
+from perdure.admin.api.leader_forwarding import by_partition_parameter
 from perdure.admin.api.partition_parts import ask_leaders
 from perdure.admin.api.requests import Request
+from perdure.admin.api.routes import Routing
 from perdure.admin.api.table_scan import store_of
 from perdure.core.errors import BadRequest, NotFound
+from perdure.core.ids import PartitionId, partition_of
 from perdure.core.limits import PARKED_READ_BYTES, PARKED_SHOWN_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import OperatorResult
@@ -125,10 +127,17 @@ class Released(msgspec.Struct):
     refused: list[Refused]
 
 
+def _part_partition(path: Mapping[str, str], _: Mapping[str, str], count: int) -> PartitionId:
+    return partition_of(part_partition_key(path["subscription"], path["part"]), count)
+
+
+_by_source_part = Routing(_part_partition)
+
+
 # --- Reading --------------------------------------------------------------------------------------
 
 
-@ROUTES.add("GET", _AT, right=Right.LOOK, query=(ONE_PARTITION,), errors=(400, 404))
+@ROUTES.add("GET", _AT, right=Right.LOOK, routing=by_partition_parameter, errors=(400, 404))
 async def describe_subscription(context: Context, request: Request) -> SubscriptionDetail:
     """Get a subscription and its progress in each partition of its source."""
     id = subscription_id(request)
@@ -191,7 +200,9 @@ def part_json(
     )
 
 
-@ROUTES.add("GET", _PARKED, right=Right.READ, query=(AFTER,), errors=(400, 404))
+@ROUTES.add(
+    "GET", _PARKED, right=Right.READ, routing=_by_source_part, query=(AFTER,), errors=(400, 404)
+)
 async def list_parked(context: Context, request: Request) -> ParkedPage:
     """List a source partition's parked records and why they couldn't be delivered."""
     key = _find(context, request)[2]
@@ -276,6 +287,7 @@ async def seek_subscription(context: Context, request: Request) -> None:
     "POST",
     f"{_PARKED}/retry",
     right=Right.RUN,
+    routing=_by_source_part,
     body=ReleaseRequest,
     errors=(400, 404, 415, 422, 503),
 )
@@ -303,6 +315,7 @@ async def retry_parked(context: Context, request: Request) -> Released:
     "POST",
     f"{_PARKED}/drop",
     right=Right.RUN,
+    routing=_by_source_part,
     body=ReleaseRequest,
     errors=(400, 404, 415, 422, 503),
 )

@@ -11,7 +11,7 @@ from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.deployments import may_see_deployment
 from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.json_types import Count, Given, Time, format_time, given
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, on_receiving_node
 from perdure.admin.api.requests import Request
 from perdure.core.errors import PerdureError
 from perdure.node.access.caller import Caller
@@ -76,7 +76,7 @@ class WorkerList(msgspec.Struct):
     workers: list[ListedWorker]
 
 
-@ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True, query=(ONE_PARTITION,))
+@ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True, routing=on_receiving_node)
 async def list_workers(context: Context, request: Request) -> WorkerList:
     """List connected workers and the steps that they are running."""
     viewer, deployments = limited_viewer(request.caller), context.registry.registry.deployments

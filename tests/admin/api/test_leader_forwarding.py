@@ -1,26 +1,30 @@
 """Forwarding of admin requests to the leader of their partition, also while there is none."""
 
 import asyncio
+import re
 from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
+from tests.admin.api.running_node import RunningNode
 from tests.cluster.transport.fabric_harness import FabricHarness, on_tls
 
 from perdure.admin.api import invocation_batches, invocations, leader_forwarding
+from perdure.admin.api.application import ROUTES
 from perdure.admin.api.context import respond
 from perdure.admin.api.invocation_listing import list_invocations
 from perdure.admin.api.leader_forwarding import (
     ForwardRequest,
     LeaderForwarder,
-    partition_of_request,
+    by_invocation,
 )
+from perdure.admin.api.permissions import names_invocation
 from perdure.admin.api.requests import Request, Response
-from perdure.admin.api.routes import Router
+from perdure.admin.api.routes import Route, Router
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.clock import SystemClock
-from perdure.core.errors import BadRequest, NotFound, PartitionUnavailable, Unprocessable
+from perdure.core.errors import NotFound, PartitionUnavailable, Unprocessable
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import (
     PartitionId,
@@ -31,40 +35,58 @@ from perdure.core.ids import (
 from perdure.node.partition.leader_directory import LeaderDirectory
 
 COUNT = 4
+ROUTER = Router(ROUTES)
 ID = format_invocation_id(make_invocation_id(3 << 62, 7))
 GET = ForwardRequest(3, "GET", "/perdure/invocations/x", None, None, b"")
 
 
+def partition_of_key(key: str) -> int:
+    return partition_of(key_partition_key(key), COUNT)
+
+
 @pytest.mark.parametrize(
-    ("path", "parameters", "query", "partition"),
+    ("method", "target", "partition"),
     [
-        ("/perdure/invocations/" + ID, {"id": ID}, {}, 3),
-        ("/v3/invocations/" + ID + "/cancel", {"id": ID}, {}, 3),
-        ("/perdure/state/S/k", {"service": "S", "key": "k"}, {}, None),
-        ("/perdure/invocations", {}, {"partition": "2"}, 2),
-        ("/perdure/invocations/" + ID, {"id": ID}, {"partition": "2"}, 3),
-        ("/perdure/deployments/dp_1", {"id": "dp_1"}, {"partition": "1"}, 1),
-        ("/perdure/invocations", {}, {}, None),
-        ("/perdure/stream-subscriptions", {}, {"partition": "2"}, 2),
-        ("/perdure/stream-subscriptions/a%2Fb", {"subscription": "a/b"}, {}, None),
-        ("/deployments/dp_1", {"id": "dp_1"}, {}, None),
-        ("/services/S", {"name": "S"}, {"partition": "x"}, None),
+        ("GET", f"/perdure/invocations/{ID}", 3),
+        ("PATCH", f"/v3/invocations/{ID}/cancel", 3),
+        ("GET", f"/perdure/invocations/{ID}?partition=2", 3),
+        ("GET", "/perdure/invocations?partition=2", 2),
+        ("GET", "/perdure/invocations", None),
+        ("GET", "/perdure/state/S/k", partition_of_key("k")),
+        ("GET", "/perdure/state/S/k?scope=tenant", partition_of_key("tenant")),
+        ("GET", "/perdure/deployments/dp_1?partition=1", 1),
+        ("GET", "/perdure/limits?partition=1", 1),
+        ("GET", "/perdure/workers?partition=1", None),
+        ("GET", "/perdure/schedules/nightly", partition_of_key("nightly")),
+        ("GET", "/perdure/schedules/nightly?partition=99", partition_of_key("nightly")),
+        ("GET", "/perdure/jobs/job_2_ab", 2),
+        ("GET", "/perdure/stream-subscriptions?partition=2", 2),
+        ("GET", "/perdure/stream-subscriptions/a%2Fb", partition_of_key("a/__ds/subscriptions/b")),
+        ("GET", "/deployments/dp_1", None),
+        ("GET", "/services/S?partition=x", None),
     ],
 )
-def test_partition_of_request(
-    path: str, parameters: dict[str, str], query: dict[str, str], partition: int | None
-) -> None:
-    if "key" in parameters:
-        partition = partition_of(key_partition_key(parameters["key"]), COUNT)
-    if "subscription" in parameters:
-        partition = partition_of(key_partition_key("a/__ds/subscriptions/b"), COUNT)
-    assert partition_of_request(path, parameters, query, COUNT) == partition
+def test_route_selects_the_partition(method: str, target: str, partition: int | None) -> None:
+    assert ROUTER.match(method, target).partition(COUNT) == partition
 
 
-@pytest.mark.parametrize("partition", ["", "-1", "4", "x", "99999999"])
-def test_invalid_partition_is_rejected(partition: str) -> None:
-    with pytest.raises(BadRequest):
-        partition_of_request("/perdure/invocations", {}, {"partition": partition}, COUNT)
+def test_routes_for_a_single_invocation_are_routed_to_its_leader() -> None:
+    routings = {route.routing for route in ROUTES if names_invocation(route)}
+    assert routings == {by_invocation}
+
+
+@pytest.mark.parametrize(
+    "route",
+    [route for route in ROUTES if any(each.name == "partition" for each in route.query)],
+    ids=lambda route: route.pattern,
+)
+def test_invalid_partition_is_rejected(empty_node: RunningNode, route: Route[Any]) -> None:
+    path = re.sub(r"\{\w+\}", "name", route.pattern)
+    partition_count = len(empty_node.admin("GET", "/perdure/partitions").json()["partitions"])
+    for partition in ("", "-1", "x", partition_count, 999, 99999999):
+        response = empty_node.admin(route.method, f"{path}?partition={partition}")
+        assert response.status == 400, response
+        assert f"partition '{partition}'" in response.json()["message"]
 
 
 class Node:
