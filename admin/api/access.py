@@ -1,17 +1,15 @@
 """/perdure/me and /perdure/access: the rights of the caller, and the doors of the ports."""
 
-import asyncio
-from typing import cast
-
 import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.api_keys import Rights, rights_json
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given, Time, format_time
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, by_partition_parameter
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
+from perdure.admin.api.partition_parts import query_other_nodes
 from perdure.admin.api.requests import Request
-from perdure.core.errors import BadRequest, Conflict, PerdureError
+from perdure.core.errors import BadRequest, Conflict
 from perdure.node.access.gate import Gate
 from perdure.node.access.register import Access, Door, Port, set_door
 from perdure.node.access.rights import Entry, Right
@@ -105,9 +103,9 @@ async def get_doors(context: Context, request: Request) -> Doors:
     """Show which ports require authentication, and list unauthenticated callers on all nodes."""
     doors = [_status(gate, context.doors.store.table.access) for gate in context.doors.gates]
     if request.get(ONE_PARTITION) is None:
-        others = context.forwarder.other_nodes()
-        for found in await asyncio.gather(*(_of_node(context, each) for each in others)):
-            for door, other in zip(doors, found, strict=False):
+        remote = await query_other_nodes(context, _DOORS_AT, Doors, {})
+        for response in remote.results.values():
+            for door, other in zip(doors, response.doors, strict=False):
                 door.strangers += other.strangers
                 door.refused += other.refused
     for door in doors:
@@ -146,15 +144,6 @@ async def change_doors(context: Context, request: Request) -> Doors:
         )
     await context.doors.store.change(edit)
     return await get_doors(context, request)
-
-
-async def _of_node(context: Context, node: OtherNode) -> list[DoorStatus]:
-    """Returns the doors of another node; nothing if it doesn't respond."""
-    try:
-        found = await context.forwarder.get_from(node, _DOORS_AT, {})
-    except PerdureError:
-        return []
-    return msgspec.convert(cast(object, found), Doors).doors
 
 
 def _status(gate: Gate, access: Access) -> DoorStatus:

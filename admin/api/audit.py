@@ -1,17 +1,16 @@
 """/perdure/audit: the audit logs of the nodes."""
 
-import asyncio
 from contextlib import suppress
 from functools import partial
-from typing import cast
 
 import msgspec
 
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, by_partition_parameter
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
+from perdure.admin.api.partition_parts import query_other_nodes
 from perdure.admin.api.requests import Request
-from perdure.core.errors import NotImplementedHere, PerdureError
+from perdure.core.errors import NotImplementedHere
 from perdure.core.limits import AUDIT_PAGE_LINES_MAX
 from perdure.node.access.audit import Head, Line
 from perdure.node.access.audit_log import AuditLog
@@ -57,15 +56,14 @@ async def list_audit_lines(context: Context, request: Request) -> AuditLines:
     """List the latest audit log lines from all nodes, or from a partition's leader."""
     audit, limit, text = _log(context), request.get(LIMIT), request.get(TEXT) or ""
     lines = _decode(await audit.run_reader(partial(read_newest, audit.folder, limit, text)))
-    others: list[AuditLines | None] = []
+    is_complete = True
     if request.get(ONE_PARTITION) is None:
         query = {LIMIT.name: str(limit), TEXT.name: text}
-        nodes = context.forwarder.other_nodes()
-        others = await asyncio.gather(*(_of_node(context, each, query) for each in nodes))
-    for found in others:
-        lines += found.lines if found is not None else []
+        remote = await query_other_nodes(context, _AT, AuditLines, query)
+        lines += [line for response in remote.results.values() for line in response.lines]
+        is_complete = not remote.failed
     lines.sort(key=lambda line: (line.at, line.seq), reverse=True)
-    return AuditLines(lines[:limit], None not in others)
+    return AuditLines(lines[:limit], is_complete)
 
 
 @ROUTES.add("GET", f"{_AT}/export", right=Right.OWN, query=(AFTER,), errors=(501,))
@@ -78,15 +76,6 @@ async def export_audit_log(context: Context, request: Request) -> AuditPage:
     return AuditPage(
         node=context.config.node_name, lines=lines, next=page.next, published=published
     )
-
-
-async def _of_node(context: Context, node: OtherNode, query: dict[str, str]) -> AuditLines | None:
-    """Returns the lines of another node; None if it doesn't respond."""
-    try:
-        found = await context.forwarder.get_from(node, _AT, query)
-    except PerdureError:
-        return None
-    return msgspec.convert(cast(object, found), AuditLines)
 
 
 def _decode(found: list[bytes]) -> list[Line]:

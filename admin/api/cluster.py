@@ -27,9 +27,10 @@ from perdure.admin.api.cluster_json import (
     partition_json,
 )
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.json_types import Count
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, by_partition_parameter
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
+from perdure.admin.api.partition_parts import query_other_nodes
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, Response, json_response
 from perdure.admin.api.routes import Success
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus, PartitionStatus
@@ -38,7 +39,7 @@ from perdure.cluster.protocol import membership as edits
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeMeta, WorkerState
 from perdure.cluster.protocol.segment_chain import PartitionMeta, freeze, pin
-from perdure.core.errors import BadRequest, MembershipRefused, NotFound, PerdureError
+from perdure.core.errors import BadRequest, MembershipRefused, NotFound
 from perdure.core.limits import FD_TICK_MS, HAND_OVER_MS
 from perdure.node.access.rights import Right
 
@@ -60,6 +61,12 @@ class NodeRemoved(msgspec.Struct):
     is_removed: bool
 
 
+class _NodeProblems(msgspec.Struct):
+    """The part of another node's `Cluster` response that is merged into this node's."""
+
+    problems: list[Problem]
+
+
 # --- Status -------------------------------------------------------------------------------------
 
 
@@ -73,19 +80,11 @@ async def get_cluster(context: Context, request: Request) -> Cluster:
     if limited_viewer(request.caller) is not None:  # what parts of nodes do names services
         found.problems = [each for each in found.problems if each.node is UNSET]
     elif request.get(ONE_PARTITION) is None:
-        nodes = context.forwarder.other_nodes()
-        others = await asyncio.gather(*(_problems_of(context, each) for each in nodes))
-        found.problems = merge_problems(found.problems, chain.from_iterable(others))
+        # A node that is down needs no handling here: it is already reported as a problem.
+        remote = await query_other_nodes(context, _AT, _NodeProblems, {})
+        problems = chain.from_iterable(each.problems for each in remote.results.values())
+        found.problems = merge_problems(found.problems, problems)
     return found
-
-
-async def _problems_of(context: Context, node: OtherNode) -> list[Problem]:
-    """Returns the problems that another node sees. One that is dead is a problem itself."""
-    try:
-        found = await context.forwarder.get_from(node, _AT, {})
-    except PerdureError:
-        return []
-    return msgspec.convert(found["problems"], list[Problem])
 
 
 @ROUTES.add("GET", "/perdure/nodes", right=Right.LOOK, is_filtered=True)

@@ -17,6 +17,7 @@ from perdure.admin.api.deployments import check_services
 from perdure.admin.api.json_types import Count
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.newest_invocations import START_PLACE, invocation_at, places_after
+from perdure.admin.api.partition_parts import query_partitions
 from perdure.admin.api.requests import Request, check_deployment_id
 from perdure.admin.api.table_scan import store_of
 from perdure.core.errors import (
@@ -26,7 +27,7 @@ from perdure.core.errors import (
     NotImplementedHere,
     Unprocessable,
 )
-from perdure.core.ids import InvocationId, PartitionId
+from perdure.core.ids import InvocationId
 from perdure.core.limits import BATCH_DEPLOYMENTS_MAX, INSPECTION_ROWS_PER_TURN
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.invocations import (
@@ -86,28 +87,36 @@ class Uses(msgspec.Struct, frozen=True):
     invocations: int
 
 
-async def uses_of(context: Context, deployment_id: str) -> Uses:
-    """Counts what needs a deployment; invocations that start meanwhile may be missed.
+class _PinnedCount(msgspec.Struct):
+    """The part of a leader's `DeploymentUses` response that is summed over all partitions."""
+
+    pinned_invocations: int
+
+
+async def uses_of(context: Context, deployment_id: str, partition: int | None = None) -> Uses:
+    """Counts what needs a deployment, in one partition or in all of them.
+
+    Invocations that start in the meantime may be missed.
 
     Raises:
         DeploymentNotFound: there is no such deployment.
     """
     services = _latest(context.registry.registry, deployment_id)
-    counts = [
-        await _pinned(context, deployment_id, each)
-        for each in range(context.gateway.partition_count)
-    ]
-    return Uses(services, sum(counts))
 
+    async def count_local(partition: int) -> _PinnedCount:
+        return _PinnedCount((await count_pinned(context, partition))[deployment_id])
 
-async def _pinned(context: Context, deployment_id: str, partition: int) -> int:
-    """Counts the invocations of a partition that need a deployment, on the partition's leader."""
-    if not context.forwarder.is_local(PartitionId(partition)):
-        path = f"/perdure/deployments/{deployment_id}"
-        found = (await context.forwarder.get_part(partition, path, {}))["pinned_invocations"]
-        assert isinstance(found, int)
-        return found
-    return (await count_pinned(context, partition))[deployment_id]
+    parts = await query_partitions(
+        context,
+        f"/perdure/deployments/{deployment_id}",
+        _PinnedCount,
+        {},
+        partitions=None if partition is None else [partition],
+        read_local=count_local,
+        is_patient=True,
+    )
+    parts.raise_if_missing()
+    return Uses(services, sum(count.pinned_invocations for count in parts.results.values()))
 
 
 async def count_pinned(context: Context, partition: int) -> Counter[str | None]:
@@ -142,12 +151,7 @@ async def get_deployment_uses(context: Context, request: Request) -> DeploymentU
     known = context.registry.registry.deployments.get(deployment_id)
     if known is not None:
         check_services(request.caller, Right.LOOK, known.services)
-    partition = request.get(ONE_PARTITION)
-    if partition is not None:
-        services = _latest(context.registry.registry, deployment_id)
-        uses = Uses(services, await _pinned(context, deployment_id, partition))
-    else:
-        uses = await uses_of(context, deployment_id)
+    uses = await uses_of(context, deployment_id, request.get(ONE_PARTITION))
     return DeploymentUses(
         id=deployment_id,
         latest_of=list(uses.services),

@@ -7,10 +7,9 @@ import msgspec
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Time, format_time
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, on_receiving_node
+from perdure.admin.api.partition_parts import query_other_nodes
 from perdure.admin.api.requests import Request
 from perdure.admin.maintenance.scrub_progress import estimate_wait_ms, find_stuck_scrubs
-from perdure.cluster.protocol.log_types import NodeId
-from perdure.core.errors import PerdureError
 from perdure.node.access.rights import Right
 from perdure.node.runtime.scrubber import PLACES
 
@@ -70,12 +69,18 @@ async def read_last_erasures(context: Context) -> dict[str, int]:
 async def _read_nodes(context: Context, wait_s: float = _FOLLOWER_WAIT_S) -> list[NodeErasure]:
     if (plane := context.cluster.control_plane) is None:
         return [_read_local(context)]
-    others = sorted({*plane.membership.members()} - {context.runtime.identity.node_id})
+    other_ids = sorted({*plane.membership.members()} - {context.runtime.identity.node_id})
+    others = [OtherNode(node_id, None) for node_id in other_ids]
     names, loop = plane.membership.nodes, asyncio.get_running_loop()
     deadline = loop.time() + wait_s
     while True:
-        found = await asyncio.gather(*(_read_other(context, n, names[n].name) for n in others))
-        nodes = [_read_local(context), *found]
+        remote = await query_other_nodes(context, ERASURE_AT, ErasureStatus, {}, nodes=others)
+        nodes = [_read_local(context)]
+        for other in others:
+            status = remote.results.get(other)
+            nodes.append(
+                _unreachable(names[other.node].name) if status is None else status.nodes[0]
+            )
         behind = [node for node in nodes if not node.problems and _is_behind(node, nodes)]
         if not behind or loop.time() >= deadline:
             break
@@ -92,13 +97,9 @@ def _is_behind(node: NodeErasure, nodes: list[NodeErasure]) -> bool:
     return any(other.lsns.get(p, 0) > lsn for other in nodes for p, lsn in node.lsns.items())
 
 
-async def _read_other(context: Context, node: NodeId, name: str) -> NodeErasure:
-    try:
-        found = await context.forwarder.get_from(OtherNode(node, None), ERASURE_AT, {})
-    except PerdureError:
-        problem = "it is down or not responding, and will scrub its files when it returns"
-        return NodeErasure(node=name, pending=dict.fromkeys(PLACES), problems=[problem])
-    return msgspec.convert(found, ErasureStatus).nodes[0]
+def _unreachable(name: str) -> NodeErasure:
+    problem = "it is down or not responding, and will scrub its files when it returns"
+    return NodeErasure(node=name, pending=dict.fromkeys(PLACES), problems=[problem])
 
 
 def _read_local(context: Context) -> NodeErasure:

@@ -8,10 +8,10 @@ import msgspec
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.hidden_services import visible_link
-from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.invocation_reading import ENTRIES_SHOWN, InvocationReader, link_of
 from perdure.admin.api.json_types import Given
 from perdure.admin.api.leader_forwarding import ForwardRequest, by_invocation
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, parse_invocation
 from perdure.admin.api.waiting_chain import LINKS_MAX, Chain, Link, describe, follow, objects_of
 from perdure.admin.api.why import Action, actions_on

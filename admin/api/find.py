@@ -17,12 +17,13 @@ from msgspec import UNSET
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.deployments import may_see_deployment
-from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.invocation_json import Invocation
 from perdure.admin.api.invocation_listing import read_by_id
 from perdure.admin.api.json_types import Given
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.named_resources import Kind, find_in_cluster, find_in_partition, find_streams
+from perdure.admin.api.partition_parts import query_partitions
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
 from perdure.admin.api.table_scan import store_of
 from perdure.core.errors import PerdureError, catalogue
@@ -30,7 +31,6 @@ from perdure.core.hashing import idempotent_invocation_id, key_partition_key
 from perdure.core.ids import (
     IdError,
     InvocationId,
-    PartitionId,
     format_invocation_id,
     parse_awakeable_id,
     parse_invocation_id,
@@ -97,15 +97,22 @@ async def find(context: Context, request: Request) -> Hits:
         return Hits(hits=hits, is_complete=True)
     if not text:
         return Hits(hits=[], is_complete=True)
-    parts = await asyncio.gather(
-        _find_invocations(context, registry, text, limited_viewer(caller)),
+
+    async def search_local(partition: int) -> Hits:
+        return Hits(hits=_find_in_partition(context, partition, text, caller), is_complete=True)
+
+    viewer, query = limited_viewer(caller), {QUERY.name: text}
+    invocations, streams, parts = await asyncio.gather(
+        _find_invocations(context, registry, text, viewer),
         _find_streams(context, text, caller),
-        *(_ask(context, each, text, caller) for each in range(context.gateway.partition_count)),
+        query_partitions(context, _FOUND_AT, Hits, query, viewer, read_local=search_local),
     )
     hits = [*islice(_find_names(registry, text, caller), FIND_HITS_MAX)]
-    hits += [hit for part in parts if part is not None for hit in part]
+    hits += [*(invocations or ()), *(streams or ())]
+    hits += [hit for part in parts.results.values() for hit in part.hits]
     hits += _hits(find_in_cluster(context, text, caller), text)
-    return Hits(hits=_rank(hits, text), is_complete=None not in parts)
+    is_complete = invocations is not None and streams is not None and not parts.missing
+    return Hits(hits=_rank(hits, text), is_complete=is_complete)
 
 
 def _rank(hits: Iterable[Hit], text: str) -> list[Hit]:
@@ -174,23 +181,6 @@ def _hits(names: Iterable[tuple[Kind, str]], text: str) -> list[Hit]:
     return [
         Hit(kind=kind, name=name, is_exact=name.lower() == text.lower()) for kind, name in names
     ]
-
-
-async def _ask(context: Context, partition: int, text: str, caller: Caller) -> list[Hit] | None:
-    """Returns what a partition has, or None if its leader doesn't answer."""
-    if context.forwarder.is_local(PartitionId(partition)):
-        return _find_in_partition(context, partition, text, caller)
-    try:
-        found = await context.forwarder.get_part(
-            partition,
-            _FOUND_AT,
-            {QUERY.name: text},
-            is_patient=False,
-            viewer=limited_viewer(caller),
-        )
-    except PerdureError:
-        return None
-    return msgspec.convert(found, Hits).hits
 
 
 def _find_in_partition(context: Context, partition: int, text: str, caller: Caller) -> list[Hit]:

@@ -1,6 +1,5 @@
 """/perdure/history: invocations that ended within the last hour or day, by handler."""
 
-import asyncio
 from collections.abc import Iterable, Sequence
 from itertools import zip_longest
 
@@ -9,12 +8,12 @@ from msgspec import UNSET
 
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.invocation_times import TimeSpent
 from perdure.admin.api.json_types import Count, Given, Time, format_time
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, by_partition_parameter
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
+from perdure.admin.api.partition_parts import query_other_nodes
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
-from perdure.core.errors import PerdureError
 from perdure.core.ids import (
     InvocationId,
     format_invocation_id,
@@ -156,21 +155,11 @@ async def get_history(context: Context, request: Request) -> History:
 
 async def _collect(context: Context, request: Request) -> History:
     """Returns the history of all nodes."""
-    parts, missing = [_read(context, request)], list[int]()
-    viewer = limited_viewer(request.caller)
-
-    async def ask(node: OtherNode) -> None:
-        try:
-            part = await context.forwarder.get_from(node, _HISTORY_AT, request.query, viewer)
-            parts.append(msgspec.convert(part, History))
-        except PerdureError:
-            if node.partition is not None:
-                missing.append(node.partition)
-
-    await asyncio.gather(*map(ask, context.forwarder.other_nodes()))
-    found = merge(parts)
-    found.missing = sorted(missing)
-    return found
+    local, viewer = _read(context, request), limited_viewer(request.caller)
+    remote = await query_other_nodes(context, _HISTORY_AT, History, request.query, viewer)
+    history = merge([local, *remote.results.values()])
+    history.missing = remote.missing
+    return history
 
 
 def _read(context: Context, request: Request) -> History:

@@ -13,15 +13,16 @@ import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.json_types import Count, Given
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
+from perdure.admin.api.partition_parts import query_partitions
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
 from perdure.admin.api.table_scan import store_of
 from perdure.admin.api.totals_history import MINUTE_MS, InFlightPoint
 from perdure.admin.sql.invocation_status import PublicStatus, public_status, status_of
 from perdure.core.errors import PerdureError
-from perdure.core.ids import InvocationId, PartitionId
+from perdure.core.ids import InvocationId
 from perdure.core.limits import INSPECTION_ROWS_PER_TURN, OVERVIEW_COUNT_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.invocations import Status, split_status_key
@@ -63,9 +64,7 @@ async def follow(context: Context) -> None:
     """Counts the invocations in flight of all partitions once a minute."""
     while True:
         try:
-            parts = map(PartitionId, range(context.gateway.partition_count))
-            counts = await asyncio.gather(*(_read(context, partition) for partition in parts))
-            context.totals.add(context.clock.now_ms(), sum(counts, Counter[PublicStatus]()))
+            await _record_point(context)
         except PerdureError:
             pass  # a partition has no leader, and this minute no point
         except Exception as error:  # bulkhead: a missing point must not take the node down
@@ -73,18 +72,24 @@ async def follow(context: Context) -> None:
         await asyncio.sleep((MINUTE_MS - context.clock.now_ms() % MINUTE_MS) / 1000)
 
 
-async def _read(context: Context, partition: PartitionId) -> Counter[PublicStatus]:
-    """Returns the numbers of a partition, and learns what its leader knows of the last hour.
+async def _record_point(context: Context) -> None:
+    """Records the current counts, and fills gaps in the history from the other leaders.
 
     Raises:
-        PerdureError: it has no leader, or the leader has an older release.
+        PerdureError: A partition has no leader, or its leader runs an older release.
     """
-    if context.forwarder.is_local(partition):
-        return Counter(await _shared_count(context, partition))
-    part = await context.forwarder.get_part(partition, _AT, {}, is_patient=False)
-    found = msgspec.convert(part, InFlightHistory)
-    context.totals.learn(found.points)
-    return Counter(found.now or {})
+
+    async def count_local(partition: int) -> InFlightHistory:
+        return InFlightHistory(points=[], now=await _shared_count(context, partition))
+
+    parts = await query_partitions(context, _AT, InFlightHistory, {}, read_local=count_local)
+    counts = Counter[PublicStatus]()
+    for part in parts.results.values():
+        context.totals.learn(part.points)
+        counts += Counter(part.now or {})
+    # Earlier points are valid even if a partition is missing, but the current sum isn't.
+    parts.raise_if_missing()
+    context.totals.add(context.clock.now_ms(), counts)
 
 
 async def _shared_count(context: Context, partition: int) -> dict[PublicStatus, int]:

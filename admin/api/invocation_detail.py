@@ -6,11 +6,11 @@ from typing import cast
 from perdure.admin.api import invocation_json, parameters
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.entry_json import EntryDetail, entry_detail, payload_of
-from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.invocation_json import InvocationDetail, InvocationEvent, JournalEntry
 from perdure.admin.api.invocation_reading import ENTRIES_SHOWN, EncodedRows, InvocationReader
 from perdure.admin.api.leader_forwarding import by_invocation
 from perdure.admin.api.payload_response import RANGE, payload_response
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, Response, json_response, parse_invocation
 from perdure.core.errors import NotFound
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of

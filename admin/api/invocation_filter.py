@@ -12,6 +12,7 @@ import msgspec
 from perdure.admin.api import parameters
 from perdure.admin.api.invocation_json import FailedAttempt, Invocation, Outcome
 from perdure.admin.api.parameters import Parameter, parse_time
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
 from perdure.admin.api.why import ENDINGS
 from perdure.admin.sql.invocation_status import ALIASES, STATUSES
@@ -322,11 +323,6 @@ def is_timer(row: invocations.Invocation) -> bool:
 def has_published(row: invocations.Invocation) -> bool:
     """Returns whether a handler has published by this call, as ``perdure.stream`` does."""
     return isinstance(row, Completed) and row.is_success and row.spec.target.service == STREAMS
-
-
-def limited_viewer(caller: Caller) -> Caller | None:
-    """Returns the caller if it may see only some services."""
-    return None if caller.may(Right.LOOK) else caller
 
 
 def is_visible(viewer: Caller | None, target: invocations.Target) -> bool:

@@ -28,7 +28,6 @@ from perdure.admin.api.invocation_filter import (
     Filter,
     filter_of,
     is_visible,
-    limited_viewer,
 )
 from perdure.admin.api.invocation_json import Invocations
 from perdure.admin.api.invocation_reading import EncodedRows, InvocationReader
@@ -53,6 +52,7 @@ from perdure.admin.api.newest_invocations import (
     read_newest,
     time_of_place,
 )
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.table_scan import Position, behind, scan, store_of
 from perdure.admin.sql.invocation_status import STATUSES

@@ -1,7 +1,6 @@
 """/perdure/jobs: one verb for all invocations that match a filter, in the background."""
 
 import asyncio
-import contextlib
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -39,14 +38,14 @@ from perdure.admin.api.json_types import Count, format_time
 from perdure.admin.api.leader_forwarding import (
     ONE_PARTITION,
     ForwardRequest,
-    OtherNode,
     by_partition_parameter,
 )
+from perdure.admin.api.partition_parts import query_other_nodes
 from perdure.admin.api.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.routes import Routing, Success
 from perdure.admin.sql.invocation_status import STATUSES
 from perdure.core.entropy import ulid
-from perdure.core.errors import BadRequest, NotFound, PerdureError
+from perdure.core.errors import BadRequest, NotFound
 from perdure.core.ids import PartitionId
 from perdure.core.limits import JOB_IDS_MAX, JOB_PAGE_ROWS, JOB_PREVIEW_MS_MAX, JOB_PREVIEW_ROWS_MAX
 from perdure.engine.apply_version import RUNS
@@ -205,15 +204,9 @@ async def list_jobs(context: Context, request: Request) -> Jobs:
     Callers restricted to certain services see their own jobs and the jobs for those services.
     """
     found = {id: job.status for id, job in context.jobs.jobs.items()}
-
-    async def ask(node: OtherNode) -> None:
-        """Adds the jobs of another node. One that doesn't answer has none to show."""
-        with contextlib.suppress(PerdureError):
-            part = await context.forwarder.get_from(node, _JOBS_AT, {})
-            found.update((job.id, job) for job in msgspec.convert(part, Jobs).jobs)
-
     if request.get(ONE_PARTITION) is None:
-        await asyncio.gather(*map(ask, context.forwarder.other_nodes()))
+        remote = await query_other_nodes(context, _JOBS_AT, Jobs, {})
+        found.update((job.id, job) for listing in remote.results.values() for job in listing.jobs)
     visible = [each for each in found.values() if _is_visible(request.caller, Right.LOOK, each)]
     newest = sorted(visible, key=lambda each: each.started_at, reverse=True)
     return Jobs(newest)

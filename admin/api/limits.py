@@ -11,7 +11,7 @@ from msgspec import UNSET
 
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.json_types import Count, Given, Time, format_time, given
+from perdure.admin.api.json_types import Count, Given, Json, Time, format_time, given
 from perdure.admin.api.leader_forwarding import by_partition_parameter
 from perdure.admin.api.limit_json import (
     LimitRule,
@@ -22,7 +22,8 @@ from perdure.admin.api.limit_json import (
     rule_from,
 )
 from perdure.admin.api.limit_rules import FEATURE
-from perdure.admin.api.partition_parts import ask_leaders
+from perdure.admin.api.partition_parts import query_partitions
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
 from perdure.admin.api.table_scan import store_of
 from perdure.core.errors import Conflict, NotFound
@@ -88,11 +89,14 @@ async def list_limits(context: Context, request: Request) -> LimitsInUse:
     scope, ruleset = request.get(SCOPE), context.rule_store.ruleset
     count = context.gateway.partition_count
     home = None if scope is None else [partition_of(key_partition_key(scope), count)]
-    parts = await ask_leaders(context, request, _LISTED_AT, home)
+    viewer = limited_viewer(request.caller)
+    parts = await query_partitions(
+        context, _LISTED_AT, Json, request.query, viewer, partitions=home
+    )
     uses = [
         use
-        for each in parts.documents.values()
-        for use in msgspec.convert(each["pools"], list[PoolUse])
+        for page in parts.results.values()
+        for use in msgspec.convert(page["pools"], list[PoolUse])
     ]
     for partition in parts.local:
         store = store_of(context, partition)

@@ -12,14 +12,14 @@ from msgspec import UNSET
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.entry_json import Payload, hidden_payload, payload_json
-from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.invocation_json import Invocation, TerminalFailure
 from perdure.admin.api.invocation_reading import EncodedRows, InvocationReader
-from perdure.admin.api.json_types import Count, Given, Time, format_time
+from perdure.admin.api.json_types import Count, Given, Json, Time, format_time
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_object, by_partition_parameter
 from perdure.admin.api.object_place import SCOPE, place_of, scope_of
-from perdure.admin.api.partition_parts import ask_leaders
+from perdure.admin.api.partition_parts import query_partitions
 from perdure.admin.api.payload_response import RANGE, payload_response
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, Response
 from perdure.admin.api.table_scan import store_of
 from perdure.core.errors import NotFound
@@ -128,10 +128,11 @@ async def list_objects(context: Context, request: Request) -> Objects:
     if scope is not None:
         home = [partition_of(key_partition_key(scope), context.gateway.partition_count)]
     path = _LISTED_AT.format(service=quote(service, safe=""))
-    parts = await ask_leaders(context, request, path, home)
+    viewer = limited_viewer(request.caller)
+    parts = await query_partitions(context, path, Json, request.query, viewer, partitions=home)
     # The release of a node that says nothing of the scope lists none.
-    pages = {at: page for at, page in parts.documents.items() if page.get("scope") == scope}
-    missing = sorted({*parts.missing, *(parts.documents.keys() - pages.keys())})
+    pages = {at: page for at, page in parts.results.items() if page.get("scope") == scope}
+    missing = sorted({*parts.missing, *(parts.results.keys() - pages.keys())})
     remote = [
         [_Found(object_group(service, row["key"]), row["key"], at, row) for row in page["objects"]]
         for at, page in pages.items()

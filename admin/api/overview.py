@@ -6,6 +6,7 @@ result, so that open pages cost the same however many they are.
 
 import asyncio
 from collections.abc import AsyncIterator
+from functools import partial
 from itertools import islice
 
 import msgspec
@@ -16,18 +17,19 @@ from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.deployment_removal import count_pinned
 from perdure.admin.api.deployments import may_see_deployment
 from perdure.admin.api.hidden_services import visible_link, visible_objects
-from perdure.admin.api.invocation_filter import is_timer, is_visible, limited_viewer
+from perdure.admin.api.invocation_filter import is_timer, is_visible
 from perdure.admin.api.invocation_reading import InvocationReader
 from perdure.admin.api.json_types import Count, Given, Time, format_time
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
+from perdure.admin.api.partition_parts import query_partitions
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, Response, json_response
 from perdure.admin.api.table_scan import store_of
 from perdure.admin.api.totals import Deadlock, DeploymentTotal, Seen, Tally, Totals, merge
 from perdure.admin.api.waiting_chain import objects_of
 from perdure.admin.sql.invocation_status import STATUSES, PublicStatus, public_status, status_of
 from perdure.admin.sql.status_index import stored_statuses
-from perdure.core.errors import PerdureError
-from perdure.core.ids import InvocationId, PartitionId
+from perdure.core.ids import InvocationId
 from perdure.core.limits import (
     DEPLOYMENTS_SHARED_MS,
     INSPECTION_ROWS_PER_TURN,
@@ -191,27 +193,16 @@ async def _overview(context: Context, shared_ms: int, viewer: Caller | None) -> 
 
 
 async def _collect(context: Context, viewer: Caller | None) -> Overview:
-    missing: list[int] = []
-
-    async def read(partition: int) -> Totals | None:
-        if context.forwarder.is_local(PartitionId(partition)):
-            return await _count(context, partition, viewer)
-        try:
-            part = await context.forwarder.get_part(
-                partition, _OVERVIEW_AT, {}, is_patient=False, viewer=viewer
-            )
-        except PerdureError:
-            missing.append(partition)
-            return None
-        return msgspec.convert(part, Totals)
-
-    parts = await asyncio.gather(*map(read, range(context.gateway.partition_count)))
-    totals = merge(part for part in parts if part is not None)
+    count_local = partial(_count, context, viewer=viewer)
+    parts = await query_partitions(
+        context, _OVERVIEW_AT, Totals, {}, viewer, read_local=count_local
+    )
+    totals = merge(parts.results.values())
     totals.processes = merge_processes([*totals.processes, *_processes(context, viewer)])
     return Overview(
         **msgspec.structs.asdict(totals),
         at=format_time(context.clock.now_ms()),
-        missing=sorted(missing),
+        missing=parts.missing,
     )
 
 

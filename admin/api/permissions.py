@@ -37,6 +37,11 @@ def check_request(caller: Caller, match: Match[Any]) -> None:
     check_right(caller, route.right, *(names.get(each) for each in ("service", "handler", "key")))
 
 
+def limited_viewer(caller: Caller) -> Caller | None:
+    """Returns the caller if it is restricted to some services, or None if it can see them all."""
+    return None if caller.may(Right.LOOK) else caller
+
+
 def names_invocation(route: Route[Any]) -> bool:
     """Returns whether the path of a route has the id of an invocation."""
     return _INVOCATION in route.pattern

@@ -10,9 +10,10 @@ from msgspec import UNSET
 
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.json_types import Count, Given, Time, format_time
+from perdure.admin.api.json_types import Count, Given, Json, Time, format_time
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_key, by_partition_parameter
-from perdure.admin.api.partition_parts import ask_leaders
+from perdure.admin.api.partition_parts import query_partitions
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
 from perdure.admin.api.schedule_json import (
     Run,
@@ -146,8 +147,9 @@ class Runs(msgspec.Struct):
 )
 async def list_schedules(context: Context, request: Request) -> Schedules:
     """List schedules by name, one page at a time."""
-    limit, parts = request.get(LIMIT), await ask_leaders(context, request, _AT)
-    remote = [part["schedules"] for part in parts.documents.values()]
+    limit, viewer = request.get(LIMIT), limited_viewer(request.caller)
+    parts = await query_partitions(context, _AT, Json, request.query, viewer)
+    remote = [part["schedules"] for part in parts.results.values()]
     found: list[dict[str, Any] | ScheduleSummary] = [row for part in remote for row in part]
     has_more = any(len(part) == limit for part in remote)
     for partition in parts.local:

@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given
 from perdure.admin.api.leader_forwarding import by_partition_parameter
-from perdure.admin.api.partition_parts import ask_leaders
+from perdure.admin.api.partition_parts import query_partitions
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
 from perdure.admin.api.subscriptions import PartOfSource, part_json, rule_problem
 from perdure.admin.api.table_scan import store_of
@@ -89,12 +90,9 @@ async def list_sources(context: Context, request: Request) -> Sources:
         if request.caller.may(Right.LOOK, *split_sink(row.sink))
     }
 
-    parts = await ask_leaders(context, request, _AT)
-    rows = [
-        row
-        for each in parts.documents.values()
-        for row in msgspec.convert(each, Sources).subscriptions
-    ]
+    viewer = limited_viewer(request.caller)
+    parts = await query_partitions(context, _AT, Sources, request.query, viewer)
+    rows = [row for page in parts.results.values() for row in page.subscriptions]
     for partition in parts.local:
         rows += await _read(context, partition, found)
     for row in rows:

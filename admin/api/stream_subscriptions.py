@@ -12,9 +12,10 @@ from msgspec import UNSET
 
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.json_types import Count, Given, Time, format_time
+from perdure.admin.api.json_types import Count, Given, Json, Time, format_time
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
-from perdure.admin.api.partition_parts import ask_leaders
+from perdure.admin.api.partition_parts import query_partitions
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, Response, json_response
 from perdure.admin.api.routes import Routing, Success
 from perdure.admin.api.table_scan import store_of
@@ -166,13 +167,14 @@ _by_subscription = Routing(_subscription_partition)
 )
 async def list_stream_subscriptions(context: Context, request: Request) -> StreamSubscriptions:
     """List stream subscriptions in URL order, one page at a time."""
-    limit, parts = request.get(LIMIT), await ask_leaders(context, request, _AT)
+    limit, viewer = request.get(LIMIT), limited_viewer(request.caller)
+    parts = await query_partitions(context, _AT, Json, request.query, viewer)
     remote = [
         [
             _Found(_group(row.name), row)
             for row in msgspec.convert(part["subscriptions"], list[StreamSubscription])
         ]
-        for part in parts.documents.values()
+        for part in parts.results.values()
     ]
     here = (_read(context, each, request) for each in parts.local)
     # A partition of another node has up to ``limit`` rows, so the first ones of all are among them.

@@ -7,10 +7,11 @@ from msgspec import UNSET
 
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.json_types import Count, Given, Time, format_time, given
+from perdure.admin.api.json_types import Count, Given, Json, Time, format_time, given
 from perdure.admin.api.kafka import subscription_id
 from perdure.admin.api.leader_forwarding import by_partition_parameter
-from perdure.admin.api.partition_parts import ask_leaders
+from perdure.admin.api.partition_parts import query_partitions
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
 from perdure.admin.api.routes import Routing
 from perdure.admin.api.table_scan import store_of
@@ -142,11 +143,12 @@ async def describe_subscription(context: Context, request: Request) -> Subscript
     """Get a subscription and its progress in each partition of its source."""
     id = subscription_id(request)
     row = edits.find_subscription(context.rule_store.ruleset, id)
-    found = await ask_leaders(context, request, f"/perdure/subscriptions/{id}")
-    remote = found.documents.values()
+    path, viewer = f"/perdure/subscriptions/{id}", limited_viewer(request.caller)
+    gathered = await query_partitions(context, path, Json, request.query, viewer)
+    remote = gathered.results.values()
     problems = [str(each["problem"]) for each in remote]
     parts = [part for each in remote for part in msgspec.convert(each["parts"], list[PartOfSource])]
-    parts += [each for partition in found.local for each in _parts(context, partition, id, row)]
+    parts += [each for partition in gathered.local for each in _parts(context, partition, id, row)]
     here = (each for each in context.runtime.statistics().sources.parts if not each.part)
     problems += [each.waits_for for each in here if each.subscription == id]
     return SubscriptionDetail(
@@ -158,7 +160,7 @@ async def describe_subscription(context: Context, request: Request) -> Subscript
         is_paused=row.is_paused,
         problem=rule_problem(context, row) or next(filter(None, problems), ""),
         parts=sorted(parts, key=lambda each: (len(each.part), each.part)),
-        missing=found.missing,
+        missing=gathered.missing,
     )
 
 

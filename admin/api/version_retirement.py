@@ -1,11 +1,11 @@
 """Removes versions of programs that nothing needs any longer, on the leader of partition 0."""
 
 import asyncio
-
-import msgspec
+from functools import partial
 
 from perdure.admin.api.context import Context
 from perdure.admin.api.overview import DEPLOYMENTS_AT, DeploymentUses, count_uses
+from perdure.admin.api.partition_parts import query_partitions
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.ids import PartitionId
 from perdure.core.limits import VERSION_CHECK_MS
@@ -37,9 +37,7 @@ async def retire(context: Context) -> None:
     store = context.registry
     if not find_unserving(store.registry):
         return
-    parts = range(context.gateway.partition_count)
-    found = await asyncio.gather(*(_read(context, partition) for partition in parts))
-    needed = set[str]().union(*found)
+    needed = await _deployments_in_use(context)
 
     def edit(registry: Registry) -> Registry:
         present = {each.deployment for each in context.processes()}  # some came meanwhile
@@ -52,15 +50,16 @@ async def retire(context: Context) -> None:
             log.info("admin.deployment.removed", id=id)
 
 
-async def _read(context: Context, partition: int) -> set[str]:
-    """Returns the deployments that a partition needs, and those with processes at its leader."""
-    if context.forwarder.is_local(PartitionId(partition)):
-        uses = await count_uses(context, partition)
-    else:
-        part = await context.forwarder.get_part(partition, DEPLOYMENTS_AT, {})
-        uses = msgspec.convert(part, DeploymentUses)
+async def _deployments_in_use(context: Context) -> set[str]:
+    """Returns the deployments that have pinned invocations, or workers connected to a leader."""
+    count_local = partial(count_uses, context)
+    parts = await query_partitions(
+        context, DEPLOYMENTS_AT, DeploymentUses, {}, read_local=count_local, is_patient=True
+    )
+    parts.raise_if_missing()
+    for partition, uses in parts.results.items():
         if not uses.is_complete:
             raise PartitionUnavailable(
                 f"the leader of partition {partition} is running an older release"
             )
-    return {each.id for each in uses.deployments}
+    return {use.id for uses in parts.results.values() for use in uses.deployments}

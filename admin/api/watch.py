@@ -7,8 +7,8 @@ import msgspec
 
 from perdure.admin.api import parameters
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.invocation_listing import read_by_id
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, Response, parse_invocation
 from perdure.core.errors import BadRequest, TooManyRequests
 from perdure.core.ids import InvocationId

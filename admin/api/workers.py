@@ -1,7 +1,6 @@
 """/perdure/workers: the connected workers, and what each of them is doing."""
 
 import asyncio
-from contextlib import suppress
 from itertools import chain
 
 import msgspec
@@ -9,12 +8,11 @@ from msgspec import UNSET
 
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.deployments import may_see_deployment
-from perdure.admin.api.invocation_filter import limited_viewer
 from perdure.admin.api.json_types import Count, Given, Time, format_time, given
-from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, on_receiving_node
+from perdure.admin.api.leader_forwarding import ONE_PARTITION, on_receiving_node
+from perdure.admin.api.partition_parts import query_other_nodes
+from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
-from perdure.core.errors import PerdureError
-from perdure.node.access.caller import Caller
 from perdure.node.access.rights import Right
 from perdure.node.connected.processes import Process
 from perdure.node.registry.model import Deployment
@@ -93,27 +91,19 @@ async def list_workers(context: Context, request: Request) -> WorkerList:
     ]
     # A worker may not have reached every node, and some nodes take no workers.
     nodes = context.forwarder.other_nodes() if request.get(ONE_PARTITION) is None else []
-    own, others = await asyncio.gather(
+    local, remote = await asyncio.gather(
         asyncio.gather(*asked),
-        asyncio.gather(*(_workers_of(context, each, viewer) for each in nodes)),
+        query_other_nodes(
+            context, _AT, WorkerList, {}, viewer, nodes=nodes, timeout_s=_ANSWER_SECONDS + 1
+        ),
     )
     found: dict[str, ListedWorker] = {}
-    for worker in chain(own, *others):
+    for worker in chain(local, *(listing.workers for listing in remote.results.values())):
         if worker.id not in found or worker.is_responsive > found[worker.id].is_responsive:
             found[worker.id] = worker
         if viewer is not None:
             worker.oldest_step = worker.services = UNSET
     return WorkerList(sorted(found.values(), key=lambda each: each.connected_at))
-
-
-async def _workers_of(
-    context: Context, node: OtherNode, viewer: Caller | None
-) -> list[ListedWorker]:
-    with suppress(PerdureError, TimeoutError):  # it is down, or runs an older release
-        async with asyncio.timeout(_ANSWER_SECONDS + 1):
-            part = await context.forwarder.get_from(node, _AT, {}, viewer)
-        return msgspec.convert(part, WorkerList).workers
-    return []
 
 
 async def _describe(

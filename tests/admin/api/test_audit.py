@@ -27,7 +27,7 @@ def context(folder: Path, others: dict[int, Path | None]) -> Any:
     async def run_reader(job: Any) -> Any:
         return job()
 
-    async def get_from(node: int, path: str, query: Any) -> Any:
+    async def get_from(node: int, path: str, query: Any, viewer: None) -> Any:
         place = others[node]
         if place is None:
             raise PartitionUnavailable("it doesn't answer")

@@ -46,7 +46,7 @@ class OtherNodes:
     def other_nodes(self) -> list[int]:
         return [1, 2] if self._problems else []
 
-    async def get_from(self, node: int, path: str, query: Any) -> Any:
+    async def get_from(self, node: int, path: str, query: Any, viewer: None) -> Any:
         assert path == "/perdure/cluster"
         if node == 2:
             raise PartitionUnavailable("it is down")

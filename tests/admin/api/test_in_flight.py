@@ -31,7 +31,7 @@ def counted(*, has_leader: bool) -> list[InFlightPoint]:
     clock = SystemClock()
     earlier = {"at": format_time(clock.now_ms() - 10 * MINUTE_MS), "counts": {"running": 1}}
 
-    async def get_part(partition: int, path: str, query: Any, *, is_patient: bool) -> Any:
+    async def get_part(partition: int, path: str, query: Any, **_: object) -> Any:
         if partition == 1 and not has_leader:
             raise PartitionUnavailable("partition 1 has no leader")
         return {"points": [earlier], "now": {"paused": 3}}
