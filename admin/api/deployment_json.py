@@ -167,6 +167,16 @@ class Registered(msgspec.Struct, kw_only=True):
     sdk_version: Given[str] = UNSET
 
 
+class DeploymentTotal(msgspec.Struct, kw_only=True):
+    """In-flight invocations that need a deployment or last ran on it, and how many are failing."""
+
+    id: str
+    unfinished: Count = 0
+    failing: Count = 0
+    oldest_at: Given[Time] = UNSET
+    oldest: Given[str] = UNSET
+
+
 def deployment_item(deployment: model.Deployment) -> Deployment:
     """Returns a deployment as lists show it."""
     services = [

@@ -20,7 +20,7 @@ from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
 from perdure.admin.api.table_scan import store_of
 from perdure.admin.api.totals_history import MINUTE_MS, InFlightPoint
-from perdure.admin.sql.invocation_status import PublicStatus, public_status, status_of
+from perdure.admin.invocation_status import PublicStatus, public_status, status_of
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId
 from perdure.core.limits import INSPECTION_ROWS_PER_TURN, OVERVIEW_COUNT_MAX

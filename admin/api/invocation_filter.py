@@ -15,7 +15,7 @@ from perdure.admin.api.parameters import Parameter, parse_time
 from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
 from perdure.admin.api.why import ENDINGS
-from perdure.admin.sql.invocation_status import ALIASES, STATUSES
+from perdure.admin.invocation_status import ALIASES, STATUSES
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
 from perdure.core.labels import parse_labels
 from perdure.core.limits import LABELS_MAX

@@ -14,7 +14,7 @@ from perdure.admin.api.running_steps import (
     running_step,
 )
 from perdure.admin.api.why import Reason
-from perdure.admin.sql.invocation_status import PublicStatus, status_of
+from perdure.admin.invocation_status import PublicStatus, status_of
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables import futures, invocations
 from perdure.engine.tables.invocations import (

@@ -55,7 +55,7 @@ from perdure.admin.api.newest_invocations import (
 from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.table_scan import Position, behind, scan, store_of
-from perdure.admin.sql.invocation_status import STATUSES
+from perdure.admin.invocation_status import STATUSES
 from perdure.admin.sql.status_index import stored_statuses
 from perdure.core.errors import (
     BadRequest,

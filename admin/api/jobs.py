@@ -43,7 +43,7 @@ from perdure.admin.api.leader_forwarding import (
 from perdure.admin.api.partition_parts import query_other_nodes
 from perdure.admin.api.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.routes import Routing, Success
-from perdure.admin.sql.invocation_status import STATUSES
+from perdure.admin.invocation_status import STATUSES
 from perdure.core.entropy import ulid
 from perdure.core.errors import BadRequest, NotFound
 from perdure.core.ids import PartitionId

@@ -14,20 +14,26 @@ from msgspec import UNSET
 
 from perdure.admin.api.connected import ConnectedProcess, merge_processes, show_process
 from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.deployment_removal import count_pinned
+from perdure.admin.api.deployment_json import DeploymentTotal
+from perdure.admin.api.deployment_usage import (
+    DEPLOYMENTS_AT,
+    DeploymentUse,
+    DeploymentUses,
+    count_uses,
+)
 from perdure.admin.api.deployments import may_see_deployment
 from perdure.admin.api.hidden_services import visible_link, visible_objects
 from perdure.admin.api.invocation_filter import is_timer, is_visible
 from perdure.admin.api.invocation_reading import InvocationReader
-from perdure.admin.api.json_types import Count, Given, Time, format_time
+from perdure.admin.api.json_types import Count, Time, format_time
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.partition_parts import query_partitions
 from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, Response, json_response
 from perdure.admin.api.table_scan import store_of
-from perdure.admin.api.totals import Deadlock, DeploymentTotal, Seen, Tally, Totals, merge
+from perdure.admin.api.totals import Deadlock, Seen, Tally, Totals, merge
 from perdure.admin.api.waiting_chain import objects_of
-from perdure.admin.sql.invocation_status import STATUSES, PublicStatus, public_status, status_of
+from perdure.admin.invocation_status import STATUSES, PublicStatus, public_status, status_of
 from perdure.admin.sql.status_index import stored_statuses
 from perdure.core.ids import InvocationId
 from perdure.core.limits import (
@@ -57,7 +63,6 @@ from perdure.node.registry.versions import PROGRAM, VERSION, is_program
 # Holders of keys that are checked for a deadlock.
 _HOLDERS_MAX = 200
 _OVERVIEW_AT = "/perdure/overview"
-DEPLOYMENTS_AT = "/perdure/deployments"
 # Of others, rows or running sessions say what their status is called.
 _CLEAR = (Status.PAUSED, Status.INBOXED, Status.SUSPENDED, Status.SCHEDULED)
 # If there are too many, rows of the last ones are left out.
@@ -75,27 +80,6 @@ class Overview(Totals, kw_only=True):
     """
 
     at: Time
-    missing: list[Count]
-
-
-class DeploymentUse(DeploymentTotal, kw_only=True):
-    """A deployment's in-flight invocations, and the services whose new calls it receives.
-
-    If its workers connect to the server, `program` and `version` identify their code.
-    """
-
-    latest_of: list[str]
-    program: Given[str] = UNSET
-    version: Given[str] = UNSET
-    processes: Given[list[ConnectedProcess]] = UNSET
-
-
-class DeploymentUses(msgspec.Struct, kw_only=True):
-    """The usage of all deployments. If `is_complete`, all in-flight invocations were counted."""
-
-    deployments: list[DeploymentUse]
-    at: Time
-    is_complete: bool
     missing: list[Count]
 
 
@@ -165,22 +149,6 @@ async def list_deployment_uses(context: Context, request: Request) -> Deployment
         is_complete=found.is_complete and not found.missing,
         missing=found.missing,
     )
-
-
-async def count_uses(context: Context, partition: int) -> DeploymentUses:
-    """Returns the uses in a partition that this node leads, and the processes of this node."""
-    uses = {
-        id: DeploymentUse(id=id, unfinished=count, latest_of=[])
-        for id, count in (await count_pinned(context, partition)).items()
-        if id is not None
-    }
-    for process in context.processes():
-        use = uses.setdefault(
-            process.deployment, DeploymentUse(id=process.deployment, latest_of=[])
-        )
-        use.processes = [*(use.processes or ()), show_process(process)]
-    at = format_time(context.clock.now_ms())
-    return DeploymentUses(deployments=list(uses.values()), at=at, is_complete=True, missing=[])
 
 
 async def _overview(context: Context, shared_ms: int, viewer: Caller | None) -> Overview:

@@ -9,8 +9,9 @@ import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.connected import ConnectedProcess, merge_processes
+from perdure.admin.api.deployment_json import DeploymentTotal
 from perdure.admin.api.json_types import Count, Given, Time, format_time
-from perdure.admin.sql.invocation_status import STATUSES, PublicStatus
+from perdure.admin.invocation_status import STATUSES, PublicStatus
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.invocations import Invocation, Target
 from perdure.engine.tables.journal import AttemptFailure
@@ -40,16 +41,6 @@ class ServiceTotal(msgspec.Struct, kw_only=True):
 
     service: str
     counts: dict[PublicStatus, Count]
-
-
-class DeploymentTotal(msgspec.Struct, kw_only=True):
-    """In-flight invocations that need a deployment or last ran on it, and how many are failing."""
-
-    id: str
-    unfinished: Count = 0
-    failing: Count = 0
-    oldest_at: Given[Time] = UNSET
-    oldest: Given[str] = UNSET
 
 
 class FailureGroup(msgspec.Struct, kw_only=True):

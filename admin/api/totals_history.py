@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from perdure.admin.api.json_types import Count, Time, format_time
-from perdure.admin.sql.invocation_status import PublicStatus
+from perdure.admin.invocation_status import PublicStatus
 from perdure.node.partition.invocation_history import FINE_COUNT, FINE_MS
 
 MINUTE_MS = 60_000

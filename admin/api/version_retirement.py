@@ -4,7 +4,7 @@ import asyncio
 from functools import partial
 
 from perdure.admin.api.context import Context
-from perdure.admin.api.overview import DEPLOYMENTS_AT, DeploymentUses, count_uses
+from perdure.admin.api.deployment_usage import DEPLOYMENTS_AT, DeploymentUses, count_uses
 from perdure.admin.api.partition_parts import query_partitions
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.ids import PartitionId

@@ -13,7 +13,7 @@ from msgspec import UNSET
 
 from perdure.admin.api.json_types import Given
 from perdure.admin.api.why import Reason
-from perdure.admin.sql.invocation_status import PublicStatus
+from perdure.admin.invocation_status import PublicStatus
 
 OTHER_SERVICE = "another service"
 """Stands for the objects of services that the caller may not see."""

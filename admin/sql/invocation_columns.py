@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from perdure.admin.sql.invocation_status import PublicStatus, public_status
+from perdure.admin.invocation_status import PublicStatus, public_status
 from perdure.admin.sql.read_view import ReadView
 from perdure.admin.sql.status_index import STORED_STATUS_NAMES
 from perdure.admin.sql.value_formatting import (

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 import pytest
 from tests.cli.terminal import Done, Terminal
 
-from perdure.admin.sql.invocation_status import ALIASES, STATUSES
+from perdure.admin.invocation_status import ALIASES, STATUSES
 from perdure.cli import exit_codes, invocation_selection
 from perdure.cli.admin_client import AdminClient, Document
 

@@ -7,8 +7,8 @@ import pytest
 from tests.admin.api.running_node import RunningNode, wait_for
 
 from perdure.admin.api import overview
+from perdure.admin.api.deployment_json import DeploymentTotal
 from perdure.admin.api.totals import (
-    DeploymentTotal,
     FailureGroup,
     KeyQueue,
     ServiceTotal,
