@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Coroutine
 from typing import Any, TypeVar
 
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import cancel_and_wait
 
 log = logger("tasks")
 
@@ -45,10 +46,7 @@ class Supervisor:
 
     async def aclose(self) -> None:
         """Cancels the remaining tasks and waits for them."""
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
         name = self._tasks.pop(task)

@@ -41,7 +41,7 @@ LAYERS = {
         *("host_process", "engine_process", "machine_config", "machine_status"),
         *("listeners", "admin_socket", "preloading"),
     ),
-    "admin": ("metrics", "api", "ui", "maintenance", "sql"),
+    "admin": ("metrics", "api", "ui", "maintenance", "sql", "invocation_status"),
     "node": (
         *("node_storage", "bootstrap", "runtime", "ingress"),
         *("streams", "snapshots", "schedules", "sources", "webhooks", "builtin"),

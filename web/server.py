@@ -17,6 +17,7 @@ import msgspec
 from perdure.core.clock import Clock
 from perdure.core.limits import LAST_REQUEST_MS
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import TaskSet
 from perdure.web.codec_interface import ServerCodec
 from perdure.web.exchange import Application, Exchange
 from perdure.web.held_port import BACKLOG, HeldPort
@@ -81,7 +82,7 @@ class HttpServer:
         self._accepted = self._lost = 0
         self._listener: asyncio.Server | None = None
         self._make_protocol: Callable[[], asyncio.BaseProtocol] = self._accept
-        self._adopting = set[asyncio.Task[None]]()
+        self._adopting = TaskSet()
         self._check_timer: asyncio.TimerHandle | None = None
         self._date = (b"date", b"")
         self._date_at = -1
@@ -203,9 +204,7 @@ class HttpServer:
             return
         listener, self._listener = self._listener, None
         _pause(listener)
-        task = asyncio.ensure_future(self._close_listener(listener))
-        self._adopting.add(task)
-        task.add_done_callback(self._adopting.discard)
+        self._adopting.start(self._close_listener(listener))
 
     async def retire(self, idle_seconds: float) -> None:
         """Lets clients move to another server, without the loss of a request.

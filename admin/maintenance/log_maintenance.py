@@ -24,6 +24,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.limits import VERIFY_DUE_CHECK_MS, VERIFY_PASSING_MS
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import cancel_and_wait
 
 log = logger("log")
 
@@ -223,10 +224,7 @@ class LogMaintenance:
 
     async def aclose(self) -> None:
         """Cancels all comparisons that run."""
-        tasks = list(self._under_way.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._under_way.values())
 
     async def _verify(self, partition: int, meta: PartitionMeta) -> None:
         async with self._one_at_a_time:

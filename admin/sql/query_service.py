@@ -38,6 +38,7 @@ from perdure.core.limits import (
     ROUTE_RETRY_MS_INITIAL,
     ROUTE_RETRY_MS_MAX,
 )
+from perdure.core.retry import Backoff
 from perdure.node.access.rights import Grant
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.leader_directory import LeaderDirectory
@@ -193,7 +194,7 @@ class QueryService:
     ) -> AsyncGenerator[ResultChunk]:
         """Runs a statement again if a leader changed before the first chunk was ready."""
         started = self._clock.monotonic()
-        pause_ms = ROUTE_RETRY_MS_INITIAL
+        backoff = Backoff(ROUTE_RETRY_MS_INITIAL, ROUTE_RETRY_MS_MAX)
         while True:
             has_output = False
             try:
@@ -208,8 +209,7 @@ class QueryService:
                     raise
             else:
                 return
-            await asyncio.sleep(pause_ms / 1000)
-            pause_ms = min(2 * pause_ms, ROUTE_RETRY_MS_MAX)
+            await asyncio.sleep(backoff.next_delay_ms() / 1000)
 
     async def _run_once(
         self, thread: Executor, statement: Statement, started: float

@@ -27,6 +27,7 @@ from perdure.cluster.protocol.message_codec import Request
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import OutcomeUnknown, PartitionUnavailable, QueryTooLarge, Unreachable
 from perdure.core.limits import QUERY_CANCEL_CHECK_MS, QUERY_OPEN_MS
+from perdure.core.task_set import cancel_and_wait
 from perdure.node.partition.leader_directory import LeaderDirectory
 
 
@@ -196,9 +197,7 @@ async def open_all(
     try:
         await asyncio.gather(*opening)
     except BaseException:  # bulkhead: after any error, all views must be closed
-        for task in opening:
-            task.cancel()
-        await asyncio.gather(*opening, return_exceptions=True)
+        await cancel_and_wait(*opening)
         for view in views:
             view.close()  # messages keep their order, so this arrives after the request to open
         raise

@@ -51,6 +51,7 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import MembershipRefused, NodeReplaced, PartitionUnavailable
 from perdure.core.limits import OFFER_WAIT_MS
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import cancel_and_wait
 from perdure.core.task_supervisor import Supervisor
 
 log = logger("membership")
@@ -251,9 +252,7 @@ class ControlPlane:
 
     async def abandon(self) -> None:
         """Stops at once, without handing anything over."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         await self.leaderships.aclose()
 
     async def _wait_for_successors(self, led: list[tuple[int, int]]) -> None:

@@ -47,6 +47,7 @@ from perdure.core.errors import (
     StoreAheadOfLog,
 )
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import cancel_and_wait
 from perdure.core.task_supervisor import Supervisor
 
 log = logger("leadership")
@@ -263,9 +264,7 @@ class PartitionLeaderships:
     async def aclose(self) -> None:
         """Cancels takeovers and hand-overs."""
         tasks = [slot.task for slot in self._slots.values() if slot.task is not None]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
     # --- Effects ----------------------------------------------------------------------------------
 

@@ -42,6 +42,7 @@ from perdure.core.limits import (
     REPLICATION_TICK_MS,
     STORE_BATCH_BYTES_MAX,
 )
+from perdure.core.task_set import TaskSet
 
 
 class WrittenSegment(Protocol):
@@ -100,7 +101,7 @@ class ReplicationSender:
         self._tick_timer: asyncio.TimerHandle | None = None
         self._is_tick_slow = False
         self._round_at = 0.0
-        self._hello_tasks: set[asyncio.Task[None]] = set()
+        self._hello_tasks = TaskSet()
         self._loop = asyncio.get_running_loop()
         self._is_closed = False
         transport.serve(StoreReplies, self._on_replies)
@@ -191,8 +192,7 @@ class ReplicationSender:
         for timer in (self._release_timer, self._tick_timer):
             if timer is not None:
                 timer.cancel()
-        for task in self._hello_tasks:
-            task.cancel()
+        self._hello_tasks.cancel()
 
     # --- Internals ------------------------------------------------------------------------------
 
@@ -210,9 +210,7 @@ class ReplicationSender:
         requested = [(log, tail) for log in logs if (tail := log.begin_hello(node)) is not None]
         if not requested or self._is_closed:
             return
-        task = self._loop.create_task(self._send_hello(node, requested))
-        self._hello_tasks.add(task)
-        task.add_done_callback(self._hello_tasks.discard)
+        self._hello_tasks.start(self._send_hello(node, requested))
 
     async def _send_hello(self, node: NodeId, requested: list[tuple[WrittenSegment, int]]) -> None:
         session = self.transport.session(node)

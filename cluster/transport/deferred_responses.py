@@ -1,12 +1,12 @@
 """Responses that take time to produce: message handlers are plain functions and must not wait."""
 
-import asyncio
 from collections.abc import Awaitable
 
 from perdure.cluster.protocol.message_codec import Message
 from perdure.cluster.transport.interface import Respond
 from perdure.core.errors import PerdureError, ResponseLost
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import TaskSet
 
 log = logger("fabric")
 
@@ -15,18 +15,15 @@ class DeferredResponses:
     """Runs the work behind pending responses, and sends each response when its work is done."""
 
     def __init__(self) -> None:
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
 
     def start(self, work: Awaitable[Message], respond: Respond) -> None:
         """Sends the result of ``work`` as the response, or the ``PerdureError`` that it raises."""
-        task = asyncio.ensure_future(respond_with(work, respond))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(respond_with(work, respond))
 
     def close(self) -> None:
         """Cancels the remaining work without sending responses."""
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
 
 
 async def respond_with(work: Awaitable[Message], respond: Respond) -> None:

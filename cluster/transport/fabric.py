@@ -35,6 +35,7 @@ from perdure.core.errors import NotAuthenticated, PerdureError, Unreachable
 from perdure.core.invariant import invariant
 from perdure.core.retry import RetryPolicy, with_jitter
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import TaskSet
 from perdure.core.task_supervisor import Supervisor
 
 log = logger("fabric")
@@ -108,7 +109,7 @@ class Fabric:
         self._streams: dict[FrameStream, Peer] = {}  # being served
         self._requested: dict[FrameStream, Session] = {}  # streams that this node reads
         self._pending_handshakes: dict[FrameStream, None] = {}  # oldest first
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self._on_session: list[Callable[[Peer, bool], None]] = []
         self._on_port_closed: list[Callable[[NodeId], None]] = []
         self._is_closed = False
@@ -285,8 +286,7 @@ class Fabric:
         for session in self._sessions():
             session.close("this node stops")
         tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
+        self._tasks.cancel()
         await self._network.aclose()  # before peers dial again
         await asyncio.gather(*tasks, return_exceptions=True)
 
@@ -497,10 +497,7 @@ class Fabric:
             session.tick()
 
     def _start(self, name: str, work: Any) -> asyncio.Task[None]:
-        task = self._supervisor.start(name, work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+        return self._tasks.add(self._supervisor.start(name, work))
 
 
 def _no_session(node: NodeId) -> Unreachable:

@@ -13,6 +13,7 @@ from perdure.cluster.transport.interface import Transport
 from perdure.core.clock import Clock
 from perdure.core.errors import MetadataUnavailable, PerdureError, ResponseLost, Unreachable
 from perdure.core.limits import FORMATION_LOG_INTERVAL_MS, FORMATION_LOG_INTERVAL_MS_MAX
+from perdure.core.retry import Backoff
 from perdure.core.structured_logging import logger
 from perdure.node.bootstrap.own_certificate import find_certificate_fault
 from perdure.node.config.model import Config
@@ -29,18 +30,18 @@ class WaitReporter:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._logged_at = clock.monotonic()
-        self._interval_ms = FORMATION_LOG_INTERVAL_MS
+        self._backoff = Backoff(FORMATION_LOG_INTERVAL_MS, FORMATION_LOG_INTERVAL_MS_MAX)
 
     @property
     def is_due(self) -> bool:
         """Returns whether ``report`` would log now, so that the reason is worth finding out."""
-        return self._clock.monotonic() - self._logged_at >= self._interval_ms / 1000
+        return self._clock.monotonic() - self._logged_at >= self._backoff.delay_ms / 1000
 
     def report(self, address: str, reason: str) -> None:
         """Called at each retry while the node waits for ``address``."""
         if self.is_due:
             self._logged_at = self._clock.monotonic()
-            self._interval_ms = min(2 * self._interval_ms, FORMATION_LOG_INTERVAL_MS_MAX)
+            self._backoff.next_delay_ms()
             log.warning("cluster.members.awaited", address=address, reason=reason)
 
 

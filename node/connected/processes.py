@@ -13,6 +13,7 @@ import msgspec
 from perdure.core.errors import IssuerUnavailable, PerdureError, TooManyRequests
 from perdure.core.limits import CONNECTED_CHECK_MS, DEPARTED_WORKERS_MAX
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import TaskSet
 from perdure.node.connected.crash_loops import CrashLoops
 from perdure.web.arriving_pool import Arrival
 from perdure.web.client_connection import ClientConnection
@@ -80,7 +81,7 @@ class ConnectedProcesses:
         self._connections: dict[str, list[ClientConnection]] = {}  # oldest first
         self._processes: dict[str, Process] = {}
         self._departed: dict[str, tuple[Process, bool]] = {}  # with whether it said goodbye
-        self._checks = set[asyncio.Task[object]]()
+        self._checks = TaskSet()
         self.crash_loops = CrashLoops()
         self.on_new: Callable[[Process], None] = _ignore
         """Called with each process that connects."""
@@ -205,9 +206,7 @@ class ConnectedProcesses:
                 self._start(process, self._ask(connection))
 
     def _start(self, process: Process, work: Coroutine[Any, Any, object]) -> None:
-        task: asyncio.Task[object] = asyncio.create_task(work, name=f"handlers.{process.id}")
-        self._checks.add(task)
-        task.add_done_callback(self._checks.discard)
+        self._checks.start(work, name=f"handlers.{process.id}")
 
     async def _ask(self, connection: ClientConnection) -> WholeResponse | StreamFailure | None:
         """Asks a process for its credentials. Returns None if it doesn't answer in time."""

@@ -24,6 +24,8 @@ from perdure.core.limits import (
 )
 from perdure.core.process_identity import has_exited, pid_namespace
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import TaskSet
+from perdure.core.timer import Timer
 from perdure.engine.tables.invocations import Worker
 from perdure.node.invoker.concurrency_limiter import QueuedStart, WaitingStarts
 from perdure.node.invoker.interfaces import OnClaims, WorkerState
@@ -64,10 +66,10 @@ class Workers:
         self._absent_since: dict[str, float] = {}
         self._waiting: dict[tuple[Worker, int], list[QueuedStart]] = {}
         self._waiting_for_host = WaitingStarts()
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = Timer()
         self._slots: dict[str, DeploymentSlots] = {}
         self._subscribers: list[OnClaims] = []
-        self._tasks = set[asyncio.Task[None]]()
+        self._tasks = TaskSet()
         self._is_listening = asyncio.Event()
         self._reconnected_by = 0.0
 
@@ -159,10 +161,8 @@ class Workers:
 
     def close(self) -> None:
         self.suspects.close()
-        if self._timer is not None:
-            self._timer.cancel()
-        for task in self._tasks:
-            task.cancel()
+        self._timer.cancel()
+        self._tasks.cancel()
         for slots in self._slots.values():
             slots.close()
 
@@ -259,11 +259,10 @@ class Workers:
         return worker.node == self._node and worker.pid_namespace != pid_namespace()
 
     def _poll_later(self) -> None:
-        if self._timer is None and self._waiting:
-            self._timer = asyncio.get_running_loop().call_later(WORKER_POLL_MS / 1000, self._poll)
+        if not self._timer.is_pending and self._waiting:
+            self._timer.start(WORKER_POLL_MS / 1000, self._poll)
 
     def _poll(self) -> None:
-        self._timer = None
         self._wake()
         self._poll_later()
 
@@ -342,9 +341,7 @@ class Workers:
     def _run(
         self, work: Coroutine[Any, Any, Any], done: Callable[[], None] | None = None
     ) -> "asyncio.Task[Any]":
-        task = asyncio.create_task(work, name="workers")
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task = self._tasks.start(work, name="workers")
         if done is not None:
             task.add_done_callback(lambda _: task.cancelled() or done())
         return task

@@ -24,6 +24,7 @@ from perdure.core.errors import (
     PerdureError,
 )
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import TaskSet
 from perdure.engine.apply_version import STEP_OWNERS
 from perdure.node.access.audit import AuditedRequest
 from perdure.node.access.audit_log import AuditLog
@@ -84,7 +85,7 @@ class ConnectEndpoint:
         self._audit = audit
         self._others = others
         self._audited: dict[str, None] = {}  # processes, oldest first
-        self._tasks = set[asyncio.Task[None]]()
+        self._tasks = TaskSet()
 
     def on_exchange(self, exchange: Exchange, gate: Gate) -> None:
         """Handles a complete request below ``CONNECT``, which has passed the gate.
@@ -117,9 +118,7 @@ class ConnectEndpoint:
                 found = responses.refusal(PerdureError("internal error: see the node's log"))
             exchange.respond(found.status, found.headers, found.body)
 
-        task = asyncio.create_task(answer(), name="handlers.connect")
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(answer(), name="handlers.connect")
 
     def _refuse_stranger(self, exchange: Exchange, gate: Gate) -> None:
         """Asks for a key. On this machine, its user can use the node's socket instead."""

@@ -1,6 +1,5 @@
 """Subscriptions to streams over HTTP: the routes below ``__ds`` of the Durable Streams protocol."""
 
-import asyncio
 from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
@@ -9,6 +8,7 @@ import msgspec
 
 from perdure.core.errors import MethodNotAllowed, NotFound, PerdureError
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import TaskSet
 from perdure.engine.tables.streams import JSON
 from perdure.node.access.caller import Caller
 from perdure.node.access.gate import check_right
@@ -74,7 +74,7 @@ class SubscriptionEndpoint:
         self._respond = respond
         self._fail = fail
         self._check_create = check_create
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
 
     def on_exchange(self, exchange: Exchange, path: ControlPath, address: str) -> None:
         """Handles a request. ``address``: its absolute URL.
@@ -100,9 +100,7 @@ class SubscriptionEndpoint:
             self._answer(exchange, error.answer)
             return
         exchange.body = b""
-        task = asyncio.get_running_loop().create_task(self._call(exchange, key, handler, body))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(self._call(exchange, key, handler, body))
 
     async def _call(
         self, exchange: Exchange, key: str, handler: str, body: msgspec.Struct | None

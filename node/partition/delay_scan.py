@@ -4,7 +4,6 @@ The tables have these delays (``BackOff``), and not an invoker. So this scans wh
 fires the timers of invocations whose last attempt didn't reach a service that serves them.
 """
 
-import asyncio
 from collections.abc import Callable
 
 from perdure.core.errors import (
@@ -17,6 +16,7 @@ from perdure.core.errors import (
 )
 from perdure.core.ids import InvocationId
 from perdure.core.limits import POOL_SCAN_RETRY_MS, TIMERS_PER_RECORD_MAX
+from perdure.core.timer import Timer
 from perdure.engine.actions import Outcome
 from perdure.engine.commands import FireTimers
 from perdure.engine.tables.invocations import Invocation, Queued, Status, split_status_key
@@ -52,11 +52,10 @@ class DelayScan:
         self._on_row = on_row
         self._store = store
         self._propose = propose
-        self._loop = asyncio.get_running_loop()
         self.is_running = False
         self._is_stopped = False
         self._is_due = False  # another change came during the scan
-        self._timer: asyncio.Handle | None = None
+        self._timer = Timer()
 
     def start(self) -> None:
         """Starts a scan, or another one after the present one."""
@@ -64,12 +63,11 @@ class DelayScan:
             self._is_due = True
         elif not self._is_stopped:
             self.is_running = True
-            self._timer = self._loop.call_soon(self._step, b"")
+            self._timer.start_soon(self._step, b"")
 
     def stop(self) -> None:
         self._is_stopped = True
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
 
     def _step(self, lower: bytes) -> None:
         queued = Status.QUEUED
@@ -77,18 +75,18 @@ class DelayScan:
         keys = [key for key, _ in found for key in self._delay_of(key)]
         after = found[-1][0] + b"\0" if found else b""
         if not keys:
-            self._timer = self._loop.call_soon(self._continue_at, after)
+            self._timer.start_soon(self._continue_at, after)
             return
         try:
             self._propose(FireTimers(keys), lambda _: self._continue_at(after))
         except PerdureError:
-            self._timer = self._loop.call_later(POOL_SCAN_RETRY_MS / 1000, self._step, lower)
+            self._timer.start(POOL_SCAN_RETRY_MS / 1000, self._step, lower)
 
     def _continue_at(self, lower: bytes) -> None:
         if self._is_stopped:
             return
         if lower:
-            self._timer = self._loop.call_soon(self._step, lower)
+            self._timer.start_soon(self._step, lower)
             return
         self.is_running = False
         if self._is_due:

@@ -6,13 +6,13 @@ of partitions to ask until the scan is complete, so the next leader can start it
 (engine/data_loss_recovery.py).
 """
 
-import asyncio
 from collections.abc import Callable
 
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId
 from perdure.core.limits import RESULT_REQUESTS_PER_RECORD_MAX, RESULT_REQUESTS_RETRY_MS
 from perdure.core.structured_logging import logger
+from perdure.core.timer import Timer
 from perdure.engine.actions import Outcome
 from perdure.engine.commands import RequestResults
 from perdure.engine.completions import awaits_results
@@ -34,11 +34,10 @@ class LostCallScan:
         self._store = store
         self._partition_count = partition_count
         self._propose = propose
-        self._loop = asyncio.get_running_loop()
         self._since_lsn = 0  # applied LSN when the scan started; 0 if none is running
         self._lower = b""
         self._count = 0
-        self._timer: asyncio.Handle | None = None
+        self._timer = Timer()
         self._is_stopped = False
 
     def start(self) -> None:
@@ -47,12 +46,11 @@ class LostCallScan:
             return
         if partitions_to_query(self._store, self._partition_count):
             self._since_lsn, self._lower, self._count = self._store.applied_lsn, b"", 0
-            self._timer = self._loop.call_soon(self._step)
+            self._timer.start_soon(self._step)
 
     def stop(self) -> None:
         self._is_stopped = True
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
 
     def _step(self) -> None:
         table = self._store.invocations
@@ -83,13 +81,13 @@ class LostCallScan:
             self._propose(command, lambda _: self._go_on(following))
         except PerdureError:
             pause_s = RESULT_REQUESTS_RETRY_MS / 1000
-            self._timer = self._loop.call_later(pause_s, self._step_schedules, lower)
+            self._timer.start(pause_s, self._step_schedules, lower)
         else:
             self._count += len(waiting)
 
     def _go_on(self, lower: bytes) -> None:
         if lower and not self._is_stopped:
-            self._timer = self._loop.call_soon(self._step_schedules, lower)
+            self._timer.start_soon(self._step_schedules, lower)
         else:
             self._continue_at(b"")
 
@@ -97,7 +95,7 @@ class LostCallScan:
         try:
             self._propose(command, lambda _: self._continue_at(lower))
         except PerdureError:
-            self._timer = self._loop.call_later(RESULT_REQUESTS_RETRY_MS / 1000, self._step)
+            self._timer.start(RESULT_REQUESTS_RETRY_MS / 1000, self._step)
         else:
             self._count += len(command.ids)
 
@@ -106,7 +104,7 @@ class LostCallScan:
         if self._is_stopped:
             return
         if lower:
-            self._timer = self._loop.call_soon(self._step)
+            self._timer.start_soon(self._step)
         else:
             partition, self._since_lsn = self._store.opened_meta.partition, 0
             log.info("partition.calls.asked_again", partition=partition, invocations=self._count)

@@ -9,7 +9,6 @@ continues with a new era of numbers. A receiver that lost records asks for messa
 trimmed, and is informed that they no longer exist.
 """
 
-import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -23,6 +22,7 @@ from perdure.core.limits import (
     OUTBOX_TRIM_INTERVAL_MS,
     OUTBOX_WINDOW_COUNT,
 )
+from perdure.core.timer import Timer
 from perdure.engine.tables.keys import outbox_key, split_outbox_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing
@@ -47,7 +47,7 @@ class _Channel(msgspec.Struct):
     acked: int
     sent: int
     stored: int
-    retry: asyncio.TimerHandle | None = None
+    retry: Timer = msgspec.field(default_factory=Timer)
     acked_at_check: int = -1
     asks_for_trimmed: bool = False
 
@@ -73,11 +73,10 @@ class OutboxSender:
         self._trim = trim
         self._report_dropped = give_up
         self._trim_delay_s = delay_factor * OUTBOX_TRIM_INTERVAL_MS / 1000
-        self._loop = asyncio.get_running_loop()
         self._channels: dict[int, _Channel] = {}
         self._untrimmed: dict[int, int] = {}
-        self._trim_timer: asyncio.TimerHandle | None = None
-        self._stall_timer: asyncio.TimerHandle | None = None
+        self._trim_timer = Timer()
+        self._stall_timer = Timer()
         self._is_stopped = False
         self.sent_count = 0
 
@@ -121,8 +120,8 @@ class OutboxSender:
         # An earlier copy may be acknowledged while messages are being resent.
         channel.sent = max(channel.sent, sequence)
         self._untrimmed[partition] = sequence
-        if self._trim_timer is None:
-            self._trim_timer = self._loop.call_later(self._trim_delay_s, self._trim_applied)
+        if not self._trim_timer.is_pending:
+            self._trim_timer.start(self._trim_delay_s, self._trim_applied)
         self._send_next(partition)
 
     def resend_later(self, partition: int, expected: int = 0) -> None:
@@ -134,10 +133,10 @@ class OutboxSender:
         if channel is None:
             return
         channel.asks_for_trimmed |= 0 < expected <= channel.acked
-        if channel.retry is not None or self._is_stopped:
+        if channel.retry.is_pending or self._is_stopped:
             return
         channel.sent = channel.acked
-        channel.retry = self._loop.call_later(_REFUSED_RETRY_SECONDS, self._retry, partition)
+        channel.retry.start(_REFUSED_RETRY_SECONDS, self._retry, partition)
 
     def in_flight(self) -> int:
         """Returns the number of messages that were sent and not acknowledged."""
@@ -145,17 +144,14 @@ class OutboxSender:
 
     def stop(self) -> None:
         self._is_stopped = True
-        if self._trim_timer is not None:
-            self._trim_timer.cancel()
-        if self._stall_timer is not None:
-            self._stall_timer.cancel()
+        self._trim_timer.cancel()
+        self._stall_timer.cancel()
         for channel in self._channels.values():
-            if channel.retry is not None:
-                channel.retry.cancel()
+            channel.retry.cancel()
 
     def _send_next(self, partition: int) -> None:
         channel = self._channels[partition]
-        if channel.retry is not None or self._is_stopped:
+        if channel.retry.is_pending or self._is_stopped:
             return
         while channel.sent < channel.stored and channel.sent - channel.acked < OUTBOX_WINDOW_COUNT:
             sequence = channel.sent + 1
@@ -173,16 +169,12 @@ class OutboxSender:
                 if expected != sequence:  # messages sent to the previous leader were lost
                     channel.sent = channel.acked
                 channel.asks_for_trimmed |= expected <= channel.acked
-                channel.retry = self._loop.call_later(
-                    _REFUSED_RETRY_SECONDS, self._retry, partition
-                )
+                channel.retry.start(_REFUSED_RETRY_SECONDS, self._retry, partition)
                 return
             channel.sent = sequence
             self.sent_count += 1
-            if self._stall_timer is None:
-                self._stall_timer = self._loop.call_later(
-                    OUTBOX_STALL_MS / 1000, self._resend_stalled
-                )
+            if not self._stall_timer.is_pending:
+                self._stall_timer.start(OUTBOX_STALL_MS / 1000, self._resend_stalled)
 
     def _skip_gap(self, partition: int, channel: _Channel) -> None:
         """Continues with the first message of the next era."""
@@ -198,7 +190,6 @@ class OutboxSender:
 
     def _resend_stalled(self) -> None:
         """Resends to partitions that acknowledged nothing since the last check."""
-        self._stall_timer = None
         for partition, channel in self._channels.items():
             if channel.sent == channel.acked:
                 channel.acked_at_check = -1
@@ -207,11 +198,10 @@ class OutboxSender:
             else:
                 channel.acked_at_check = channel.acked
         if any(channel.acked < channel.stored for channel in self._channels.values()):
-            self._stall_timer = self._loop.call_later(OUTBOX_STALL_MS / 1000, self._resend_stalled)
+            self._stall_timer.start(OUTBOX_STALL_MS / 1000, self._resend_stalled)
 
     def _retry(self, partition: int) -> None:
         channel = self._channels[partition]
-        channel.retry = None
         if channel.asks_for_trimmed:
             channel.asks_for_trimmed = False
             with suppress(PerdureError):  # the receiver asks again
@@ -219,7 +209,6 @@ class OutboxSender:
         self._send_next(partition)
 
     def _trim_applied(self) -> None:
-        self._trim_timer = None
         untrimmed, self._untrimmed = self._untrimmed, {}
         for partition, sequence in untrimmed.items():
             try:
@@ -228,4 +217,4 @@ class OutboxSender:
                 newest = max(sequence, self._untrimmed.get(partition, 0))
                 self._untrimmed[partition] = newest
         if self._untrimmed and not self._is_stopped:
-            self._trim_timer = self._loop.call_later(self._trim_delay_s, self._trim_applied)
+            self._trim_timer.start(self._trim_delay_s, self._trim_applied)

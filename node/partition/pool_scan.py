@@ -4,11 +4,11 @@ Scans the pools of all scopes, and proposes ``RefreshPools`` for those in which 
 The tables keep the request until the scan is complete, so the next leader can start it again.
 """
 
-import asyncio
 from collections.abc import Callable
 
 from perdure.core.errors import PerdureError
 from perdure.core.limits import POOL_SCAN_RETRY_MS
+from perdure.core.timer import Timer
 from perdure.engine.actions import Outcome
 from perdure.engine.pool_commands import RefreshPools
 from perdure.engine.pools import pools_with_waiting
@@ -24,10 +24,9 @@ class PoolScan:
     def __init__(self, store: PartitionStore, propose: Propose) -> None:
         self._store = store
         self._propose = propose
-        self._loop = asyncio.get_running_loop()
         self._since_lsn = 0  # applied LSN when the scan started; 0 if none is running
         self._lower = b""
-        self._timer: asyncio.Handle | None = None
+        self._timer = Timer()
         self._is_stopped = False
 
     def start(self) -> None:
@@ -38,12 +37,11 @@ class PoolScan:
             and self._store.sequences.get(POOLS_TO_SCAN)
         ):
             self._since_lsn, self._lower = self._store.applied_lsn, b""
-            self._timer = self._loop.call_soon(self._step)
+            self._timer.start_soon(self._step)
 
     def stop(self) -> None:
         self._is_stopped = True
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
 
     def _step(self) -> None:
         pools, lower = pools_with_waiting(self._store, self._lower)
@@ -51,14 +49,14 @@ class PoolScan:
         try:
             self._propose(command, lambda _: self._continue_at(lower))
         except PerdureError:
-            self._timer = self._loop.call_later(POOL_SCAN_RETRY_MS / 1000, self._step)
+            self._timer.start(POOL_SCAN_RETRY_MS / 1000, self._step)
 
     def _continue_at(self, lower: bytes) -> None:
         self._lower = lower
         if self._is_stopped:
             return
         if lower:
-            self._timer = self._loop.call_soon(self._step)
+            self._timer.start_soon(self._step)
         else:
             self._since_lsn = 0
             self.start()  # rules may have changed during the scan

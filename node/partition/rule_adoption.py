@@ -4,12 +4,12 @@ Records of one term are applied in the order in which they were appended. So eac
 from the one before, even if that isn't applied yet. What the leader appends later comes after it.
 """
 
-import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
 from perdure.core.errors import PerdureError
 from perdure.core.limits import BOOK_RETRY_MS
+from perdure.core.timer import Timer
 from perdure.engine.commands import AdoptRules
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import VERSION_KEY, RuleRow
@@ -41,7 +41,7 @@ class RuleAdoption:
         self._propose = propose
         self._is_started = False
         self._proposed: tuple[int, dict[str, RuleRow]] | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = Timer()
 
     def start(self) -> None:
         """Begins the term: this node leads."""
@@ -50,11 +50,11 @@ class RuleAdoption:
 
     def stop(self) -> None:
         self._is_started = False
-        self._cancel_timer()
+        self._timer.cancel()
 
     def update(self) -> None:
         """Proposes what has changed since the last proposal."""
-        self._cancel_timer()
+        self._timer.cancel()
         source, adopted = self._source(), self._store.ruleset
         if not self._is_started or source is None:
             return
@@ -70,12 +70,6 @@ class RuleAdoption:
         try:
             self._propose(AdoptRules(ruleset.version, put, removed))
         except PerdureError:  # the log accepts nothing now, or a node has an older release
-            loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(BOOK_RETRY_MS / 1000, self.update)
+            self._timer.start(BOOK_RETRY_MS / 1000, self.update)
             return
         self._proposed = ruleset.version, rows
-
-    def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None

@@ -21,6 +21,7 @@ from perdure.core.limits import (
     SCHEDULE_TURN_MS,
 )
 from perdure.core.structured_logging import logger
+from perdure.core.timer import Timer
 from perdure.engine.actions import Action, LookAtSchedule, RunCounted, ScheduleChanged
 from perdure.engine.apply_version import LABELS, UNIQUE_KEYS
 from perdure.engine.commands import (
@@ -81,9 +82,9 @@ class Scheduler:
         self._loop = asyncio.get_running_loop()
         times = store.schedule_times
         self._window = TimerWindow(lambda low, limit: [key for key, _ in times.scan(low, limit)])
-        self._handle: asyncio.Handle | None = None
-        self._scan: asyncio.Handle | None = None
-        self._declaring: asyncio.Handle | None = None
+        self._wake_timer = Timer()
+        self._scan_timer = Timer()
+        self._declare_timer = Timer()
         self._from_code: set[str] | None = None  # names; None until all schedules were read
         self._clock_lead_s = 0.0
         self.is_stopped = False
@@ -98,9 +99,9 @@ class Scheduler:
 
     def stop(self) -> None:
         self.is_stopped = True
-        for handle in (self._handle, self._scan, self._declaring):
-            if handle is not None:
-                handle.cancel()
+        self._wake_timer.cancel()
+        self._scan_timer.cancel()
+        self._declare_timer.cancel()
 
     def act(self, action: Action) -> None:
         """Notes the next time of a schedule, or counts a run."""
@@ -127,16 +128,13 @@ class Scheduler:
     # --- Due schedules ----------------------------------------------------------------------------
 
     def _arm(self) -> None:
-        if self._handle is not None:
-            self._handle.cancel()
-            self._handle = None
+        self._wake_timer.cancel()
         at_ms = self._window.next_at_ms()
         if at_ms is not None and not self.is_stopped:
             due_in_s = (at_ms - self._clock.now_ms()) / 1000
-            self._handle = self._loop.call_later(min(due_in_s, _SLEEP_S_MAX), self._wake)
+            self._wake_timer.start(min(due_in_s, _SLEEP_S_MAX), self._wake)
 
     def _wake(self) -> None:
-        self._handle = None
         self._notice_clock()
         now_ms, start = self._clock.now_ms(), self._clock.monotonic()
         keys: list[bytes] = []
@@ -158,7 +156,7 @@ class Scheduler:
                     starts.append(split_schedule_time_key(due[0])[0])
         if plans and not self._send(plans, starts):
             self._window.put_back(keys)
-            self._handle = self._loop.call_later(_REFUSED_RETRY_S, self._wake)
+            self._wake_timer.start(_REFUSED_RETRY_S, self._wake)
         else:
             self._arm()
 
@@ -240,9 +238,7 @@ class Scheduler:
         self._clock_lead_s = lead_s
 
     def _check_all(self) -> None:
-        if self._scan is not None:
-            self._scan.cancel()
-        self._scan = self._loop.call_soon(self._check_some, b"", set[str]())
+        self._scan_timer.start_soon(self._check_some, b"", set[str]())
 
     def _check_some(self, lower: bytes, from_code: set[str]) -> None:
         """Checks some schedules, and continues in a later turn of the event loop."""
@@ -258,21 +254,18 @@ class Scheduler:
                 plan = self._plan_row(name, row, now_ms)
                 plans += [plan] if plan is not None else []
         if plans and not self._send(plans, []):
-            self._scan = self._loop.call_later(_REFUSED_RETRY_S, self._check_some, lower, from_code)
+            self._scan_timer.start(_REFUSED_RETRY_S, self._check_some, lower, from_code)
         elif found:
             after = table.after(found[-1][0])
-            self._scan = self._loop.call_soon(self._check_some, after, from_code)
+            self._scan_timer.start_soon(self._check_some, after, from_code)
         else:
-            self._scan = None
             self._compare_with_code(from_code)
 
     # --- Schedules from code ----------------------------------------------------------------------
 
     def _compare_with_code(self, from_code: set[str]) -> None:
         """Proposes what deployments declare, and removes what they no longer declare."""
-        if self._declaring is not None:
-            self._declaring.cancel()
-            self._declaring = None
+        self._declare_timer.cancel()
         self._from_code = from_code
         partition = self._store.opened_meta.partition
         declared = {
@@ -290,7 +283,7 @@ class Scheduler:
             for command in changes:
                 self._propose(command, _nothing)
         except PerdureError:  # the log accepts nothing now, or a node has an older release
-            self._declaring = self._loop.call_later(
+            self._declare_timer.start(
                 _DECLARED_RETRY_S, self._compare_with_code, from_code | declared.keys()
             )
         else:

@@ -28,6 +28,7 @@ from perdure.cluster.transport.deferred_responses import DeferredResponses
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import PartitionUnavailable, SnapshotsUnavailable
 from perdure.core.limits import SNAPSHOT_CUT_MS, SNAPSHOT_KEEP_MS, SNAPSHOT_PAUSE_MS
+from perdure.core.timer import Timer
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.consistent_cut import (
@@ -54,7 +55,7 @@ class _Cut(msgspec.Struct, eq=False):
     is_paused: bool = False
     is_over: bool = False
     held: list[HeldPartition] = msgspec.field(default_factory=list[HeldPartition])
-    timer: asyncio.TimerHandle | None = None
+    timer: Timer = msgspec.field(default_factory=Timer)
 
     @property
     def processors(self) -> list[Processor]:
@@ -74,7 +75,6 @@ class SnapshotBarrier:
         self._partitions = {int(local.processor.partition): local for local in partitions}
         self._writer = writer
         self._partition_count = partition_count
-        self._loop = asyncio.get_running_loop()
         self._cut: _Cut | None = None
         self._replies = DeferredResponses()
         transport.serve(CutStep, self._serve_step)
@@ -210,9 +210,7 @@ class SnapshotBarrier:
         self._check(cut)
 
     def _expire(self, cut: _Cut, delay_ms: int) -> None:
-        if cut.timer is not None:
-            cut.timer.cancel()
-        cut.timer = self._loop.call_later(delay_ms / 1000, self._end, cut)
+        cut.timer.start(delay_ms / 1000, self._end, cut)
 
     def _resume(self, cut: _Cut) -> None:
         if cut.is_paused:
@@ -226,8 +224,7 @@ class SnapshotBarrier:
         cut.is_over = True
         if self._cut is cut:
             self._cut = None
-        if cut.timer is not None:
-            cut.timer.cancel()
+        cut.timer.cancel()
         for item in cut.held:
             item.tables.release()
         cut.held = []

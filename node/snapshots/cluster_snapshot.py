@@ -24,6 +24,7 @@ from perdure.core.limits import (
     SNAPSHOT_LEADER_WAIT_MS,
     SNAPSHOT_STORE_MS,
 )
+from perdure.core.task_set import cancel_and_wait
 from perdure.node.snapshots.cluster_barrier import FREEZE, HOLD, PAUSE, SnapshotBarrier
 from perdure.node.snapshots.consistent_cut import MessageCounters, check_cut
 from perdure.node.snapshots.messages import CutStep, ReleaseCut, StoreCut
@@ -148,9 +149,7 @@ class ClusterSnapshots:
         try:
             responses = await asyncio.gather(*requests)
         finally:
-            for task in requests:
-                task.cancel()
-            await asyncio.gather(*requests, return_exceptions=True)
+            await cancel_and_wait(*requests)
         return [item for response in responses for item in response]
 
     async def _request_step(

@@ -16,6 +16,7 @@ from perdure.core.limits import (
     PUBLISH_ROUNDS_MAX,
     SNAPSHOT_ORPHAN_MS,
 )
+from perdure.core.retry import Backoff
 from perdure.node.snapshots.snapshot_format import Latest, Retained, parse_snapshot_key
 from perdure.storage.object_store import ListedObject
 
@@ -109,7 +110,9 @@ class Publication(msgspec.Struct, kw_only=True):
     pinned: frozenset[str] = frozenset()
     base: str | None = None
     _rounds: int = 0
-    _delay_ms: int = msgspec.field(default=PUBLISH_RETRY_INITIAL_MS)
+    _backoff: Backoff = msgspec.field(
+        default_factory=lambda: Backoff(PUBLISH_RETRY_INITIAL_MS, PUBLISH_RETRY_MS_MAX)
+    )
     _evicted: dict[str, Retained] = msgspec.field(default_factory=dict[str, Retained])
 
     def start(self) -> PublicationStep:
@@ -142,9 +145,7 @@ class Publication(msgspec.Struct, kw_only=True):
 
     def on_unclear(self) -> PublicationStep:
         """Reads the file again after a delay, because a response was lost or writers collided."""
-        delay_ms = self._delay_ms
-        self._delay_ms = min(2 * delay_ms, PUBLISH_RETRY_MS_MAX)
-        return self._next_round(delay_ms)
+        return self._next_round(self._backoff.next_delay_ms())
 
     def _next_round(self, delay_ms: int) -> PublicationStep:
         self._rounds += 1

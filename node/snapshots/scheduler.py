@@ -38,6 +38,7 @@ from perdure.core.limits import (
     SNAPSHOT_SETS_READ_MS,
 )
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import cancel_and_wait
 from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.consistent_cut import take_cut
 from perdure.node.snapshots.policy import Progress, SnapshotPolicy, is_due
@@ -225,9 +226,7 @@ class SnapshotScheduler:
 
     async def aclose(self) -> None:
         """Cancels requested snapshots. Unpublished uploads are deleted later."""
-        for task in list(self._requests):
-            task.cancel()
-        await asyncio.gather(*self._requests, return_exceptions=True)
+        await cancel_and_wait(*self._requests)
 
     # --- Looking --------------------------------------------------------------------------------
 

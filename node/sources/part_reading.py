@@ -21,6 +21,7 @@ from perdure.core.limits import (
     SOURCE_RETRY_MS_MAX,
     SOURCE_SAMPLES,
 )
+from perdure.core.retry import Backoff
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import Ingested, Outcome
 from perdure.engine.commands import Ingest, Invoke
@@ -95,7 +96,7 @@ class PartReading:
 
     async def run(self) -> None:
         """Reads until cancelled, or until an operator has to decide something."""
-        delay_ms = SOURCE_RETRY_MS_INITIAL
+        backoff = Backoff(SOURCE_RETRY_MS_INITIAL, SOURCE_RETRY_MS_MAX)
         while True:
             begun_at = self._ports.clock.monotonic()
             try:
@@ -116,9 +117,8 @@ class PartReading:
             finally:
                 await self._settle()
             if self._ports.clock.monotonic() - begun_at > SOURCE_RETRY_MS_MAX / 1000:
-                delay_ms = SOURCE_RETRY_MS_INITIAL
-            await asyncio.sleep(delay_ms / 1000)
-            delay_ms = min(2 * delay_ms, SOURCE_RETRY_MS_MAX)
+                backoff.reset()
+            await asyncio.sleep(backoff.next_delay_ms() / 1000)
 
     def make_room(self) -> None:
         """Looks again whether more may be read, because invocations have ended."""

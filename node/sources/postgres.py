@@ -23,6 +23,7 @@ from perdure.core.limits import (
     POSTGRES_REQUEST_MS,
     SOURCE_BYTES_PER_BATCH,
 )
+from perdure.core.task_set import TaskSet
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.sources.interface import SourceBatch, SourceRecord, SourceUnavailable
 from perdure.node.sources.settings import revealed, split_sink, split_source
@@ -108,7 +109,7 @@ class PostgresClient:
         self._properties = {"application_name": "perdure", **properties}
         self._table = split_source(subscription.source)[2].split(".")
         self._handler = "/".join(split_sink(subscription.sink))
-        self._closing: set[asyncio.Task[None]] = set()
+        self._closing = TaskSet()
 
     async def parts(self) -> tuple[str, ...]:
         return (PART,)
@@ -148,7 +149,7 @@ class Outbox:
         table: Sequence[str],
         handler: str,
         handed_over: Sequence[RowId],
-        closing: set[asyncio.Task[None]],
+        closing: TaskSet,
     ) -> None:
         from psycopg import sql
 
@@ -236,9 +237,7 @@ class Outbox:
 
         If the database doesn't answer, the next reader deletes them.
         """
-        task = asyncio.create_task(self._disconnect())
-        self._closing.add(task)
-        task.add_done_callback(self._closing.discard)
+        self._closing.start(self._disconnect())
 
     async def _disconnect(self) -> None:
         if self._listening is not None:  # it has to let the event loop forget the socket first

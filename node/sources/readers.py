@@ -21,7 +21,10 @@ from perdure.core.limits import (
     SOURCE_RETRY_MS_INITIAL,
     SOURCE_RETRY_MS_MAX,
 )
+from perdure.core.retry import Backoff
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import TaskSet, cancel_and_wait
+from perdure.core.timer import Timer
 from perdure.engine.actions import Action, Outcome, PartChanged, SubscriptionsChanged
 from perdure.engine.commands import Ingest
 from perdure.engine.tables.partition_store import PartitionStore
@@ -64,7 +67,7 @@ class SourceReaders:
         self._catalogue = catalogue
         self._terms: dict[int, Term] = {}  # by partition
         self._readers: dict[str, SubscriptionReader] = {}  # by id
-        self._update: asyncio.Handle | None = None
+        self._update_timer = Timer()
 
     def make(self, store: PartitionStore, leader: Leader) -> Duty:
         """Returns the work for the next term of a leader."""
@@ -92,8 +95,8 @@ class SourceReaders:
 
     def update_soon(self) -> None:
         """Looks which subscriptions there are, once in this turn of the event loop."""
-        if self._update is None:
-            self._update = asyncio.get_running_loop().call_soon(self._update_now)
+        if not self._update_timer.is_pending:
+            self._update_timer.start_soon(self._update_now)
 
     def make_room(self, key: bytes) -> None:
         """Lets a part be read on, because invocations have ended."""
@@ -117,7 +120,6 @@ class SourceReaders:
         )
 
     def _update_now(self) -> None:
-        self._update = None
         wanted = self._find_wanted()
         for id, reader in list(self._readers.items()):
             if wanted.get(id) != reader.wanted:
@@ -177,7 +179,8 @@ class SubscriptionReader:
         self._parts: tuple[str, ...] = ()
         self._terms: dict[int, Term] = {}
         self._running: dict[str, tuple[int, PartReading, asyncio.Task[None]]] = {}
-        self._ending: set[asyncio.Task[None]] = set()
+        # Tasks that are shutting down. The reader waits for them before it finishes.
+        self._ending = TaskSet()
         self._has_duty = asyncio.Event()
         self._problem = ""
         self._task = asyncio.create_task(self._run(), name=f"source.{id}")
@@ -209,7 +212,7 @@ class SubscriptionReader:
         for part, (home, _, task) in list(self._running.items()):
             if home == partition:
                 task.cancel()
-                self._await_end(task)
+                self._ending.add(task)
                 del self._running[part]
 
     def make_room(self, part: str | None) -> None:
@@ -226,7 +229,7 @@ class SubscriptionReader:
 
     async def _run(self) -> None:
         """Connects, and looks for new parts, until cancelled."""
-        delay_ms = SOURCE_RETRY_MS_INITIAL
+        backoff = Backoff(SOURCE_RETRY_MS_INITIAL, SOURCE_RETRY_MS_MAX)
         try:
             while True:
                 try:
@@ -249,13 +252,10 @@ class SubscriptionReader:
                     if not self._running:
                         await self._rest()
                     continue
-                await asyncio.sleep(delay_ms / 1000)
-                delay_ms = min(2 * delay_ms, SOURCE_RETRY_MS_MAX)
+                await asyncio.sleep(backoff.next_delay_ms() / 1000)
         finally:
             tasks = [task for _, _, task in self._running.values()]
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks)
             await asyncio.gather(*self._ending, return_exceptions=True)
             if self._client is not None:
                 await self._client.close()
@@ -268,17 +268,12 @@ class SubscriptionReader:
         }
         return [(part, home) for part, home in homes.items() if home in self._terms]
 
-    def _await_end(self, task: asyncio.Task[None]) -> None:
-        """Lets the end of this reader wait for a task, even if another one is cancelled."""
-        self._ending.add(task)
-        task.add_done_callback(self._ending.discard)
-
     async def _rest(self) -> None:
         """Disconnects until there is something to read, or it is time to look for new parts."""
         client, self._client = self._client, None
         assert client is not None
         await asyncio.gather(*self._ending, return_exceptions=True)
-        self._await_end(asyncio.create_task(client.close()))
+        self._ending.start(client.close())
         await asyncio.wait(self._ending)
         self._has_duty.clear()
         if not self._find_led():

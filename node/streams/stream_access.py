@@ -16,6 +16,7 @@ from perdure.core.hashing import key_partition_key
 from perdure.core.ids import PartitionId, partition_of
 from perdure.core.limits import STREAM_GATHER_MS
 from perdure.core.summary import Summary, SummaryStatistics
+from perdure.core.task_set import cancel_and_wait
 from perdure.engine.stream_commands import StreamResult
 from perdure.engine.tables.streams import (
     JSON,
@@ -253,10 +254,7 @@ class StreamAccess:
 
     async def aclose(self) -> None:
         """Ends all requests that wait for another node."""
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
 
     async def _ask(self, partition: PartitionId, request: Request) -> Answer:
         """Asks the leader, and reads what a fork inherits."""

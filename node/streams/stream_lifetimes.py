@@ -10,6 +10,7 @@ from heapq import heappop, heappush
 
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
+from perdure.core.timer import Timer
 from perdure.engine.stream_commands import DeleteStream
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.streams import Stream, StreamState
@@ -34,7 +35,7 @@ class StreamLifetimes:
         self._read_at: dict[bytes, int] = {}
         self._deadlines: list[tuple[int, bytes]] = []
         self._known: set[bytes] = set()
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = Timer()
         self._term = 0
         self._started_ms = 0
 
@@ -46,9 +47,7 @@ class StreamLifetimes:
 
     def stop(self) -> None:
         self._term += 1
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
         self._deadlines.clear()
         self._known.clear()
         self._read_at.clear()
@@ -95,16 +94,13 @@ class StreamLifetimes:
         self._delete(DeleteStream(stream.spec.name, stream.spec.number))
 
     def _schedule(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
         if self._deadlines:
             left_ms = self._deadlines[0][0] - self._clock.now_ms()
-            self._timer = self._loop.call_later(max(left_ms, 0) / 1000 + 0.001, self._on_deadline)
+            self._timer.start(max(left_ms, 0) / 1000 + 0.001, self._on_deadline)
 
     def _on_deadline(self) -> None:
         now = self._clock.now_ms()
-        self._timer = None
         for _ in range(_SCAN_COUNT):
             if not self._deadlines or self._deadlines[0][0] > now:
                 break

@@ -6,7 +6,7 @@ streams notify it of growth (``stream_followers``), and it then asks them what h
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from hmac import compare_digest
 from typing import TypeVar
 
@@ -17,6 +17,7 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import NotFound, PerdureError
 from perdure.core.limits import SUBSCRIPTION_BYTES_MAX
+from perdure.core.task_set import TaskSet
 from perdure.core.timestamps import format_time
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.builtin.call import Call, Reply, TerminalError
@@ -77,7 +78,7 @@ class SubscriptionService:
         self.ports: SubscriptionPorts | None = None
         self._followers = FollowerService(services)
         self._looks: dict[str, bool] = {}  # being sent; whether another one has to follow
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         exclusive = {
             "put": self._put,
             "remove": self._remove,
@@ -136,19 +137,11 @@ class SubscriptionService:
             self._looks[key] = True
             return
         self._looks[key] = False
-        self._start(self._send_look(key))
-
-    def _start(self, work: Coroutine[None, None, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(self._send_look(key))
 
     async def aclose(self) -> None:
         """Notifies no subscription any longer. The next leaders do that."""
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tasks.aclose()
 
     async def _send_look(self, key: str) -> None:
         is_due = True
@@ -360,7 +353,7 @@ class SubscriptionService:
         if state.calls_handler:
             from perdure.node.streams.handler_workers import run_worker  # few nodes need it
 
-            self._start(run_worker(ports.calls, call.key, state.subscription, delivery))
+            self._tasks.start(run_worker(ports.calls, call.key, state.subscription, delivery))
             return b"null"
         answer = await ports.delivery.deliver(call.key, state.subscription, delivery)
         if answer.problem or answer.done or state.subscription.failures:

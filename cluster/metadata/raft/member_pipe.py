@@ -16,6 +16,7 @@ from perdure.cluster.metadata.raft.member_api import (
     decode_response,
     encode,
 )
+from perdure.core.task_set import TaskSet
 
 _HEAD = struct.Struct("<IQ")
 
@@ -36,18 +37,15 @@ async def serve_node(
     async def serve(number: int, request: MemberRequest) -> None:
         _write(responses, number, encode(await respond(request)))
 
-    tasks = set[asyncio.Task[None]]()
+    tasks = TaskSet()
     try:
         while True:
             number, content = await _read(requests)
-            task = asyncio.create_task(serve(number, decode_request(content)))
-            tasks.add(task)
-            task.add_done_callback(tasks.discard)
+            tasks.start(serve(number, decode_request(content)))
     except asyncio.IncompleteReadError:
         return
     finally:
-        for task in tasks:
-            task.cancel()
+        tasks.cancel()
 
 
 class MemberPipe:

@@ -59,6 +59,8 @@ from perdure.core.limits import (
     METADATA_WRITES_IN_FLIGHT_MAX,
 )
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import TaskSet, cancel_and_wait
+from perdure.core.timer import Timer
 
 log = logger("metadata")
 
@@ -81,13 +83,13 @@ class MemberService:
         self._position = 0  # number of changes so far
         self._changed = asyncio.Event()
         self._barrier_slots = asyncio.Semaphore(METADATA_BARRIERS_IN_FLIGHT_MAX)
-        self._barriers: list[asyncio.Task[None]] = []
+        self._barriers = TaskSet()
         self._next_barrier: asyncio.Task[None] | None = None  # not proposed yet
         self._committed_at: float | None = None
         self._majority_since = clock.monotonic()
         self._is_tick_scheduled = False
         self._commits = 0  # commands whose outcome is awaited
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = Timer()
         self._health: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -95,13 +97,9 @@ class MemberService:
         self._health = self._loop.create_task(self._watch_health(), name="metadata-health")
 
     async def aclose(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer = None
-        tasks = [at for at in (self._health, *self._barriers) if at is not None]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        self._timer.cancel()
+        tasks = [task for task in (self._health, *self._barriers) if task is not None]
+        await cancel_and_wait(*tasks)
         self._member.close()
 
     # --- Other members ----------------------------------------------------------------------------
@@ -251,10 +249,9 @@ class MemberService:
         """Waits until this member has applied everything that was committed before the call."""
         # A barrier that was proposed already may be older than this call. The next one isn't.
         if self._next_barrier is None:
-            barrier = self._loop.create_task(self._commit_barrier(), name="metadata-barrier")
-            barrier.add_done_callback(self._barriers.remove)
-            self._barriers.append(barrier)
-            self._next_barrier = barrier
+            self._next_barrier = self._barriers.start(
+                self._commit_barrier(), name="metadata-barrier"
+            )
         await asyncio.shield(self._next_barrier)
 
     async def _commit_barrier(self) -> None:
@@ -272,8 +269,7 @@ class MemberService:
 
     def _tick(self) -> None:
         self._is_tick_scheduled = False
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         if not self._run_guarded(self._member.tick):
             return
         changed = self._member.state.take_changed()
@@ -284,7 +280,7 @@ class MemberService:
             self._changed = asyncio.Event()
         is_idle = not self._commits and self._member.leads_alone()
         pause_ms = METADATA_IDLE_TICK_MS if is_idle else METADATA_TICK_MS
-        self._timer = self._loop.call_later(pause_ms / 1000, self._tick)
+        self._timer.start(pause_ms / 1000, self._tick)
 
     def _run_guarded(self, action: Callable[[], None]) -> bool:
         if self.failed.done():
