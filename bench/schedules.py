@@ -58,7 +58,7 @@ async def measure(count: int, seconds: float) -> None:
     """Prints how late the runs were, and the CPU time that they took."""
     with tempfile.TemporaryDirectory() as folder:
         async with Embedded(folder, jobs) as engine:
-            runtime = engine._engine.node._runtime
+            runtime = engine._engine.node.components.runtime
             assert runtime is not None
             await put(runtime.gateway, count)
             await asyncio.sleep(61 - time.time() % 60)  # from then on, runs are due evenly

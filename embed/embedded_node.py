@@ -93,7 +93,7 @@ class EmbeddedNode:
     async def _register_services(self) -> None:
         is_in_turns = self._services.on_head is None
         endpoint = Endpoint(uri=normalize_uri(URL), use_http_11=is_in_turns)
-        found = await self.node.discovery.discover(endpoint)
+        found = await self.node.components.discovery.discover(endpoint)
         check_discovered(found.discovered)
         if not self._has_schedules:
             discovered = without_declarations(found.discovered)
@@ -108,7 +108,7 @@ class EmbeddedNode:
             overwrites=True,
             allows_breaking=True,
         )
-        await store_deployment(self.node.registry, candidate)
+        await store_deployment(self.node.components.registry, candidate)
 
     def connect(self, name: Listener) -> Client:
         """Returns a client for the ingress or the admin API of the node."""

@@ -6,6 +6,7 @@ for something of the admin API.
 
 import asyncio
 from collections import Counter
+from collections.abc import Iterable
 
 import msgspec
 
@@ -39,6 +40,8 @@ class Administration:
     def __init__(self, node: StartedNode, listeners: HttpListeners) -> None:
         self._node = node
         self._listeners = listeners
+        # The log position that each partition's tables must reach before the node is ready.
+        self._target_lsns: dict[int, int] = {}
         config, clock, runtime = node.config, node.machine_clock, node.runtime
         self._maintenance = MaintenanceService(node, self._read_handlers)
         leaders = self._maintenance.access.leaders
@@ -113,6 +116,15 @@ class Administration:
         return without_removed(
             found, lambda name: catalogue.service(name) is not None, node.rule_store.ruleset
         )
+
+    def readiness_blockers(self) -> Iterable[str]:
+        """Returns the ways in which the node has yet to catch up with its cluster."""
+        cluster = self.statistics().cluster
+        if cluster is None:
+            return ()
+        from perdure.admin.metrics.readiness import readiness_blockers
+
+        return readiness_blockers(cluster.status, self._target_lsns)
 
     def _count_processes(self) -> dict[str, int]:
         """Returns how many processes get new calls of each service that connects by itself."""

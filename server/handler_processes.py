@@ -17,7 +17,7 @@ from perdure.core.worker_group import WorkerGroup, WorkerOptions
 from perdure.core.worker_process import Show, WorkerProcess
 
 if TYPE_CHECKING:
-    from perdure.node.connected.processes import Process
+    from perdure.node.connected.processes import ConnectedProcesses, Process
     from perdure.server.node import Node
 
 PROCESSES_MAX = 4
@@ -47,11 +47,44 @@ def _usable_cpus() -> int:
     return os.cpu_count() or 1
 
 
-def start_beside(node: "Node", options: HandlerOptions, clock: Clock) -> WorkerGroup:
-    """Starts the workers of a node that has started, and sets ``node.worker_group``."""
+class LocalWorkers:
+    """The workers that a node supervises.
+
+    It is created before the node, so that the node isn't reported as ready until they connect.
+    """
+
+    def __init__(self, options: HandlerOptions) -> None:
+        self.options = options
+        # Both are None until the node has started, because the workers need its socket.
+        self.group: WorkerGroup | None = None
+        self._connected: ConnectedProcesses | None = None
+
+    def start(self, group: WorkerGroup, connected: "ConnectedProcesses") -> None:
+        """Starts the workers in ``group``, which appear in ``connected`` once they are up."""
+        self.group, self._connected = group, connected
+        group.start()
+
+    def owns(self, process: "Process") -> bool:
+        """Returns whether a connected process is one of these workers."""
+        pids = (worker.child.pid for worker in self.group.workers) if self.group else ()
+        return not process.is_relayed and process.pid in pids
+
+    def missing_reason(self) -> str:
+        """Returns why none of these workers is connected, or an empty string if one is."""
+        if self.group is None or self._connected is None:
+            return "the program is not running yet"
+        if any(map(self.owns, self._connected.all())):
+            return ""
+        reason = self.group.last_failure or "they are starting"
+        return f"the handlers of {self.options.program} are not connected yet: {reason}"
+
+
+def start_beside(node: "Node", workers: LocalWorkers, clock: Clock) -> None:
+    """Starts the workers of a node that has started."""
+    options = workers.options
     command = [sys.executable, "-P", "-m", "perdure", "run", options.program]
     command += ["--connect", f"unix:{node.socket_path()}", *options.worker.to_arguments()]
-    group = node.worker_group = WorkerGroup(
+    group = WorkerGroup(
         [*command, "--beside", "--worker"],
         options.process_count,
         options.worker.grace_s,
@@ -61,22 +94,10 @@ def start_beside(node: "Node", options: HandlerOptions, clock: Clock) -> WorkerG
     )
     programs = node.programs.processes
 
-    def is_ours(process: "Process") -> bool:
-        pids = (worker.child.pid for worker in group.workers)
-        return not process.is_relayed and process.pid in pids
-
     def on_new(process: "Process") -> None:
-        if is_ours(process):
-            options.on_connected(
-                sorted(node.registry.registry.deployments[process.deployment].services)
-            )
-
-    def find_missing() -> str:
-        """Returns why this node has no workers of its own. Those of other nodes don't count."""
-        if any(map(is_ours, programs.all())):
-            return ""
-        reason = group.last_failure or "they are starting"
-        return f"the handlers of {options.program} are not connected yet: {reason}"
+        if workers.owns(process):
+            deployment = node.components.registry.registry.deployments[process.deployment]
+            options.on_connected(sorted(deployment.services))
 
     def on_crash(worker: WorkerProcess) -> bool:
         cause = worker.describe_failure().rpartition("\n")[2]  # without the lines of its output
@@ -85,6 +106,4 @@ def start_beside(node: "Node", options: HandlerOptions, clock: Clock) -> WorkerG
 
     programs.on_new = on_new
     group.on_crash = on_crash
-    node.find_missing_handlers = find_missing
-    group.start()
-    return group
+    workers.start(group, programs)

@@ -59,6 +59,9 @@ class MachineStatus:
         """Returns the other processes that are running but have stopped reporting."""
         return [name for name, slot in self._others(own) if slot and self._is_silent(slot)]
 
+    def siblings_of(self, own: str) -> "Siblings":
+        return Siblings(self, own)
+
     def _others(self, own: str) -> Iterator[tuple[str, int]]:
         return (each for each in zip(self.names, self._slots, strict=True) if each[0] != own)
 
@@ -67,3 +70,20 @@ class MachineStatus:
 
     def _now_ms(self) -> int:
         return round(self._clock.monotonic() * 1000)
+
+
+class Siblings:
+    """One process's view of the others, for its ``NodeHealth``."""
+
+    def __init__(self, machine: MachineStatus, own: str) -> None:
+        self._machine = machine
+        self._own = own
+
+    def are_serving(self) -> bool:
+        return not self._machine.find_failing(self._own, Status.SERVING)
+
+    def not_ready_reason(self) -> str:
+        return self._machine.find_failing(self._own, Status.READY)
+
+    def unresponsive(self) -> list[str]:
+        return self._machine.find_unresponsive(self._own)

@@ -1,35 +1,44 @@
-"""Starts and stops a node: its storage, partitions, ingress and admin API.
+"""Starts and stops a node. This is the composition root, which wires all components together.
 
-Each step of ``Node.start`` needs the ones before it: data directory, metadata, registry,
-partitions, ingress, admin API. ``Node.stop`` answers the callers first, then closes the log.
+Startup is a sequence of steps that pass their results on: data directory, metadata, registry,
+partitions, ingress and admin API. A step that opens something registers a callback to close it, so
+a node can be stopped however far it got. This works like ``contextlib.AsyncExitStack``, except that
+``_StopStep`` fixes the order: shutdown isn't the reverse of startup, and some steps run
+concurrently.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from enum import Enum, auto
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+import msgspec
 
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.cluster.control.register_cache import retry_until_available
-from perdure.cluster.metadata.file_store import FileMetadata
-from perdure.cluster.metadata.register_store import MetadataStore, Registers
+from perdure.cluster.metadata.register_store import Registers
 from perdure.core import structured_logging
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import DiskFull, Draining
-from perdure.core.executor import Executor, run_in_executor
+from perdure.core.executor import run_in_executor
 from perdure.core.limits import CALLS_END_MS, SENDS_END_MS
 from perdure.core.task_supervisor import Supervisor, run_together
+from perdure.node.access.doors import Doors
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.builtin.services import BuiltinServices
 from perdure.node.config.model import Config
 from perdure.node.config.service_defaults import to_defaults
 from perdure.node.connected.workers import Workers
 from perdure.node.ingress.application import IngressApplication, IngressOptions
+from perdure.node.ingress.node_health import NodeHealth, WorkerHealth
+from perdure.node.invoker.discovery import Discovery
 from perdure.node.invoker.service_clients import ServiceClients, open_service_clients
 from perdure.node.node_storage import FolderStorage, open_metadata
 from perdure.node.partition.activity import Activity
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.registry.registry_store import RegistryStore
+from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.compactor import CompactionPorts
 from perdure.node.runtime.door_setup import make_doors
 from perdure.node.runtime.identity import Identity
@@ -46,9 +55,11 @@ from perdure.server.listeners import HttpListeners
 from perdure.server.preloading import ADMIN_MODULES, preload
 from perdure.server.ready_info import ReadyInfo, report_ready
 from perdure.storage.disk import Disk
+from perdure.web.connection_pool import HttpClient
 from perdure.web.exchange import Application
 
 if TYPE_CHECKING:  # These are imported only by nodes that use them.
+    from perdure.admin.maintenance.started_node import StartedNode
     from perdure.admin.metrics.http_endpoint import MetricsEndpoint
     from perdure.cluster.transport.interface import Transport
     from perdure.core.worker_group import WorkerGroup
@@ -70,258 +81,596 @@ log = structured_logging.logger("node")
 T = TypeVar("T")
 
 
+class SupervisedWorkers(WorkerHealth, Protocol):
+    """The workers of a node that was started with a program."""
+
+    # None until the workers have been started, which happens after the node has.
+    group: "WorkerGroup | None"
+
+
 class Node:
-    """The long-lived parts of a node. ``stop`` works after any part of ``start``."""
+    """A node's lifecycle. ``stop`` works however far ``start`` got."""
 
     def __init__(
-        self, config: Config, supervisor: Supervisor, host_process: HostProcess | None = None
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        host_process: HostProcess | None = None,
+        workers: SupervisedWorkers | None = None,
     ) -> None:
-        self._host_process = host_process or HostProcess()
+        host = host_process or HostProcess()
         self.config = config
-        self._supervisor = supervisor
-        self._clock = self._host_process.clock
-        self._entropy = SystemEntropy()
-        self._folder = config.base_dir / config.node_name
-        self._started_at = self._clock.monotonic()
-        self._storage = self._host_process.storage or FolderStorage(self._folder)
-        self._runtime: AnyRuntime | None = None
-        self._cluster_waits: list[asyncio.Future[Any]] = []
-        self._metadata: FileMetadata | None = None
-        self._bootstrapped: BootstrapResult | None = None
-        self._outbound: ServiceClients | None = None
-        self.workers: Workers | None = None
-        self._listeners = self._host_process.listeners or HttpListeners(config, self._clock)
-        self._metrics_thread: Executor | None = None
-        self._tracing: Tracing | None = None
-        self._tracer: Tracer | None = None
         self.builtin = BuiltinServices()
-        self.metrics: MetricsEndpoint | None = None
-        self.find_missing_handlers: Callable[[], str] = str
-        """Returns why the program beside this node isn't connected, or nothing."""
-        self.worker_group: WorkerGroup | None = None
-        """The workers that this node supervises, if it was started with a program."""
-        self._administration: Administration | None = None
-        self._scrubber: Scrubber | None = None
-        self._audit: AuditLog | None = None
-        self._is_stopping = False
-        self._snapshots: NodeSnapshots | None = None
-        self._webhooks: NodeWebhooks | None = None
-        self._others: OtherNodes | None = None
-        self._engine_process: EngineProcess | None = None
+        # None until the admin API is created. An embedded node creates it on first use.
+        self.administration: Administration | None = None
+        self._supervisor = supervisor
+        self._host_process = host
+        self._workers = workers
+        self._listeners = host.listeners or HttpListeners(config, host.clock)
+        siblings = host.machine.siblings_of(config.node_name) if host.machine else None
+        self._health = NodeHealth(workers, siblings)
+        self._shutdown = _Shutdown()
+        self._startup = _Startup(
+            config, supervisor, host, self._listeners, self.builtin, self._health, self._shutdown
+        )
+        self._components: CoreComponents | None = None
+
+    # --- Starting ---------------------------------------------------------------------------------
 
     async def start(self) -> ReadyInfo:
-        """Starts all parts, each after those that it needs.
+        """Starts all components in dependency order.
 
         Raises:
-            PerdureError: the node can't start. Call ``stop`` to close the parts that were opened.
+            PerdureError: The node can't start. Call ``stop`` to close what was opened.
         """
-        disk = await self._open_storage()
-        metadata, identity = await self._open_metadata(disk)
-        # Each read of the metadata may take two round trips between zones.
-        await run_together(
-            self._open_doors(metadata),
-            self._open_registry(metadata),
-            self._open_snapshots(disk, metadata, identity),
+        components = self._components = await self._startup.run()
+        if components.metrics is not None:  # The ingress serves calls in the meantime.
+            await run_in_executor(components.metrics.thread, partial(preload, ADMIN_MODULES))
+        await self._serve_admin(components)
+        components.workers.on_listening()
+        return self._startup.report_ready(components)
+
+    def cancel_start(self) -> None:
+        """Cancels a ``start`` that is waiting for other nodes."""
+        self._shutdown.is_requested = True
+        self._startup.cancel_waits()
+
+    async def _serve_admin(self, components: "CoreComponents") -> None:
+        config = self.config.admin
+        await self._listeners.open(
+            Listener.ADMIN,
+            lambda: self._open_administration(components).application,
+            config.bind_address,
+            config.advertised_address,
         )
-        self._open_tracing(identity)
-        outbound = self._open_outbound()
-        runtime = await self._open_runtime(disk, metadata, identity, outbound)
-        if self._bootstrapped is not None:
-            self._supervisor.start("registry", self.registry.follow())
-        if self._snapshots is not None:
-            self._snapshots.start(runtime, metadata, self._supervisor)
-        scheduler = self._snapshots.scheduler if self._snapshots is not None else None
-        self._scrubber = Scrubber(runtime, scheduler, self._supervisor)
-        self._scrubber.start()
+        administration = self.administration
+        if administration is None:
+            return
+        doors, metrics, engine = components.doors, components.metrics, components.engine_process
+        if self._host_process.has_operators:
+            from perdure.server.admin_socket import SocketApplication
 
-        # An embedded node has no metrics thread, and loads the admin API on first use.
-        loading_thread = self._metrics_thread
-        if loading_thread is not None:
-            # Clients that find the ingress healthy expect the admin port to accept connections.
-            await self._listeners.hold(Listener.ADMIN, self.config.admin.bind_address)
-        if self._bootstrapped is not None:
-            # Registrations don't wait for a node that is still joining, so it may have missed one.
-            await self._load_registry()
-        ingress_url = await self._serve_ingress(runtime)
+            admin = administration.application
+            application = SocketApplication(
+                admin, admin.on_head, lambda: self.programs.endpoint, doors.admin
+            )
+            if engine is not None and metrics is not None:
+                application.scrape = metrics.scrape_alone
+            await self._listeners.open_socket(application, self._startup.folder)
+        if metrics is not None:
+            metrics.serve_metrics(administration.statistics, doors.metrics)
+            self._health.mark_started(administration)
+        if engine is not None:
+            engine.context = administration.context
 
-        self.discovery = outbound.make_discovery(self._clock, identity.cluster)
-        self._audit = await self._open_audit_log(metadata)
-        if loading_thread is not None:  # The ingress serves calls in the meantime.
-            await run_in_executor(loading_thread, partial(preload, ADMIN_MODULES))
-        await self._serve_admin(partial(self._administer, runtime, metadata, ingress_url))
-        assert self.workers is not None
-        self.workers.on_listening()
-        took_ms = round((self._clock.monotonic() - self._started_at) * 1000)
-        if self.config.read_only:
-            log.warning("node.read_only", advice="restart without `read-only` to resume")
-        fixed = self._fixed_settings(identity)
-        return report_ready(self._listeners.urls, self._folder, took_ms, runtime, self.doors, fixed)
+    def _open_administration(self, components: "CoreComponents") -> "Administration":
+        from perdure.server.administration import Administration
 
-    def _fixed_settings(self, identity: Identity) -> dict[str, str]:
-        """Returns the actual values of the settings that are read only when data is created."""
-        fixed = {"worker.partition-count": str(identity.partition_count)}
-        if self._bootstrapped is not None and self._snapshots is not None:
-            cluster, origin = self._bootstrapped.joined.cluster, self._snapshots.origin
-            fixed["cluster.replication"] = str(cluster.replication)
-            fixed["cluster.partition-replicas"] = str(cluster.partition_replicas)
-            fixed["cluster.restore-from"] = origin.destination if origin else "none"
-            fixed["cluster.restore-set"] = origin.document.name if origin else "none"
-        return fixed
+        self.administration = Administration(self._for_operators(components), self._listeners)
+        self._shutdown.add(_StopStep.ADMINISTRATION, self.administration.aclose)
+        return self.administration
 
-    # --- Steps of the start -----------------------------------------------------------------------
+    def _for_operators(self, components: "CoreComponents") -> "StartedNode":
+        from perdure.admin.maintenance.started_node import StartedNode
+        from perdure.admin.maintenance.worker_watch import WorkerWatch
 
-    async def _open_storage(self) -> Disk:
-        """Locks the data directory, restoring it first if necessary, and opens the health port."""
-        if not needs_restore(self.config):
-            disk = self._storage.open()
-            self._join_machine()
-            await self._serve_metrics()
-            return disk
-        await self._serve_metrics()  # a liveness probe must not interrupt a long restore
-        await self._wait_for_cluster(restore_single_node(self.config, self._show_progress))
-        self._show_progress("")
-        return self._storage.open()
+        clock, zone = self._host_process.clock, self.config.cluster.zone or ""
+        programs, engine = components.programs, components.engine_process
+        registry, client, snapshots = components.registry, components.client, components.snapshots
+        return StartedNode(
+            config=self.config,
+            supervisor=self._supervisor,
+            machine_clock=clock,
+            entropy=self._startup.entropy,
+            started_at=self._startup.started_at,
+            runtime=components.runtime,
+            metadata=components.metadata.registers,
+            registry=registry,
+            processes=programs.processes,
+            crash_loops=lambda: programs.crash_loops(clock.now_ms()),
+            workers=WorkerWatch(
+                programs.processes, programs.unresponsive, registry, client, clock, zone
+            ),
+            unresponsive_processes=programs.unresponsive,
+            worker_group=lambda: self.worker_group,
+            sibling_sockets=self._host_process.sibling_sockets,
+            find_unhealthy_process=engine.find_unhealthy if engine is not None else str,
+            rule_store=components.rule_store,
+            transport=components.metadata.transport,
+            webhooks=components.webhooks,
+            client=client,
+            discovery=components.discovery,
+            doors=components.doors,
+            ingress=components.ingress,
+            ingress_url=components.ingress_url,
+            snapshotter=snapshots.scheduler if snapshots is not None else None,
+            scrubber=components.scrubber,
+            activity=components.activity,
+            check_accepting=partial(self._check_accepting, components.runtime),
+            audit=components.audit,
+            tracing=components.tracing,
+        )
 
-    def _show_progress(self, text: str) -> None:
-        if self.metrics is not None:
-            self.metrics.start_progress = text
+    # --- While the node runs ----------------------------------------------------------------------
 
-    def _join_machine(self) -> None:
-        """Starts to publish this node's status, if it is one of a machine's engine processes."""
+    @property
+    def components(self) -> "CoreComponents":
+        """The components of a node that has started."""
+        assert self._components is not None
+        return self._components
+
+    @property
+    def programs(self) -> "ConnectedPrograms":
+        """The programs whose workers connect to this node."""
+        return self.components.programs.get()
+
+    @property
+    def partitions(self) -> Sequence[LocalPartition]:
+        """The partitions on this node; empty until it has opened them."""
+        return self._startup.partitions()
+
+    @property
+    def worker_group(self) -> "WorkerGroup | None":
+        """The workers that this node supervises, once they have been started."""
+        return self._workers.group if self._workers is not None else None
+
+    def socket_path(self) -> str:
+        """Returns the Unix socket for workers on this machine, or an empty string."""
+        return self._listeners.socket_path()
+
+    def _check_accepting(self, runtime: "AnyRuntime") -> None:
+        if self._shutdown.is_requested:
+            raise Draining("this node is stopping: retry later, or use another node")
+        if runtime.is_unwritable:
+            raise DiskFull(
+                "the disk is full, so this node is rejecting new work: free some space. No "
+                "acknowledged data has been lost"
+            )
+
+    # --- Stopping ---------------------------------------------------------------------------------
+
+    def end_drain(self) -> None:
+        """Makes ``stop`` fail all waiting requests now, with a retryable error."""
+        self._supervisor.start("ingress.drain", self.components.ingress.drain(0))
+
+    def end_grace(self) -> None:
+        """Like ``end_drain``, and kills the workers instead of waiting for their steps."""
+        self.end_drain()
+        if self.worker_group is not None:
+            self.worker_group.kill_all()
+
+    async def stop(self, *, is_clean: bool) -> None:
+        """Closes everything that was opened.
+
+        A clean stop lets clients move to another node and waiting requests finish
+        (``shutdown-timeout`` at most), hands over leadership and flushes the tables. After a
+        failure, components are only closed. The node's own workers stop first, with the ports open.
+        """
+        self._shutdown.is_requested = True
+        components = self._components
+        if components is None:
+            self._listeners.stop_accepting()
+        else:
+            await self._stop_serving(components, is_clean=is_clean)
+        await self._shutdown.run(is_clean=is_clean)
+
+    async def _stop_serving(self, components: "CoreComponents", *, is_clean: bool) -> None:
+        if is_clean:
+            log.info("node.draining")
+        wait_ms = await self._stop_workers(components.ingress, is_clean=is_clean)
+        self._listeners.stop_accepting()
+        components.activity.hints.close()
+        if is_clean:
+            await self._listeners.retire()
+            await components.ingress.drain(wait_ms)
+            await self._listeners.aclose()
+
+    async def _stop_workers(self, ingress: IngressApplication, *, is_clean: bool) -> int:
+        """Stops the node's own workers. Returns how long the remaining requests may then take."""
+        group = self.worker_group
+        if group is None:
+            # In read-only mode, no invocation that a client waits for can finish.
+            return SENDS_END_MS if self.config.read_only else self.config.shutdown_timeout_ms
+        # Without workers no call can finish, unless other nodes of a cluster still have some.
         host = self._host_process
-        if host.machine is not None:
-            from perdure.server.engine_process import EngineProcess
+        is_only_machine = bool(host.sibling_sockets) and host.machine is None
+        has_others = self.config.is_clustered and not is_only_machine
+        if is_clean:
+            await ingress.begin_shutdown(CALLS_END_MS, accepts_calls=has_others)
+        else:
+            await ingress.finish_calls(CALLS_END_MS)
+        await group.stop()
+        return CALLS_END_MS if has_others else SENDS_END_MS
 
-            self._engine_process = EngineProcess(self.config, host.machine, host.sibling_sockets)
-            self._supervisor.start("machine.status", self._engine_process.run())
 
-    async def _open_registry(self, metadata: Registers) -> None:
-        """Loads the deployments and cluster rules, and sets up the built-in services."""
-        self._activity = Activity(self._clock.now_ms())
-        self._streams = NodeStreams(self.config, self.builtin, self._listeners.ingress_url)
-        self.registry = RegistryStore(
-            metadata, to_defaults(self.config), self.builtin.services, self._clock
+class CoreComponents(msgspec.Struct, frozen=True, kw_only=True):
+    """Everything that a node has opened by the time it serves calls.
+
+    This excludes the admin API, which is slow to import, and which an embedded node may never need.
+    """
+
+    # None for an embedded node, which has no port of its own.
+    metrics: "MetricsEndpoint | None"
+    # None unless the node is one of several engine processes of a machine in a cluster.
+    engine_process: "EngineProcess | None"
+    metadata: "_Metadata"
+    doors: Doors
+    registry: RegistryStore
+    rule_store: RuleStore
+    webhooks: NodeWebhooks
+    activity: Activity
+    snapshots: "NodeSnapshots | None"
+    tracing: "Tracing | None"
+    client: HttpClient
+    discovery: Discovery
+    runtime: "AnyRuntime"
+    workers: Workers
+    programs: "_LazyPrograms"
+    scrubber: Scrubber
+    ingress: IngressApplication
+    ingress_url: str
+    # None if the node has no human operators.
+    audit: "AuditLog | None"
+
+
+class _Metadata(msgspec.Struct, frozen=True):
+    """The cluster's metadata store, and this node's identity in it."""
+
+    registers: Registers
+    identity: Identity
+    # None for a single node.
+    cluster: "BootstrapResult | None" = None
+
+    @property
+    def transport(self) -> "Transport | None":
+        return self.cluster.fabric if self.cluster is not None else None
+
+
+class _Stores(msgspec.Struct, frozen=True):
+    """The components that are loaded from the metadata."""
+
+    doors: Doors
+    registry: RegistryStore
+    rule_store: RuleStore
+    webhooks: NodeWebhooks
+    snapshots: "NodeSnapshots | None"
+    streams: NodeStreams
+    activity: Activity
+
+
+class _LazyPrograms:
+    """Creates ``ConnectedPrograms`` on first use, so that nodes without workers never import it."""
+
+    def __init__(self, make: "Callable[[], ConnectedPrograms]") -> None:
+        self._make = make
+        self._programs: ConnectedPrograms | None = None
+
+    def get(self) -> "ConnectedPrograms":
+        if self._programs is None:
+            self._programs = self._make()
+        return self._programs
+
+    def processes(self) -> "list[Process]":
+        return self._programs.processes.all() if self._programs else []
+
+    def unresponsive(self) -> "list[Process]":
+        return self._programs.processes.unresponsive() if self._programs else []
+
+    def crash_loops(self, now_ms: int) -> dict[str, str]:
+        return self._programs.processes.crash_loops.find(now_ms) if self._programs else {}
+
+
+class _Startup:
+    """The steps of startup, up to the point at which the node serves calls."""
+
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        host: HostProcess,
+        listeners: HttpListeners,
+        builtin: BuiltinServices,
+        health: NodeHealth,
+        shutdown: "_Shutdown",
+    ) -> None:
+        self.entropy = SystemEntropy()
+        self.folder = config.base_dir / config.node_name
+        self.started_at = host.clock.monotonic()
+        self._config = config
+        self._supervisor = supervisor
+        self._host = host
+        self._clock = host.clock
+        self._listeners = listeners
+        self._builtin = builtin
+        self._health = health
+        self._shutdown = shutdown
+        self._storage = host.storage or FolderStorage(self.folder)
+        shutdown.add(_StopStep.STORAGE, self._storage.close)
+        self._cluster_waits: list[asyncio.Future[Any]] = []
+        # These two can't be passed on, because components that are opened earlier refer to them.
+        self._runtime: AnyRuntime | None = None
+        self._audit: AuditLog | None = None
+
+    async def run(self) -> CoreComponents:
+        disk, engine_process, metrics = await self._open_storage()
+        metadata = await self._open_metadata(disk, engine_process)
+        stores = await self._open_stores(disk, metadata)
+        tracing, tracer = self._open_tracing(metadata.identity)
+        outbound = self._open_outbound()
+        workers = self._open_workers(outbound.client, stores.registry, metadata.identity)
+        ports = self._runtime_ports(disk, metadata, stores, outbound, workers, tracer)
+        runtime, programs = await self._open_runtime(
+            metadata, stores, ports, outbound.client, workers
         )
-        await self._load_registry()
-        opening = open_rules(
-            self.config,
-            metadata,
-            process=(self._clock, self._entropy, self._supervisor),
-            registry=self.registry,
-            services=self.builtin,
-            partitions=lambda: self.partitions,
-        )
-        self.rule_store, self._webhooks = await self._wait_for_cluster(opening)
+        scrubber = self._start_background_tasks(runtime, metadata, stores)
 
-    async def _load_registry(self) -> None:
-        await self._wait_until_read(self.registry.load, "the registry")
+        if metrics is None:
+            # An embedded node may never load the admin API, so its readiness can't depend on it.
+            self._health.mark_started()
+        else:
+            # Clients that find the ingress healthy expect the admin port to accept connections.
+            await self._listeners.hold(Listener.ADMIN, self._config.admin.bind_address)
+        if metadata.cluster is not None:
+            # Registrations don't wait for a node that is still joining, so it may have missed one.
+            await self._wait_until_read(stores.registry.load, "the registry")
+        ingress, ingress_url = await self._serve_ingress(
+            runtime, metadata, stores, programs, tracer
+        )
+        discovery = outbound.make_discovery(self._clock, metadata.identity.cluster)
+        self._audit = await self._open_audit_log(metadata.registers)
+        return CoreComponents(
+            metrics=metrics,
+            engine_process=engine_process,
+            metadata=metadata,
+            doors=stores.doors,
+            registry=stores.registry,
+            rule_store=stores.rule_store,
+            webhooks=stores.webhooks,
+            activity=stores.activity,
+            snapshots=stores.snapshots,
+            tracing=tracing,
+            client=outbound.client,
+            discovery=discovery,
+            runtime=runtime,
+            workers=workers,
+            programs=programs,
+            scrubber=scrubber,
+            ingress=ingress,
+            ingress_url=ingress_url,
+            audit=self._audit,
+        )
+
+    def report_ready(self, components: CoreComponents) -> ReadyInfo:
+        took_ms = round((self._clock.monotonic() - self.started_at) * 1000)
+        if self._config.read_only:
+            log.warning("node.read_only", advice="restart without `read-only` to resume")
+        fixed = _fixed_settings(components.metadata, components.snapshots)
+        return report_ready(
+            self._listeners.urls, self.folder, took_ms, components.runtime, components.doors, fixed
+        )
+
+    def partitions(self) -> Sequence[LocalPartition]:
+        return self._runtime.partitions if self._runtime is not None else ()
+
+    def cancel_waits(self) -> None:
+        for task in self._cluster_waits:
+            task.cancel()
+
+    async def _wait_for_cluster(self, work: Coroutine[Any, Any, T]) -> T:
+        """Runs a step that may wait for other systems indefinitely; ``cancel_waits`` ends it."""
+        self._cluster_waits.append(task := asyncio.ensure_future(work))
+        if self._shutdown.is_requested:
+            task.cancel()
+        return await task
 
     async def _wait_until_read(self, load: Callable[[], Awaitable[None]], what: str) -> None:
-        await self._wait_for_cluster(retry_until_available(load, what, self._clock, self._entropy))
+        await self._wait_for_cluster(retry_until_available(load, what, self._clock, self.entropy))
 
-    def _open_tracing(self, identity: Identity) -> None:
-        if self.config.tracing_endpoint is None:
-            return
-        from perdure.node.runtime.tracing_setup import open_tracing
+    # --- The steps, in order ----------------------------------------------------------------------
 
-        self._tracing, self._tracer = open_tracing(
-            self.config, identity, self._clock, self._entropy
-        )
+    async def _open_storage(self) -> "tuple[Disk, EngineProcess | None, MetricsEndpoint | None]":
+        """Locks the data directory, restoring it first if necessary, and opens the health port."""
+        if not needs_restore(self._config):
+            disk = self._storage.open()
+            engine_process = self._join_machine()
+            return disk, engine_process, await self._serve_metrics(engine_process)
+        # The port opens first, so that a liveness probe doesn't interrupt a long restore.
+        metrics = await self._serve_metrics(None)
+        show_progress = self._health.report_progress
+        await self._wait_for_cluster(restore_single_node(self._config, show_progress))
+        show_progress("")
+        return self._storage.open(), None, metrics
 
-    def _open_outbound(self) -> ServiceClients:
-        self._outbound = open_service_clients(
-            self.config, self._clock, self._entropy, self.builtin, self._host_process.services
-        )
-        return self._outbound
+    def _join_machine(self) -> "EngineProcess | None":
+        """Starts to publish this node's status, if it is one of a machine's engine processes."""
+        if self._host.machine is None:
+            return None
+        from perdure.server.engine_process import EngineProcess
 
-    async def _serve_metrics(self) -> None:
-        """Opens the node's own port first: /health has to answer while the start waits."""
+        engine_process = EngineProcess(self._config, self._host.machine, self._health)
+        self._shutdown.add(_StopStep.ENGINE_PROCESS, engine_process.close)
+        self._supervisor.start("machine.status", engine_process.run())
+        return engine_process
+
+    async def _serve_metrics(
+        self, engine_process: "EngineProcess | None"
+    ) -> "MetricsEndpoint | None":
+        """Opens the node's own port, so that /health responds while startup is waiting.
+
+        Returns None for an embedded node, whose listeners never create the endpoint.
+        """
+        config = self._config
+        metrics: MetricsEndpoint | None = None
 
         def make_endpoint() -> Application:
             from perdure.admin.metrics.http_endpoint import MetricsEndpoint
 
-            self._metrics_thread = self._host_process.make_thread("metrics")
-            self.metrics = MetricsEndpoint(
-                self.config.cluster_name, self.config.node_name, self._metrics_thread
+            nonlocal metrics
+            metrics = MetricsEndpoint(
+                config.cluster_name,
+                config.node_name,
+                self._health,
+                self._host.make_thread("metrics"),
+                # Probes and scrapes only reach the port of a machine's first process.
+                covers_machine=engine_process is not None and engine_process.is_first,
+                sibling_sockets=self._host.sibling_sockets,
             )
-            self.metrics.find_missing_handlers = lambda: self.find_missing_handlers()
-            if self._engine_process is not None:
-                self._engine_process.attach_metrics(self.metrics)
-            return self.metrics
+            self._shutdown.add(_StopStep.SCRAPES, metrics.cancel_scrapes)
+            self._shutdown.add(_StopStep.METRICS_THREAD, metrics.thread.close)
+            return metrics
 
-        await self._listeners.open(Listener.NODE, make_endpoint, self.config.bind_address, None)
+        await self._listeners.open(Listener.NODE, make_endpoint, config.bind_address, None)
+        return metrics
 
-    async def _open_metadata(self, disk: Disk) -> tuple[Registers, Identity]:
-        """Returns the store of the cluster's metadata, and this node's identity in it.
-
-        In a cluster this waits until the metadata can be reached.
-        """
-        config = self.config
+    async def _open_metadata(self, disk: Disk, engine_process: "EngineProcess | None") -> _Metadata:
+        """Opens the metadata store. In a cluster, this waits until the store can be reached."""
+        config = self._config
         if not config.is_clustered:
-            metadata = self._metadata = open_metadata(self._storage, disk)
+            store = open_metadata(self._storage, disk)
+            self._shutdown.add(_StopStep.LOCAL_METADATA, store.aclose)
             names = (config.cluster_name, config.node_name)
             count = config.initial_partition_count
-            return metadata, await establish_identity(disk, metadata, self._entropy, names, count)
+            identity = await establish_identity(disk, store, self.entropy, names, count)
+            return _Metadata(store, identity)
         from perdure.node.bootstrap.cluster_bootstrap import ClusterBootstrap
 
         bootstrap = ClusterBootstrap(
-            config, disk, self._folder, self._clock, self._entropy, self._supervisor
+            config, disk, self.folder, self._clock, self.entropy, self._supervisor
         )
-        if self._engine_process is not None:
-            bootstrap.roles = self._engine_process.roles
-        self._bootstrapped = result = await self._wait_for_cluster(bootstrap.run())
-        return result.registers, result.identity
+        if engine_process is not None:
+            bootstrap.roles = engine_process.roles
+        cluster = await self._wait_for_cluster(bootstrap.run())
+        self._shutdown.add(_StopStep.FABRIC, cluster.fabric.aclose)
+        self._shutdown.add(_StopStep.CLUSTER_METADATA, cluster.registers.aclose)
+        return _Metadata(cluster.registers, cluster.identity, cluster)
 
-    async def _open_doors(self, metadata: Registers) -> None:
-        """Reads the doors and API keys, and follows them if other processes can change them."""
-        doors = self.doors = make_doors(
-            self.config,
-            metadata,
+    async def _open_stores(self, disk: Disk, metadata: _Metadata) -> _Stores:
+        activity = Activity(self._clock.now_ms())
+        streams = NodeStreams(self._config, self._builtin, self._listeners.ingress_url)
+        registry = RegistryStore(
+            metadata.registers, to_defaults(self._config), self._builtin.services, self._clock
+        )
+        # These run concurrently, because each read may take two round trips between zones.
+        doors = asyncio.ensure_future(self._open_doors(metadata))
+        rules = asyncio.ensure_future(self._load_registry_and_rules(registry, metadata))
+        snapshots = asyncio.ensure_future(self._open_snapshots(disk, metadata))
+        await run_together(doors, rules, snapshots)
+        rule_store, webhooks = rules.result()
+        return _Stores(
+            doors.result(), registry, rule_store, webhooks, snapshots.result(), streams, activity
+        )
+
+    async def _open_doors(self, metadata: _Metadata) -> Doors:
+        """Loads the access settings and API keys, and follows them if others can change them."""
+        doors = make_doors(
+            self._config,
+            metadata.registers,
             self._clock,
-            self._entropy,
+            self.entropy,
             partial(self._supervisor.start, "access.issuers"),
         )
         await self._wait_until_read(doors.store.load, "the API keys")
-        if self._bootstrapped is not None or self.config.auth.access_file is not None:
+        if metadata.cluster is not None or self._config.auth.access_file is not None:
             self._supervisor.start("access", doors.store.follow())
+        return doors
 
-    async def _wait_for_cluster(self, work: Coroutine[Any, Any, T]) -> T:
-        """Runs a step that may wait for other systems indefinitely; ``cancel_start`` ends it."""
-        self._cluster_waits.append(task := asyncio.ensure_future(work))
-        if self._is_stopping:
-            task.cancel()
-        return await task
+    async def _load_registry_and_rules(
+        self, registry: RegistryStore, metadata: _Metadata
+    ) -> tuple[RuleStore, NodeWebhooks]:
+        """Loads the deployments and cluster rules, and sets up the built-in services."""
+        await self._wait_until_read(registry.load, "the registry")
+        opening = open_rules(
+            self._config,
+            metadata.registers,
+            process=(self._clock, self.entropy, self._supervisor),
+            registry=registry,
+            services=self._builtin,
+            partitions=self.partitions,
+        )
+        rule_store, webhooks = await self._wait_for_cluster(opening)
+        self._shutdown.add(_StopStep.WEBHOOKS, webhooks.delivery.close)
+        return rule_store, webhooks
 
-    async def _open_snapshots(
-        self, disk: Disk, metadata: MetadataStore, identity: Identity
-    ) -> None:
+    async def _open_snapshots(self, disk: Disk, metadata: _Metadata) -> "NodeSnapshots | None":
         """Prepares snapshots, if the node takes or reads any."""
-        config = self.config
+        config = self._config
         has_snapshots = config.snapshots.destination is not None or config.is_clustered
         if not has_snapshots or not isinstance(self._storage, FolderStorage):
-            return
+            return None
         from perdure.node.runtime.snapshot_setup import SnapshotContext, open_snapshots
 
         context = SnapshotContext(
-            identity, disk, self._folder, self._storage.tables, self._clock, self._entropy
+            metadata.identity, disk, self.folder, self._storage.tables, self._clock, self.entropy
         )
-        opening = open_snapshots(config, metadata, context)
-        self._snapshots = await self._wait_for_cluster(opening)
+        opening = open_snapshots(config, metadata.registers, context)
+        snapshots = await self._wait_for_cluster(opening)
+        self._shutdown.add(_StopStep.SNAPSHOT_SCHEDULER, snapshots.stop)
+        self._shutdown.add(_StopStep.SNAPSHOT_STORE, snapshots.close)
+        return snapshots
 
-    async def _open_runtime(
-        self, disk: Disk, metadata: Registers, identity: Identity, outbound: ServiceClients
-    ) -> "AnyRuntime":
-        registry = self.registry
-        host = self._host_process
-        self.workers = Workers(
-            outbound.client, lambda: registry.catalogue, self._clock, identity.node_id
+    def _open_tracing(self, identity: Identity) -> "tuple[Tracing | None, Tracer | None]":
+        if self._config.tracing_endpoint is None:
+            return None, None
+        from perdure.node.runtime.tracing_setup import open_tracing
+
+        tracing, tracer = open_tracing(self._config, identity, self._clock, self.entropy)
+        self._shutdown.add(
+            _StopStep.TRACING,
+            partial(tracing.aclose, is_clean=True),
+            after_failure=partial(tracing.aclose, is_clean=False),
         )
-        ports = RuntimePorts(
+        return tracing, tracer
+
+    def _open_outbound(self) -> ServiceClients:
+        outbound = open_service_clients(
+            self._config, self._clock, self.entropy, self._builtin, self._host.services
+        )
+        self._shutdown.add(_StopStep.SERVICE_CLIENTS, outbound.close)
+        return outbound
+
+    def _open_workers(
+        self, client: HttpClient, registry: RegistryStore, identity: Identity
+    ) -> Workers:
+        workers = Workers(client, lambda: registry.catalogue, self._clock, identity.node_id)
+        self._shutdown.add(_StopStep.CONNECTED_WORKERS, workers.close)
+        return workers
+
+    def _runtime_ports(
+        self,
+        disk: Disk,
+        metadata: _Metadata,
+        stores: _Stores,
+        outbound: ServiceClients,
+        workers: Workers,
+        tracer: Tracer | None,
+    ) -> RuntimePorts:
+        host, registry = self._host, stores.registry
+        return RuntimePorts(
             disk=disk,
             open_env=self._storage.open_tables,
-            metadata=metadata,
+            metadata=metadata.registers,
             clock=self._clock,
-            entropy=self._entropy,
+            entropy=self.entropy,
             log_thread=host.make_thread("log"),
             housekeeping_thread=host.make_thread("housekeeping"),
             storage_thread=host.make_thread("storage"),
@@ -331,305 +680,199 @@ class Node:
             caller=outbound.caller,
             unsent_bytes=outbound.services.unsent_bytes,
             catalogue=lambda: registry.catalogue,
-            workers=self.workers,
-            tracer=self._tracer,
-            streams_url=self._streams.url,
-            observe=self._activity.observe if self._listeners.is_wanted(Listener.ADMIN) else None,
-            rule_source=self.rule_store,
+            workers=workers,
+            tracer=tracer,
+            streams_url=stores.streams.url,
+            observe=stores.activity.observe if self._listeners.is_wanted(Listener.ADMIN) else None,
+            rule_source=stores.rule_store,
         )
-        options = runtime_options(self.config)
-        if self._bootstrapped is None:
-            runtime: AnyRuntime = SingleNodeRuntime(identity, ports, options)
-        else:
-            from perdure.node.runtime.cluster_setup import make_cluster_runtime
-
-            assert self._snapshots is not None
-            cluster = self._snapshots.add_snapshot_ports(self._bootstrapped.ports(self._supervisor))
-            stores = (registry, self.doors.store, self.rule_store)
-            runtime, self._others = make_cluster_runtime(
-                identity,
-                ports,
-                options,
-                cluster,
-                stores,
-                accept=lambda process, is_local: self.programs.accept(process, is_local),
-            )
-        self._runtime = runtime
-        # Subscribe before opening, because a leader starts its schedules and sources immediately.
-        registry.on_change(runtime.on_catalogue_change)
-        if self._bootstrapped is None:
-            await runtime.open()
-        else:
-            await self._wait_for_cluster(runtime.open())
-        return runtime
 
     def _compaction_ports(self) -> CompactionPorts | None:
         if not isinstance(self._storage, FolderStorage):
             return None
-        return CompactionPorts(self._storage.tables, self._host_process.make_thread("compaction"))
+        return CompactionPorts(self._storage.tables, self._host.make_thread("compaction"))
 
-    async def _serve_ingress(self, runtime: "AnyRuntime") -> str:
-        config = self.config.ingress
-        doors = self.doors
-        registry = self.registry
+    async def _open_runtime(
+        self,
+        metadata: _Metadata,
+        stores: _Stores,
+        ports: RuntimePorts,
+        client: HttpClient,
+        workers: Workers,
+    ) -> "tuple[AnyRuntime, _LazyPrograms]":
+        """Opens the log and the tables, and starts the partitions."""
+        options = runtime_options(self._config)
+        others: OtherNodes | None = None
+        if metadata.cluster is None:
+            runtime: AnyRuntime = SingleNodeRuntime(metadata.identity, ports, options)
+        else:
+            from perdure.node.runtime.cluster_setup import make_cluster_runtime
+
+            assert stores.snapshots is not None
+            runtime, others = make_cluster_runtime(
+                metadata.identity,
+                ports,
+                options,
+                stores.snapshots.add_snapshot_ports(metadata.cluster.ports(self._supervisor)),
+                (stores.registry, stores.doors.store, stores.rule_store),
+                accept=lambda process, is_local: programs.get().accept(process, is_local),
+            )
+        programs: _LazyPrograms = _LazyPrograms(
+            partial(self._make_programs, runtime, stores, client, workers, others)
+        )
+        self._runtime = runtime
+        self._shutdown.add(_StopStep.SUBSCRIPTIONS, stores.streams.subscriptions.aclose)
+        self._shutdown.add(_StopStep.RUNTIME, runtime.close, after_failure=runtime.abandon)
+        # Subscribe before opening, because a leader starts its schedules and sources immediately.
+        stores.registry.on_change(runtime.on_catalogue_change)
+        if metadata.cluster is None:
+            await runtime.open()
+        else:
+            await self._wait_for_cluster(runtime.open())
+        return runtime, programs
+
+    def _make_programs(
+        self,
+        runtime: "AnyRuntime",
+        stores: _Stores,
+        client: HttpClient,
+        workers: Workers,
+        others: "OtherNodes | None",
+    ) -> "ConnectedPrograms":
+        from perdure.node.runtime.connected_setup import ConnectedPrograms
+
+        return ConnectedPrograms(
+            stores.registry,
+            stores.rule_store,
+            runtime,
+            client,
+            process=(self._clock, self.entropy),
+            socket=self._listeners.socket_address,
+            audit=lambda: self._audit,
+            cluster=(others, stores.doors.ingress),
+            workers=workers,
+            zone=self._config.cluster.zone or "",
+        )
+
+    def _start_background_tasks(
+        self, runtime: "AnyRuntime", metadata: _Metadata, stores: _Stores
+    ) -> Scrubber:
+        if metadata.cluster is not None:
+            self._supervisor.start("registry", stores.registry.follow())
+        scheduler = None
+        if stores.snapshots is not None:
+            stores.snapshots.start(runtime, metadata.registers, self._supervisor)
+            scheduler = stores.snapshots.scheduler
+        scrubber = Scrubber(runtime, scheduler, self._supervisor)
+        self._shutdown.add(_StopStep.SCRUBBER, scrubber.aclose)
+        scrubber.start()
+        return scrubber
+
+    async def _serve_ingress(
+        self,
+        runtime: "AnyRuntime",
+        metadata: _Metadata,
+        stores: _Stores,
+        programs: _LazyPrograms,
+        tracer: Tracer | None,
+    ) -> tuple[IngressApplication, str]:
+        """Opens the ingress, and returns it with its URL."""
+        config = self._config.ingress
+        doors, registry, webhooks = stores.doors, stores.registry, stores.webhooks
         options = IngressOptions(
             body_bytes_max=config.request_bytes_max,
             concurrent_requests_max=config.concurrent_requests_max,
             cors=config.cors,
-            streams=self._streams.options,
+            streams=stores.streams.options,
         )
-        ingress = self.ingress = IngressApplication(
+        ingress = IngressApplication(
             runtime.gateway,
             lambda: registry.catalogue,
+            self._health,
             runtime.clock,
-            self._entropy,
+            self.entropy,
             options,
             doors.ingress,
             doors.headers,
-            self._tracer,
-            self._streams.open(runtime, self._transport, self._webhooks, registry, self.rule_store),
-            webhooks=self._webhooks.receiver if self._webhooks is not None else None,
-            connect=lambda: self.programs.endpoint,
+            tracer,
+            stores.streams.open(runtime, metadata.transport, webhooks, registry, stores.rule_store),
+            webhooks=webhooks.receiver,
+            connect=lambda: programs.get().endpoint,
             audit=lambda: self._audit,
         )
-        ingress.find_missing_handlers = lambda: self.find_missing_handlers()
-        if self.metrics is not None:
-            ingress.has_started = self.metrics.has_been_ready
-            self.metrics.is_stopping = ingress.is_stopping
-        if self._engine_process is not None:
-            self._engine_process.attach_ingress(ingress)
         self._listeners.gates = {Listener.INGRESS: doors.ingress, Listener.ADMIN: doors.admin}
-        return await self._listeners.open(
+        url = await self._listeners.open(
             Listener.INGRESS, lambda: ingress, config.bind_address, config.advertised_address
         )
+        return ingress, url
 
-    @property
-    def _transport(self) -> "Transport | None":
-        return self._bootstrapped.fabric if self._bootstrapped is not None else None
-
-    async def _open_audit_log(self, metadata: MetadataStore) -> "AuditLog | None":
+    async def _open_audit_log(self, registers: Registers) -> "AuditLog | None":
         """Returns the audit log, if people operate the node."""
-        if not self._host_process.has_operators:
+        if not self._host.has_operators:
             return None
         from perdure.node.runtime.audit_setup import open_audit_log
 
         return await self._wait_for_cluster(
-            open_audit_log(self.config, metadata, self._host_process, self._entropy)
+            open_audit_log(self._config, registers, self._host, self.entropy)
         )
 
-    async def _serve_admin(self, administer: "Callable[[], Administration]") -> None:
-        config = self.config.admin
-        await self._listeners.open(
-            Listener.ADMIN,
-            lambda: administer().application,
-            config.bind_address,
-            config.advertised_address,
-        )
-        if self._administration is None:
-            return  # it is made with its first request
-        if self._host_process.has_operators:
-            from perdure.server.admin_socket import SocketApplication
 
-            admin = self._administration.application
-            application = SocketApplication(
-                admin, admin.on_head, lambda: self.programs.endpoint, self.doors.admin
-            )
-            if self._engine_process is not None and self.metrics is not None:
-                application.scrape = self.metrics.scrape_alone
-            await self._listeners.open_socket(application, self._folder)
-        if self.metrics is not None:
-            self.metrics.gate = self.doors.metrics
-            self.metrics.statistics = self._administration.statistics
-        if self._engine_process is not None:
-            self._engine_process.context = self._administration.context
+def _fixed_settings(metadata: _Metadata, snapshots: "NodeSnapshots | None") -> dict[str, str]:
+    """Returns the actual values of the settings that are read only when data is created."""
+    fixed = {"worker.partition-count": str(metadata.identity.partition_count)}
+    if metadata.cluster is not None and snapshots is not None:
+        cluster, origin = metadata.cluster.joined.cluster, snapshots.origin
+        fixed["cluster.replication"] = str(cluster.replication)
+        fixed["cluster.partition-replicas"] = str(cluster.partition_replicas)
+        fixed["cluster.restore-from"] = origin.destination if origin else "none"
+        fixed["cluster.restore-set"] = origin.document.name if origin else "none"
+    return fixed
 
-    def _administer(
-        self, runtime: "AnyRuntime", metadata: Registers, ingress_url: str
-    ) -> "Administration":
-        from perdure.admin.maintenance.started_node import StartedNode
-        from perdure.admin.maintenance.worker_watch import WorkerWatch
-        from perdure.server.administration import Administration
 
-        assert self._outbound is not None and self._webhooks is not None and self._scrubber
+class _StopStep(Enum):
+    """The order in which components are closed, once the node has stopped serving requests."""
 
-        def processes() -> "list[Process]":
-            return self.programs.processes.all() if "programs" in vars(self) else []
+    # First, everything that reads the partitions or reports on them.
+    SCRUBBER = auto()
+    SNAPSHOT_SCHEDULER = auto()
+    ENGINE_PROCESS = auto()
+    SCRAPES = auto()
+    ADMINISTRATION = auto()
+    METRICS_THREAD = auto()
+    TRACING = auto()
+    SUBSCRIPTIONS = auto()
+    # Then the partitions, which may still have to hand over leadership and flush their tables.
+    RUNTIME = auto()
+    # Finally, everything that the partitions depend on.
+    SNAPSHOT_STORE = auto()
+    FABRIC = auto()
+    CLUSTER_METADATA = auto()
+    SERVICE_CLIENTS = auto()
+    CONNECTED_WORKERS = auto()
+    WEBHOOKS = auto()
+    LOCAL_METADATA = auto()
+    STORAGE = auto()
 
-        def unresponsive() -> "list[Process]":
-            return self.programs.processes.unresponsive() if "programs" in vars(self) else []
 
-        def crash_loops() -> dict[str, str]:
-            now_ms = self._clock.now_ms()
-            return (
-                self.programs.processes.crash_loops.find(now_ms) if "programs" in vars(self) else {}
-            )
+_Close = Callable[[], Awaitable[None] | None]
 
-        engine, client = self._engine_process, self._outbound.client
-        zone = self.config.cluster.zone or ""
-        self._administration = Administration(
-            StartedNode(
-                config=self.config,
-                supervisor=self._supervisor,
-                machine_clock=self._clock,
-                entropy=self._entropy,
-                started_at=self._started_at,
-                runtime=runtime,
-                metadata=metadata,
-                registry=self.registry,
-                processes=processes,
-                crash_loops=crash_loops,
-                workers=WorkerWatch(
-                    processes, unresponsive, self.registry, client, self._clock, zone
-                ),
-                unresponsive_processes=unresponsive,
-                worker_group=lambda: self.worker_group,
-                sibling_sockets=self._host_process.sibling_sockets,
-                find_unhealthy_process=engine.find_unhealthy if engine is not None else str,
-                rule_store=self.rule_store,
-                transport=self._transport,
-                webhooks=self._webhooks,
-                client=client,
-                discovery=self.discovery,
-                doors=self.doors,
-                ingress=self.ingress,
-                ingress_url=ingress_url,
-                snapshotter=self._snapshots.scheduler if self._snapshots is not None else None,
-                scrubber=self._scrubber,
-                activity=self._activity,
-                check_accepting=partial(self._check_accepting, runtime),
-                audit=self._audit,
-                tracing=self._tracing,
-            ),
-            self._listeners,
-        )
-        return self._administration
 
-    # --- Stopping ---------------------------------------------------------------------------------
+class _Shutdown:
+    """The callbacks that close whatever startup has opened so far."""
 
-    def cancel_start(self) -> None:
-        """Ends a ``start`` that waits for other nodes."""
-        self._is_stopping = True
-        for task in self._cluster_waits:
-            task.cancel()
+    def __init__(self) -> None:
+        # True as soon as the node has been asked to stop, or to cancel its startup.
+        self.is_requested = False
+        self._callbacks: dict[_StopStep, tuple[_Close, _Close]] = {}
 
-    def end_drain(self) -> None:
-        """Makes ``stop`` answer all waiting requests now, with an error that asks to retry."""
-        self._supervisor.start("ingress.drain", self.ingress.drain(0))
+    def add(self, step: _StopStep, close: _Close, *, after_failure: _Close | None = None) -> None:
+        """Registers a step's callback. ``after_failure`` replaces it if the stop isn't clean."""
+        self._callbacks[step] = (close, after_failure or close)
 
-    def end_grace(self) -> None:
-        """Like ``end_drain``, and kills the workers instead of waiting for their steps."""
-        self.end_drain()
-        if self.worker_group is not None:
-            self.worker_group.kill_all()
-
-    async def stop(self, *, is_clean: bool) -> None:
-        """Closes all parts that were opened.
-
-        A clean stop lets clients move to another node and waiting requests finish
-        (``shutdown-timeout`` at most), hands over leadership and flushes the tables. After a
-        failure the parts are only closed. The node's own workers stop first, with the ports open.
-        """
-        self._is_stopping = True
-        if is_clean and self._listeners.urls:
-            log.info("node.draining")
-        wait_ms = await self._stop_workers(is_clean=is_clean)
-        self._listeners.stop_accepting()
-        if self._runtime is not None:
-            self._activity.hints.close()
-        if is_clean and self._listeners.urls:
-            await self._listeners.retire()
-            await self.ingress.drain(wait_ms)
-            await self._listeners.aclose()
-        if self._scrubber is not None:
-            await self._scrubber.aclose()
-        if self._snapshots is not None:
-            await self._snapshots.stop()
-        if self._engine_process is not None:
-            self._engine_process.close()
-        if self._administration is not None:
-            await self._administration.aclose()
-        if self._metrics_thread is not None:
-            self._metrics_thread.close()
-        if self._tracing is not None:
-            await self._tracing.aclose(is_clean=is_clean)
-        if self._runtime is not None:
-            await self._streams.subscriptions.aclose()
-            if is_clean:
-                await self._runtime.close()
-            else:
-                await self._runtime.abandon()
-        if self._snapshots is not None:
-            self._snapshots.close()
-        if self._bootstrapped is not None:
-            await self._bootstrapped.fabric.aclose()
-            await self._bootstrapped.registers.aclose()
-        if self._outbound is not None:
-            self._outbound.close()
-        if self.workers is not None:
-            self.workers.close()
-        if self._webhooks is not None:
-            self._webhooks.delivery.close()
-        if self._metadata is not None:
-            await self._metadata.aclose()
-        self._storage.close()
-
-    async def _stop_workers(self, *, is_clean: bool) -> int:
-        """Stops the node's own workers. Returns how long the remaining requests may then take."""
-        if self.worker_group is None:
-            # In read-only mode, no invocation that a client waits for can finish.
-            return SENDS_END_MS if self.config.read_only else self.config.shutdown_timeout_ms
-        # Without workers no call can finish, unless other nodes of a cluster still have some.
-        host = self._host_process
-        is_only_machine = bool(host.sibling_sockets) and host.machine is None
-        has_others = self.config.is_clustered and not is_only_machine
-        if is_clean:
-            await self.ingress.begin_shutdown(CALLS_END_MS, accepts_calls=has_others)
-        else:
-            await self.ingress.finish_calls(CALLS_END_MS)
-        await self.worker_group.stop()
-        return CALLS_END_MS if has_others else SENDS_END_MS
-
-    # --- While the node runs ----------------------------------------------------------------------
-
-    @cached_property
-    def programs(self) -> "ConnectedPrograms":
-        """The programs whose processes connect to this node; made when the first one comes."""
-        from perdure.node.runtime.connected_setup import ConnectedPrograms
-
-        assert self._runtime is not None and self._outbound is not None
-        assert self.workers is not None
-        return ConnectedPrograms(
-            self.registry,
-            self.rule_store,
-            self._runtime,
-            self._outbound.client,
-            process=(self._clock, self._entropy),
-            socket=self._listeners.socket_address,
-            audit=lambda: self._audit,
-            cluster=(self._others, self.doors.ingress),
-            workers=self.workers,
-            zone=self.config.cluster.zone or "",
-        )
-
-    def socket_path(self) -> str:
-        """Returns the Unix socket that programs of this machine connect to, or nothing."""
-        return self._listeners.socket_path()
-
-    @property
-    def partitions(self) -> Sequence[LocalPartition]:
-        """The partitions on this node; empty until it has opened them."""
-        return self._runtime.partitions if self._runtime is not None else ()
-
-    def _check_accepting(self, runtime: "AnyRuntime") -> None:
-        """Checks whether the node accepts changes.
-
-        Raises:
-            Draining, DiskFull: it doesn't.
-        """
-        if self._is_stopping:
-            raise Draining("this node is stopping: retry later, or use another node")
-        if runtime.is_unwritable:
-            raise DiskFull(
-                "the disk is full, so this node is rejecting new work: free some space. No "
-                "acknowledged data has been lost"
-            )
+    async def run(self, *, is_clean: bool) -> None:
+        for step in _StopStep:
+            if step in self._callbacks:
+                close, after_failure = self._callbacks[step]
+                closing = close() if is_clean else after_failure()
+                if closing is not None:
+                    await closing

@@ -27,7 +27,7 @@ from perdure.node.process_setup import (
     set_up_process,
     tune_garbage_collection,
 )
-from perdure.server.handler_processes import HandlerOptions, start_beside
+from perdure.server.handler_processes import HandlerOptions, LocalWorkers, start_beside
 from perdure.server.host_process import HostProcess
 from perdure.server.listeners import HttpListeners
 from perdure.server.node import Node
@@ -86,9 +86,8 @@ async def _run_until_stopped(
     clock = SystemClock()
     listeners = HttpListeners(config, clock, is_shared=bool(sibling_sockets))
     host = HostProcess(clock, listeners=listeners, sibling_sockets=sibling_sockets, machine=machine)
-    node = Node(config, supervisor, host)
-    if handlers is not None:  # they begin when the node has started
-        node.find_missing_handlers = lambda: "the program is not running yet"
+    workers = LocalWorkers(handlers) if handlers is not None else None
+    node = Node(config, supervisor, host, workers)
     failed = asyncio.ensure_future(supervisor.wait_failed())
     info = await _start_unless_stopped(node, signalled, failed)
     if info is not None:
@@ -96,8 +95,8 @@ async def _run_until_stopped(
         HeapTrimmer().start(loop)
         if on_ready is not None:
             on_ready(info)
-        if handlers is not None:
-            start_beside(node, handlers, clock)
+        if workers is not None:
+            start_beside(node, workers, clock)
         await asyncio.wait((failed, signalled), return_when=asyncio.FIRST_COMPLETED)
     if failed.done():
         signalled.cancel()

@@ -1,4 +1,7 @@
-"""The parts of a node that its operators see, or change."""
+"""The components of a started node that operators can inspect or change.
+
+The struct is frozen and complete, so the admin API never has to check whether a component is open.
+"""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -34,35 +37,34 @@ if TYPE_CHECKING:
 
 
 class StartedNode(msgspec.Struct, frozen=True, kw_only=True):
-    """The parts of a node.
-
-    ``machine_clock``: partitions and endpoints go by the clock of ``runtime`` instead.
-    ``started_at``: in monotonic time. ``transport``: None for a single node. ``check_accepting``
-    raises an error if the node accepts nothing new. ``processes`` returns those that have connected
-    by themselves, and ``unresponsive_processes`` those of them that don't answer pings.
-    ``crash_loops`` returns the workers that keep crashing, each with the cause.
-    ``worker_group`` returns the workers that the node supervises. ``sibling_sockets`` are the admin
-    sockets of the other engine processes behind the same ports. ``find_unhealthy_process`` returns
-    why one of those is unhealthy, or nothing.
-    """
+    """The result of startup, as the admin API and maintenance see it."""
 
     config: Config
     supervisor: Supervisor
+    # The machine's own clock. Partitions and endpoints use the runtime's clock instead.
     machine_clock: Clock
     entropy: Entropy
+    # When the node was created, in monotonic time.
     started_at: float
     runtime: "SingleNodeRuntime | ClusterRuntime"
     metadata: Registers
     registry: RegistryStore
+    # Returns the workers that are connected to this node.
     processes: Callable[[], list[Process]]
+    # Returns the connected workers that don't respond to pings.
     unresponsive_processes: Callable[[], list[Process]]
+    # Returns the workers that keep crashing, each with the cause.
     crash_loops: Callable[[], dict[str, str]]
     workers: WorkerWatch
+    # Returns the workers that this node supervises, once they have been started.
     worker_group: "Callable[[], WorkerGroup | None]" = lambda: None
+    # The admin sockets of the other engine processes behind the same ports.
     sibling_sockets: tuple[Path, ...] = ()
+    # Returns why one of those processes is unhealthy, or an empty string.
     find_unhealthy_process: Callable[[], str] = str
     rule_store: RuleStore
     webhooks: NodeWebhooks
+    # None for a single node.
     transport: Transport | None
     client: HttpClient
     discovery: Discovery
@@ -72,6 +74,7 @@ class StartedNode(msgspec.Struct, frozen=True, kw_only=True):
     snapshotter: SnapshotScheduler | None
     scrubber: Scrubber
     activity: Activity
+    # Raises an error if the node is rejecting new work.
     check_accepting: Callable[[], None]
     audit: AuditLog | None
     tracing: "Tracing | None"

@@ -19,6 +19,7 @@ from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import run_for_good
 from perdure.node.access.gate import Gate, check_right, refusal_headers
 from perdure.node.access.rights import Right
+from perdure.node.ingress.node_health import NodeHealth
 from perdure.web.server import Exchange
 
 if TYPE_CHECKING:  # it loads half of the node, which the first part of a start doesn't need
@@ -30,34 +31,41 @@ _JSON = (b"content-type", b"application/json")
 
 
 class MetricsEndpoint:
-    """Serves health and metrics. ``statistics`` is None until the node has started.
+    """Serves liveness and readiness probes from the outset, and metrics once the node has started.
 
-    ``gate``: None if metrics need no API key.
+    Args:
+        thread: Renders the metrics.
+        covers_machine: Whether probes and scrapes include the machine's other engine processes.
+        sibling_sockets: The admin sockets of those processes.
     """
 
-    def __init__(self, cluster_name: str, node_name: str, rendering: Executor) -> None:
+    def __init__(
+        self,
+        cluster_name: str,
+        node_name: str,
+        health: NodeHealth,
+        thread: Executor,
+        *,
+        covers_machine: bool = False,
+        sibling_sockets: Sequence[Path] = (),
+    ) -> None:
         self.body_bytes_max = ADMIN_BODY_BYTES_MAX
-        self.statistics: Callable[[], NodeStatistics] | None = None
-        self.gate: Gate | None = None
-        self.start_progress = ""
-        """Describes a slow step of the start, while there is one."""
-        self.is_stopping: Callable[[], bool] = bool
-        self.find_missing_handlers: Callable[[], str] = str
-        """Returns why the handlers beside this node can't be called yet, or nothing."""
-        self.find_unready_process: Callable[[], str] = str
-        """Returns why another engine process of the machine isn't ready, or nothing."""
-        self.find_unresponsive_processes: Callable[[], list[str]] = list
-        self.scraped_sockets: Sequence[Path] = ()
-        """The admin sockets of the engine processes whose metrics a scrape includes."""
+        self.thread = thread
+        self._health = health
+        self._covers_machine = covers_machine
+        self._scraped_sockets = sibling_sockets if covers_machine else ()
+        self._statistics: Callable[[], NodeStatistics] | None = None
+        self._gate: Gate | None = None
         self._scrapes: set[asyncio.Task[None]] = set()
         self._starting: dict[str, object] = {
             "status": "StartingUp",
             "node_name": node_name,
             "cluster_name": cluster_name,
         }
-        self._thread = rendering
-        self._was_ready = False
-        self._target_lsns: dict[int, int] = {}
+
+    def serve_metrics(self, statistics: "Callable[[], NodeStatistics]", gate: Gate | None) -> None:
+        """Starts to serve the statistics of a started node. Without a gate, they are public."""
+        self._statistics, self._gate = statistics, gate
 
     def on_exchange(self, exchange: Exchange) -> None:
         """Responds to a complete request."""
@@ -75,31 +83,27 @@ class MetricsEndpoint:
         elif path == "/health":
             self._respond_health(exchange)
         elif path == "/ready":
-            waits_for = self._read_blockers()
-            if unready := self.find_unready_process():
-                waits_for.append(unready)
-            document = {"is_ready": not waits_for, "waits_for": waits_for}
-            exchange.respond(503 if waits_for else 200, [_JSON], msgspec.json.encode(document))
-        elif self.statistics is None:
+            self._respond_readiness(exchange)
+        elif self._statistics is None:
             exchange.respond(503, [_JSON], msgspec.json.encode(self._starting))
         elif self._may_scrape(exchange):
-            if self.scraped_sockets:
+            if self._scraped_sockets:
                 task = run_for_good(self._scrape_machine(exchange), "metrics.scrape")
                 self._scrapes.add(task)
                 task.add_done_callback(self._scrapes.discard)
             else:
-                self._scrape(exchange, self.statistics())
+                self._scrape(exchange, self._statistics())
 
     def scrape_alone(self, exchange: Exchange) -> None:
         """Responds with this process's metrics only."""
-        if self.statistics is None:
+        if self._statistics is None:
             exchange.respond(503, [_JSON], msgspec.json.encode(self._starting))
         elif self._may_scrape(exchange):
-            self._scrape(exchange, self.statistics())
+            self._scrape(exchange, self._statistics())
 
     def cancel_scrapes(self) -> None:
         """Abandons the scrapes that wait for other processes, because this one is stopping."""
-        self.scraped_sockets = ()
+        self._scraped_sockets = ()
         for task in self._scrapes:
             task.cancel()
 
@@ -107,15 +111,11 @@ class MetricsEndpoint:
         """Rejects a request with a body above the limit."""
         self._refuse(exchange, BodyTooLarge("requests to this port must not have a body"))
 
-    def has_been_ready(self) -> bool:
-        """Returns whether the node is ready, or has been since it started."""
-        return self._was_ready or not self._read_blockers()
-
     def _may_scrape(self, exchange: Exchange) -> bool:
         """Returns whether the caller may read metrics. Otherwise it has got its response."""
         try:
-            if self.gate is not None:
-                check_right(self.gate.admit(exchange), Right.LOOK)
+            if self._gate is not None:
+                check_right(self._gate.admit(exchange), Right.LOOK)
         except PerdureError as error:
             self._refuse(exchange, error)
             return False
@@ -124,42 +124,31 @@ class MetricsEndpoint:
     def _respond_health(self, exchange: Exchange) -> None:
         """Fails if another engine process hangs, so that a liveness probe restarts the machine."""
         document = self._read_health()
-        if unresponsive := self.find_unresponsive_processes():
+        unresponsive = self._health.unresponsive_siblings() if self._covers_machine else []
+        if unresponsive:
             document = {**document, "unresponsive_processes": unresponsive}
         exchange.respond(503 if unresponsive else 200, [_JSON], msgspec.json.encode(document))
 
     def _read_health(self) -> dict[str, object]:
-        if self.statistics is None:
+        if self._statistics is None:
             return self._starting
         from perdure.admin.metrics.health import health_document
 
-        return health_document(self.statistics())
+        return health_document(self._statistics())
 
-    def _read_blockers(self) -> list[str]:
-        """Returns what a starting node waits for. Once ready, it stays ready until it stops.
-
-        Otherwise no node would be ready, and none get any requests, while the metadata is down.
-        """
-        if self.statistics is None:
-            return [self.start_progress or "the node is starting"]
-        if self.is_stopping():
-            return ["the node is stopping"]
-        if self._was_ready:
-            return []
-        found = [missing] if (missing := self.find_missing_handlers()) else []
-        if (cluster := self.statistics().cluster) is not None:
-            from perdure.admin.metrics.readiness import readiness_blockers
-
-            found += readiness_blockers(cluster.status, self._target_lsns)
-        self._was_ready = not found
-        return found
+    def _respond_readiness(self, exchange: Exchange) -> None:
+        waits_for = self._health.readiness_blockers()
+        if self._covers_machine and (reason := self._health.sibling_not_ready_reason()):
+            waits_for.append(reason)
+        document = {"is_ready": not waits_for, "waits_for": waits_for}
+        exchange.respond(503 if waits_for else 200, [_JSON], msgspec.json.encode(document))
 
     async def _scrape_machine(self, exchange: Exchange) -> None:
         from perdure.admin.metrics.machine_metrics import scrape_processes
 
-        others = await scrape_processes(self.scraped_sockets)
-        assert self.statistics is not None
-        self._scrape(exchange, self.statistics(), others)
+        others = await scrape_processes(self._scraped_sockets)
+        assert self._statistics is not None
+        self._scrape(exchange, self._statistics(), others)
 
     def _scrape(
         self, exchange: Exchange, node: "NodeStatistics", others: Sequence[bytes] = ()
@@ -172,7 +161,7 @@ class MetricsEndpoint:
             content_type, body = response
             exchange.respond(200, [(b"content-type", content_type)], body)
 
-        self._thread.submit(lambda: _render(node, others), done, failed)
+        self.thread.submit(lambda: _render(node, others), done, failed)
 
     def _refuse(self, exchange: Exchange, error: PerdureError) -> None:
         document = {"message": str(error), "restate_code": error.code}

@@ -214,7 +214,7 @@ class EngineInTest:
                     continue
                 known.add(id)
                 with suppress(NotFound):  # its journal wasn't retained
-                    replay = await read_replay(store, node.registry.catalogue, target)
+                    replay = await read_replay(store, node.components.registry.catalogue, target)
                     called = row.spec.target
                     yield id, Recording(called.service, called.handler, *replay)
 

@@ -44,6 +44,7 @@ from perdure.node.ingress.awakeables import make_signal, read_value
 from perdure.node.ingress.free_requests import CONNECT, READ, WEBHOOKS, is_free
 from perdure.node.ingress.invocation_targets import parse_target
 from perdure.node.ingress.invoke_request import make_invoke
+from perdure.node.ingress.node_health import NodeHealth
 from perdure.node.ingress.pending_requests import (
     Pending,
     PendingCall,
@@ -112,6 +113,7 @@ class IngressApplication:
         self,
         gateway: Gateway,
         catalogue: Callable[[], Catalogue],
+        health: NodeHealth,
         clock: Clock,
         entropy: Entropy,
         options: IngressOptions,
@@ -127,6 +129,7 @@ class IngressApplication:
         self.body_bytes_max = options.body_bytes_max
         self._gateway = gateway
         self._catalogue = catalogue
+        self._health = health
         self._clock = clock
         self._entropy = entropy
         self._options = options
@@ -139,15 +142,8 @@ class IngressApplication:
         self._webhooks = webhooks
         self._connect = connect
         self._audit = audit
-        self._is_stopping = False  # the node is waiting for its workers, or is draining
         self._accepts_calls = True
         self._is_draining = False
-        self.find_missing_handlers: Callable[[], str] = str
-        """Returns why this node's own workers aren't connected, or "" if they are."""
-        self.has_started: Callable[[], bool] = lambda: True
-        self.is_machine_serving: Callable[[], bool] = lambda: True
-        self.is_machine_ready: Callable[[], bool] = lambda: True
-        """Returns whether the node has finished starting and has caught up with its cluster."""
         self._idle = asyncio.Event()
         self._idle.set()
         self.streams: StreamEndpoint | None = None
@@ -217,12 +213,14 @@ class IngressApplication:
 
     async def begin_shutdown(self, limit_ms: int, *, accepts_calls: bool) -> None:
         """Fails health checks, but still accepts sends. Waits like ``finish_calls``."""
-        self._is_stopping, self._accepts_calls = True, accepts_calls
+        self._health.mark_stopping()
+        self._accepts_calls = accepts_calls
         await self._wait_until_idle(limit_ms)
 
     async def finish_calls(self, limit_ms: int) -> None:
         """Rejects new requests, and waits up to ``limit_ms`` for pending ones to finish."""
-        self._is_stopping = self._is_draining = True
+        self._health.mark_stopping()
+        self._is_draining = True
         await self._wait_until_idle(limit_ms)
 
     async def _wait_until_idle(self, limit_ms: int) -> None:
@@ -245,13 +243,10 @@ class IngressApplication:
                 )
             )
 
-    def is_stopping(self) -> bool:
-        return self._is_stopping
-
     def statistics(self) -> IngressStatistics:
         return IngressStatistics(
             len(self._pending),
-            self._is_stopping,
+            self._health.is_stopping,
             self._stats.counts(),
             self._stats.latencies(),
             self.streams.reader_count if self.streams is not None else 0,
@@ -325,7 +320,8 @@ class IngressApplication:
             if not caller.may_partly(Right.CALL, name):
                 check_right(caller, Right.CALL, name)
             service = catalogue.service(name)
-            if service is None and self.find_missing_handlers():  # the missing workers may serve it
+            # An unknown service may belong to the workers that haven't connected yet.
+            if service is None and self._health.missing_workers_reason():
                 raise HandlersMissing("the server's program is not connected yet: retry shortly")
             return service.type if service is not None else None
 
@@ -349,7 +345,7 @@ class IngressApplication:
                 self._complete(exchange, request)
             case Health():
                 check_method(exchange.method, *READ)
-                self._respond_at_once(exchange, self._health(catalogue, caller))
+                self._respond_at_once(exchange, self._check_health(catalogue, caller))
             case Readiness():
                 check_method(exchange.method, *READ)
                 self._respond_at_once(exchange, responses.readiness(self._find_blocker()))
@@ -367,22 +363,16 @@ class IngressApplication:
 
     def _find_blocker(self) -> str:
         """Returns why the node isn't ready, or "". The route is public, so this omits details."""
-        if self._is_stopping:
-            return "the node is stopping"
-        if self.find_missing_handlers():
-            return "the program's workers are not connected: see the node's log"
-        if not self.has_started():
-            return "the node is starting"
-        if not self.is_machine_ready():
-            return "another engine process of this machine is not ready"
+        if reason := self._health.not_ready_reason():
+            return reason
         if len(self._gateway.halted()) == self._gateway.partition_count:
             return "every partition is halted"
         return ""
 
-    def _health(self, catalogue: Catalogue, caller: Caller) -> Response:
-        if self._is_stopping:
+    def _check_health(self, catalogue: Catalogue, caller: Caller) -> Response:
+        if self._health.is_stopping:
             raise Draining(_STOPPING)
-        if not self.is_machine_serving():
+        if not self._health.are_siblings_serving():
             raise PartitionUnavailable("another engine process of this machine is not serving")
         halted = self._gateway.halted()
         if len(halted) == self._gateway.partition_count:

@@ -140,8 +140,7 @@ class RunningNode:
         """Halts a partition, as a broken invariant would do."""
 
         async def halt() -> None:
-            host = self.node._runtime
-            assert host is not None
+            host = self.node.components.runtime
             violation = InvariantViolation("simulated", {})
             host.partitions[partition].processor._halt(violation)
 
@@ -151,8 +150,7 @@ class RunningNode:
         """Simulates a full disk of the log, or ends that."""
 
         async def set_full() -> None:
-            host = self.node._runtime
-            assert host is not None
+            host = self.node.components.runtime
             host.writer.is_full = is_full
 
         self._run(set_full())

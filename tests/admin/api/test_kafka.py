@@ -30,12 +30,11 @@ class Broker:
 @pytest.fixture(scope="module")
 def broker(server: RunningNode) -> Iterator[Broker]:
     found = Broker(server)
-    assert server.node._runtime is not None
-    server.node._runtime._factory.sources.open_source = found.memory.open_source
+    server.node.components.runtime._factory.sources.open_source = found.memory.open_source
     created = server.admin("POST", "/kafka-clusters", {"name": "main", "properties": PROPERTIES})
     assert created.status == 201, created
     yield found
-    server.node._runtime._factory.sources.open_source = connectors.open_source
+    server.node.components.runtime._factory.sources.open_source = connectors.open_source
 
 
 def subscribe(broker: Broker, topic: str, sink: str = "Keyed/put", **options: str) -> str:

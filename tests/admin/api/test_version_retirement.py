@@ -59,7 +59,7 @@ def _ids(server: RunningNode) -> list[str]:
 
 
 def _retire(server: RunningNode) -> None:
-    administration = server.node._administration
+    administration = server.node.administration
     assert administration is not None
     server._run(version_retirement.retire(administration.application._context))
 
@@ -75,6 +75,6 @@ def _let_a_day_pass(server: RunningNode) -> None:
         return replace(registry, deployments=aged)
 
     async def change() -> None:
-        await server.node.registry.change(edit)
+        await server.node.components.registry.change(edit)
 
     server._run(change())

@@ -75,7 +75,7 @@ def test_number_of_streams_is_limited(server: RunningNode) -> None:
     assert server.admin("GET", "/version").status == 200
     for stream in streams:
         stream.close()
-    wait_for(lambda: len(server.node._activity.hints), lambda count: not count)
+    wait_for(lambda: len(server.node.components.activity.hints), lambda count: not count)
 
 
 def test_hints_are_gathered() -> None:

@@ -116,8 +116,7 @@ def break_parked(node: RunningNode, port: int) -> str:
     broker.append("bad", 0, None)  # an object needs a key
 
     async def connect() -> None:
-        assert node.node._runtime is not None
-        readers: Any = node.node._runtime._factory.sources
+        readers: Any = node.node.components.runtime._factory.sources
         real = readers.open_source
 
         def open_source(id: str, subscription: Any, connection: Any) -> Any:
@@ -191,7 +190,7 @@ def break_crash_loops(node: RunningNode, port: int) -> str:
 def report_status(node: RunningNode, status: WorkerStatus) -> None:
     """Stands in for a worker. tests/sdk/test_worker_problems.py has real ones."""
     process = Process(id="s", machine="media-2", pid=42, deployment="dp", caller="", since_ms=1)
-    administration: Any = node.node._administration
+    administration: Any = node.node.administration
     watch = administration._node.workers
     known = watch.statuses()
     watch.statuses = lambda: [*known, (replace(process, pid=42 + len(known)), status)]
@@ -209,7 +208,7 @@ def break_blocked_slots(node: RunningNode, port: int) -> str:
 
 def break_slow_queues(node: RunningNode, port: int) -> str:
     """Stands in for a long wait. tests/node/invoker/test_backlog.py has real ones."""
-    administration: Any = node.node._administration
+    administration: Any = node.node.administration
     invoker = administration._node.runtime.partitions[0].leader.invoker
     invoker.longest_waits = lambda: [("Probe/echo", SLOW_QUEUE_MS), ("Probe/brief", 10)]
     return "invocations of Probe/echo are queuing for a slot"
@@ -219,7 +218,7 @@ def break_audit_head(node: RunningNode, port: int) -> str:
     async def refuse(head: object) -> bool:
         raise OSError(errno.EMFILE, "Too many open files")
 
-    audit: Any = node.node._audit
+    audit: Any = node.node.components.audit
     audit._register.write = refuse
     put(node, "/perdure/schedules/weekly", {"call": "Probe/echo", "cron": "0 2 * * 0"})
     return "can't be recorded in the metadata"
@@ -280,8 +279,7 @@ def break_long_journals(node: RunningNode, port: int) -> str:
     invocation = node.send("/Probe/nap/send", 3600)
 
     async def grow() -> None:
-        assert node.node._runtime is not None
-        runtime: Any = node.node._runtime
+        runtime: Any = node.node.components.runtime
         for local in runtime.partitions:
             ports = local.leader.invoker._ports
             id = parse_invocation_id(invocation)

@@ -9,6 +9,7 @@ from perdure.admin.metrics.http_endpoint import MetricsEndpoint
 from perdure.admin.metrics.reference_page import text
 from perdure.core.executor import SingleThreadExecutor
 from perdure.core.invariant import InvariantViolation
+from perdure.node.ingress.node_health import NodeHealth
 from perdure.node.partition.processor import Processor
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "metrics.md"
@@ -61,7 +62,8 @@ def test_starting_node_has_health_but_no_metrics(runner: ScenarioRunner) -> None
     async def scenario() -> None:
         rendering = SingleThreadExecutor("test")
         try:
-            url = await runner.harness.serve(MetricsEndpoint("testing", "two", rendering))
+            endpoint = MetricsEndpoint("testing", "two", NodeHealth(), rendering)
+            url = await runner.harness.serve(endpoint)
             answer = await ask(url, "GET", "/health")
             assert (answer.status, answer.json()["status"]) == (200, "StartingUp")
             assert (await ask(url, "GET", "/metrics")).status == 503
@@ -107,8 +109,7 @@ def test_metrics_after_restart_and_halted_partition(tmp_path: Path, service: str
 
 
 def _processors(harness: MetricsHarness) -> list[Processor]:
-    host = harness.node._runtime
-    assert host is not None
+    host = harness.node.components.runtime
     return [led.processor for led in host.partitions]
 
 

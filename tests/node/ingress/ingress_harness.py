@@ -25,6 +25,7 @@ from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.access.register import Access, Door, Port
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.ingress.application import IngressApplication, IngressOptions
+from perdure.node.ingress.node_health import NodeHealth
 from perdure.node.registry.catalogue import Catalogue, Defaults, Route
 from perdure.node.registry.model import Registry
 from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
@@ -82,9 +83,12 @@ class IngressHarness:
         _, port = await self._listen(self.endpoint)
         self.set_registry(make_registry(f"http://127.0.0.1:{port}/"))
         self.runtime = await self._open_runtime()
+        health = NodeHealth()
+        health.mark_started()
         self.ingress = IngressApplication(
             self.runtime.gateway,
             lambda: self.catalogue,
+            health,
             SystemClock(),
             SystemEntropy(),
             self._options,

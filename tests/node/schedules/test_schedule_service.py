@@ -84,7 +84,7 @@ def test_repeated_attempt_triggers_no_second_run() -> None:
             await engine.call(plan, "a", YEARLY | {"overlap": "allow"})
             runs = await engine.call(trigger_twice, "a")
             node = engine._engine.node
-            store = node._runtime.gateway.store(key_partition_key("a"))
+            store = node.components.runtime.gateway.store(key_partition_key("a"))
             calls = [id for id, row in store.invocations.scan(b"", 100) if _is_trigger(row)]
             function = node.builtin._functions["/invoke/perdure.Schedules/trigger"]
             for id in calls:

@@ -137,7 +137,7 @@ def test_growth_that_nobody_noticed_wakes_after_a_restart(tmp_path: Path) -> Non
         await send(scene, "PUT", "log/gone", ["one"])
         await subscribe(scene, type="pull-wake", wake_stream="wakes", streams=["named"])
         await send(scene, "DELETE", "log/gone")
-        access = scene.node.ingress.streams.access
+        access = scene.node.components.ingress.streams.access
         partitions = [access.followers(each) for each in range(access.partition_count)]
         known = [each for partition in partitions for each in partition._followers.values()]
         await until(lambda: not any(each.is_notified for each in known))  # they have looked
@@ -168,7 +168,7 @@ def test_wake_stream_has_a_message_for_each_generation(tmp_path: Path) -> None:
             claimed = (await send(scene, "POST", f"{SUBSCRIPTION}/claim", {"worker": "ada"})).json()
             acks = [{"stream": f"log/{number}", "offset": claimed["streams"][0]["tail_offset"]}]
             await act(scene, claimed, "ack", claimed["token"], acks=acks, done=True)
-        access = scene.node.ingress.streams.access
+        access = scene.node.components.ingress.streams.access
         local, streams = access._local[access.partition("room/wakes")]
         store = local.processor.store
         group = stream_group(store.streams.get(stream_key("room/wakes")).spec.number)
@@ -184,7 +184,7 @@ def test_partition_that_has_lost_its_followers_gets_them_again(tmp_path: Path) -
     async def work(scene: Scene) -> None:
         await send(scene, "PUT", "wakes", [])
         await subscribe(scene, type="pull-wake", wake_stream="wakes")
-        access = scene.node.ingress.streams.access
+        access = scene.node.components.ingress.streams.access
         for partition in range(access.partition_count):
             access.followers(partition).remove("room/__ds/subscriptions/s")
         await send(scene, "PUT", "log/a", ["one"])
@@ -205,7 +205,7 @@ def test_settings_for_services_leave_subscriptions_whole(tmp_path: Path) -> None
     async def work(scene: Scene) -> None:
         await send(scene, "PUT", "wakes", [])
         await subscribe(scene, type="pull-wake", wake_stream="wakes")
-        access = scene.node.ingress.streams.access
+        access = scene.node.components.ingress.streams.access
         read_growth, failures = access.read_growth, [1, 2]
 
         async def read_later(request: ReadGrowth) -> Growth:
@@ -265,7 +265,7 @@ def test_older_nodes_are_named(tmp_path: Path) -> None:
         def check_version(version: int, feature: str) -> None:
             raise NotImplementedHere(f"{feature} need release {VERSIONS[version]} on all nodes")
 
-        scene.node.ingress.streams._gateway.check_version = check_version
+        scene.node.components.ingress.streams._gateway.check_version = check_version
         refused = await subscribe(scene, type="pull-wake", wake_stream="wakes")
         assert refused.status == 501
         assert "subscriptions to streams need release 0.4.0" in refused.body.decode()
@@ -279,7 +279,7 @@ def test_only_allowed_servers_are_called(tmp_path: Path) -> None:
         async with serving(receiver) as url, serving(other) as other_url:
             await subscribe(scene, webhook={"url": other_url})
             guard = WebhookGuard((url.rpartition("/events")[0],), allows_loopback=False)
-            service = scene.node._streams.subscriptions
+            service = scene.node.components.ingress.streams.subscriptions
             service.ports.delivery._guard = guard
             service.ports = replace(service.ports, guard=guard)
             await send(scene, "PUT", "log/a", ["one"])

@@ -1,0 +1,136 @@
+"""The lifecycle state behind a node's liveness and readiness probes.
+
+The ingress, the node's own port and the status that engine processes share must agree, so they all
+read one ``NodeHealth``. It is created before any listener opens, which lets a probe get a response
+at every point of startup. Its inputs are implemented in higher layers, and are therefore protocols.
+"""
+
+from collections.abc import Iterable
+from enum import Enum, auto
+from typing import Protocol
+
+
+class Phase(Enum):
+    """The stages of a node's life, in order. A node never returns to an earlier one."""
+
+    STARTING = auto()
+    # All ports are open, but the node may still be waiting for its workers or its cluster.
+    CATCHING_UP = auto()
+    READY = auto()
+    # The node is waiting for its workers to exit, or is draining requests.
+    STOPPING = auto()
+
+
+class WorkerHealth(Protocol):
+    """The workers that a node supervises."""
+
+    def missing_reason(self) -> str:
+        """Returns why none of the workers is connected, or an empty string if one is."""
+        ...
+
+
+class SiblingHealth(Protocol):
+    """The other engine processes of the node's machine."""
+
+    def are_serving(self) -> bool: ...
+
+    def not_ready_reason(self) -> str:
+        """Returns why one of the processes isn't ready, or an empty string if all are."""
+        ...
+
+    def unresponsive(self) -> list[str]:
+        """Returns the names of the processes that are running but have stopped reporting."""
+        ...
+
+
+class ClusterHealth(Protocol):
+    """A started node's view of its cluster."""
+
+    def readiness_blockers(self) -> Iterable[str]:
+        """Returns the ways in which the node has yet to catch up with its cluster."""
+        ...
+
+
+class NodeHealth:
+    """The node's lifecycle state, shared by every port that reports health or readiness.
+
+    Args:
+        workers: The node's own workers, if it was started with a program.
+        siblings: The machine's other engine processes, if it is one of several in a cluster.
+    """
+
+    def __init__(
+        self, workers: WorkerHealth | None = None, siblings: SiblingHealth | None = None
+    ) -> None:
+        self._workers = workers
+        self._siblings = siblings
+        self._cluster: ClusterHealth | None = None
+        self._phase = Phase.STARTING
+        self._progress = ""
+
+    def report_progress(self, text: str) -> None:
+        """Describes a slow step of startup to readiness probes. An empty string clears it."""
+        self._progress = text
+
+    def mark_started(self, cluster: ClusterHealth | None = None) -> None:
+        """Ends startup. The node is ready once its workers and ``cluster`` allow it."""
+        if self._phase is Phase.STARTING:
+            self._phase, self._cluster = Phase.CATCHING_UP, cluster
+
+    def mark_stopping(self) -> None:
+        self._phase = Phase.STOPPING
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._phase is Phase.STOPPING
+
+    def is_ready(self) -> bool:
+        """Returns whether this process is ready, regardless of its siblings."""
+        return not self.readiness_blockers()
+
+    def readiness_blockers(self) -> list[str]:
+        """Returns what this process is waiting for. Once ready, it stays ready until it stops.
+
+        Otherwise, a metadata outage would take every node out of its load balancer.
+        """
+        if self._phase is Phase.STARTING:
+            return [self._progress or "the node is starting"]
+        if self._phase is Phase.STOPPING:
+            return ["the node is stopping"]
+        if self._phase is Phase.READY:
+            return []
+        blockers = [reason] if (reason := self.missing_workers_reason()) else []
+        if self._cluster is not None:
+            blockers += self._cluster.readiness_blockers()
+        if not blockers:
+            self._phase = Phase.READY
+        return blockers
+
+    def not_ready_reason(self) -> str:
+        """Returns why the ingress shouldn't receive traffic, or an empty string if it is ready.
+
+        Anyone who can reach the ingress may see the reason, so it omits all details.
+        """
+        if self.is_stopping:
+            return "the node is stopping"
+        if self.missing_workers_reason():
+            return "the program's workers are not connected: see the node's log"
+        if not self.is_ready():
+            return "the node is starting"
+        if self.sibling_not_ready_reason():
+            return "another engine process of this machine is not ready"
+        return ""
+
+    def missing_workers_reason(self) -> str:
+        """Returns why the node's own workers aren't connected, or an empty string."""
+        return self._workers.missing_reason() if self._workers is not None else ""
+
+    def are_siblings_serving(self) -> bool:
+        return self._siblings is None or self._siblings.are_serving()
+
+    def sibling_not_ready_reason(self) -> str:
+        """Returns why another engine process of the machine isn't ready, or an empty string."""
+        return self._siblings.not_ready_reason() if self._siblings is not None else ""
+
+    def unresponsive_siblings(self) -> list[str]:
+        return self._siblings.unresponsive() if self._siblings is not None else []
