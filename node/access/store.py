@@ -4,14 +4,14 @@ The register is read again after hints of changes, and at intervals, because hin
 something can't be read again, the last good state stays in effect.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from perdure.cluster.control.register_cache import follow_register
 from perdure.cluster.metadata.register_edits import edit_register
 from perdure.cluster.metadata.register_store import MetadataStore
+from perdure.cluster.metadata.watched_register import WatchedRegister
 from perdure.core.entropy import Entropy
 from perdure.core.errors import Conflict, PerdureError
 from perdure.core.structured_logging import logger
@@ -37,7 +37,7 @@ async def create_access(metadata: MetadataStore) -> None:
     await edit_register(metadata, KEY, Access, lambda known: Access() if known is None else None)
 
 
-class AccessStore:
+class AccessStore(WatchedRegister[Access]):
     """Doors and keys as this node knows them. ``file``: None if there is no access file.
 
     ``digests`` compare the files of a cluster's nodes.
@@ -49,10 +49,11 @@ class AccessStore:
         file: "AccessFile | None" = None,
         digests: FileDigests | None = None,
     ) -> None:
-        self._metadata = metadata
+        super().__init__(metadata, KEY)
         self._file = file
         self._digests = digests
-        self._version = 0
+        # The last reload error that was logged. A broken file would otherwise log it at each poll.
+        self._reported_failure = ""
         self.sessions = Sessions()
         self._register = BEFORE_DOORS
         self._from_file = Access()
@@ -60,9 +61,6 @@ class AccessStore:
         self._closed_by_file: tuple[Port, ...] = _DOORS
         self.file_problem = ""
         """Why the present access file isn't in effect; empty if it is."""
-        # Returns when the other nodes know a change. A single node has none.
-        self.announce: Callable[[], Awaitable[None]] = _announce_to_none
-        self.on_change: Callable[[Access], None] = lambda _: None
         self.on_file_change: Callable[[Access], None] = lambda _: None
         self.table = AccessTable()
         self._compile()
@@ -79,9 +77,7 @@ class AccessStore:
             MetadataUnavailable: the register can't be read now.
             UnreadableConfiguration, InvalidConfiguration: the access file has an error.
         """
-        found = await self._metadata.get(KEY)
-        if found is not None:
-            self._replace(found.version, msgspec.msgpack.decode(found.value, type=Access))
+        await super().load()
         signing = await self._metadata.get(sessions.KEY)
         if signing is not None:
             self.sessions = msgspec.msgpack.decode(signing.value, type=Sessions)
@@ -90,22 +86,6 @@ class AccessStore:
             self._use_file(changed)
         if self._digests is not None:
             await self._digests.exchange(self._file.content if self._file is not None else None)
-
-    async def follow(self) -> None:
-        """Reads changes of other nodes and of the access file; runs until cancelled."""
-        reported = ""
-
-        async def reload() -> None:
-            nonlocal reported
-            try:
-                await self.load()
-                reported = ""
-            except (PerdureError, msgspec.DecodeError) as failure:
-                if str(failure) != reported:
-                    reported = str(failure)
-                    log.warning("access.stale", reason=failure)
-
-        await follow_register(self._metadata, KEY, reload)
 
     async def renew_sessions(self, entropy: Entropy, now_ms: int) -> None:
         """Makes sure that cookies can be signed, with a new key each day.
@@ -153,7 +133,7 @@ class AccessStore:
             self._metadata, KEY, Access, lambda found: edit(found or BEFORE_DOORS)
         )
         assert edited is not None  # an edit always returns a value
-        self._replace(edited.register.version, edited.value)
+        self._update(edited.register.version, edited.value)
         await self.announce()
         return edited.value
 
@@ -204,6 +184,7 @@ class AccessStore:
             log.info("access.file.read", keys=len(access.keys))
         before, self._from_file = self.table.access, access
         self._compile()
+        self._notify_listeners()
         for port in _DOORS:
             was_closed = before.door(port) is Door.CLOSED
             if was_closed and self.table.access.door(port) is not Door.CLOSED:
@@ -221,16 +202,25 @@ class AccessStore:
             '`doors.ingress = "auto"` in it if it is meant to be empty'
         )
 
-    def _replace(self, version: int, register: Access) -> None:
-        if version > self._version:
-            self._version, self._register = version, register
-            self._compile()
+    async def _reload(self) -> None:
+        # Errors in the access file must not end the watch either.
+        try:
+            await self.load()
+            self._reported_failure = ""
+        except (PerdureError, msgspec.DecodeError) as failure:
+            self._report_stale(failure)
+
+    def _report_stale(self, failure: Exception) -> None:
+        if str(failure) != self._reported_failure:
+            self._reported_failure = str(failure)
+            log.warning("access.stale", reason=failure)
+
+    def _decode(self, encoded: bytes) -> Access:
+        return msgspec.msgpack.decode(encoded, type=Access)
+
+    def _apply(self, value: Access) -> None:
+        self._register = value
+        self._compile()
 
     def _compile(self) -> None:
-        access = overlay(self._register, self._from_file)
-        self.table = compile_access(access)
-        self.on_change(access)
-
-
-async def _announce_to_none() -> None:
-    pass
+        self.table = compile_access(overlay(self._register, self._from_file))

@@ -1,14 +1,14 @@
 """The present rules on this node: reads and changes its register, and notifies listeners."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 
 import msgspec
 
-from perdure.cluster.control.register_cache import follow_register
 from perdure.cluster.metadata.compressed_values import CompressedRegisters, decompress
 from perdure.cluster.metadata.register_edits import edit_register
 from perdure.cluster.metadata.register_store import MetadataStore
+from perdure.cluster.metadata.watched_register import WatchedRegister
 from perdure.core.entropy import Entropy
 from perdure.core.errors import MetadataConflict, MetadataUnavailable
 from perdure.core.limits import REGISTER_RETRY_MS
@@ -23,24 +23,16 @@ StartTask = Callable[[str, Coroutine[None, None, None]], object]
 """Runs a named task in the background."""
 
 
-class RuleStore:
+class RuleStore(WatchedRegister[Ruleset]):
     """The rules as this node knows them."""
 
     def __init__(self, metadata: MetadataStore, start_task: StartTask) -> None:
-        self._metadata = metadata
+        super().__init__(metadata, KEY)
         self._start_task = start_task
         self._registers = CompressedRegisters(metadata)
-        self._register_version = 0
-        self._listeners: list[Callable[[], None]] = []
-        # Returns when the other nodes know a change. A single node has none.
-        self.announce: Callable[[], Awaitable[None]] = _announce_to_none
         # Completes each edit with the limits that code declares.
         self.add_defaults: Callable[[Ruleset], Ruleset] = lambda ruleset: ruleset
         self.ruleset = Ruleset()
-
-    def on_change(self, listener: Callable[[], None]) -> None:
-        """Registers a listener that is called after each change."""
-        self._listeners.append(listener)
 
     async def open(self, entropy: Entropy) -> None:
         """Reads the rules, and creates their register if the cluster has none yet.
@@ -49,31 +41,10 @@ class RuleStore:
             MetadataConflict, MetadataUnavailable: try again.
         """
         await self.load()
-        if self._register_version:
+        if self._version is not None:
             return
         key = entropy.bits(SIGNING_KEY_BITS).to_bytes(SIGNING_KEY_BITS // 8)
         await self._edit(lambda known: Ruleset(signing_key=key) if known is None else None)
-
-    async def load(self) -> None:
-        """Reads the register if it has changed.
-
-        Raises:
-            MetadataUnavailable: it can't be read now.
-        """
-        found = await self._metadata.get(KEY)
-        if found is not None and found.version > self._register_version:
-            ruleset = msgspec.msgpack.decode(decompress(found.value), type=Ruleset)
-            self._replace(found.version, ruleset)
-
-    async def follow(self) -> None:
-        """Reads the register again after changes by other nodes; runs until cancelled."""
-        await follow_register(self._metadata, KEY, self._reload)
-
-    async def _reload(self) -> None:
-        try:
-            await self.load()
-        except MetadataUnavailable as failure:
-            log.warning("book.stale", reason=failure)
 
     async def change(self, edit: Callable[[Ruleset], Ruleset]) -> Ruleset:
         """Applies an edit, and returns when all living nodes know the result.
@@ -114,24 +85,23 @@ class RuleStore:
                 await self.load()
                 await self._edit(change)
             except (MetadataConflict, MetadataUnavailable) as failure:
-                log.warning("book.stale", reason=failure)
+                self._report_stale(failure)
                 await asyncio.sleep(REGISTER_RETRY_MS / 1000)
 
     async def _edit(self, change: Callable[[Ruleset | None], Ruleset | None]) -> Ruleset:
         edited = await edit_register(self._registers, KEY, Ruleset, change)
         if edited is None:  # the edit left a missing register as it is
             return self.ruleset
-        self._replace(edited.register.version, edited.value)
+        self._update(edited.register.version, edited.value)
         if edited.is_changed:
             await self.announce()
         return edited.value
 
-    def _replace(self, version: int, ruleset: Ruleset) -> None:
-        if version > self._register_version:
-            self._register_version, self.ruleset = version, ruleset
-            for listener in self._listeners:
-                listener()
+    def _decode(self, encoded: bytes) -> Ruleset:
+        return msgspec.msgpack.decode(decompress(encoded), type=Ruleset)
 
+    def _apply(self, value: Ruleset) -> None:
+        self.ruleset = value
 
-async def _announce_to_none() -> None:
-    pass
+    def _report_stale(self, failure: Exception) -> None:
+        log.warning("book.stale", reason=failure)

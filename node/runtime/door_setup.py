@@ -67,7 +67,7 @@ def make_doors(
         )
     gates = [ingress, admin] if metrics is None else [ingress, admin, metrics]
     identities = LazyIdentities(gates, clock, entropy, start)
-    store.on_change = identities.replace
+    store.on_change(lambda: identities.replace(store.table.access))
     headers = RecordedHeaders(config.ingress.headers_not_recorded)
     return Doors(store, use, ingress, admin, identities, headers, metrics)
 

@@ -5,9 +5,10 @@ at any node. Hints of changed registers may arrive later.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol
+from collections.abc import Callable, Sequence
+from typing import Any
 
+from perdure.cluster.metadata.watched_register import WatchedRegister
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Message, Peer, Request
 from perdure.cluster.transport.deferred_responses import DeferredResponses
@@ -27,22 +28,12 @@ class ReadRegistry(Request[RegistryRead], frozen=True, tag=0x0421):
     """Asks a node to read the registry and the API keys again, because they have changed."""
 
 
-class Announced(Protocol):
-    """A store of a register that all nodes follow."""
-
-    announce: Callable[[], Awaitable[None]]
-
-    async def load(self) -> None:
-        """Reads the register if it has changed."""
-        ...
-
-
 class RegistryAnnouncements:
     """Sends and serves ``ReadRegistry``. ``alive`` returns the living nodes of the cluster."""
 
     def __init__(
         self,
-        stores: Sequence[Announced],
+        stores: Sequence[WatchedRegister[Any]],
         transport: Transport,
         alive: Callable[[], list[NodeId]],
     ) -> None:
