@@ -3,8 +3,6 @@
 from collections.abc import Callable, Sequence
 from functools import partial
 
-import msgspec
-
 from perdure.cluster.control.register_cache import retry_until_available
 from perdure.cluster.metadata.register_store import MetadataStore
 from perdure.core.clock import Clock
@@ -22,13 +20,13 @@ from perdure.node.registry.taken_pool import HANDLER, SERVICE, TakenPool
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.limit_defaults import LimitDefaults
 from perdure.node.runtime.schedule_setup import add_schedule_service
+from perdure.node.webhooks import endpoints
 from perdure.node.webhooks.delivery import WebhookDelivery, open_client
 
 
-class NodeWebhooks(msgspec.Struct, frozen=True):
-    """Webhooks of a node, in both directions."""
+class NodeWebhooks(endpoints.NodeWebhooks, frozen=True):
+    """A node's webhooks, with the concrete receiver that the ingress requires."""
 
-    delivery: WebhookDelivery
     receiver: WebhookReceiver
 
 

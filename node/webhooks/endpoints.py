@@ -1,0 +1,37 @@
+"""A node's outgoing and incoming webhooks, as the admin API and the metrics use them.
+
+Incoming webhooks are implemented in ``node/ingress``, which depends on this package. The receiver
+is therefore described here by a protocol.
+"""
+
+from collections import Counter
+from typing import Protocol
+
+import msgspec
+
+from perdure.engine.commands import Invoke, Signal
+from perdure.node.access.recorded_headers import RecordedHeaders
+from perdure.node.webhooks.delivery import WebhookDelivery
+from perdure.web.exchange import Exchange
+
+
+class Receiver(Protocol):
+    """Verifies incoming webhook requests."""
+
+    # The number of requests, by webhook and outcome.
+    outcomes: Counter[tuple[str, str]]
+
+    def receive(self, exchange: Exchange, recorded: RecordedHeaders) -> Invoke | Signal:
+        """Verifies a request, and returns the command to propose for it."""
+        ...
+
+    def failing(self) -> dict[str, str]:
+        """Returns the webhooks that recently rejected their latest request, with the reasons."""
+        ...
+
+
+class NodeWebhooks(msgspec.Struct, frozen=True):
+    """The sender of a node's outgoing webhooks, and the receiver of its incoming ones."""
+
+    delivery: WebhookDelivery
+    receiver: Receiver
