@@ -36,16 +36,11 @@ from perdure.cluster.protocol.table_digests import TablesComparison, compare_rep
 from perdure.cluster.protocol.zone_quorum import ZoneQuorumState, zone_quorum_state
 from perdure.cluster.transport.interface import Refusal, TransportStatistics
 from perdure.core.invariant import invariant
+from perdure.node.runtime.base import PartitionStatistics, Runtime, partition_statistics
 from perdure.node.runtime.identity import Identity
-from perdure.node.runtime.single_node_runtime import (
-    PartitionStatistics,
-    SingleNodeRuntime,
-    partition_statistics,
-)
 
 if TYPE_CHECKING:  # a single node starts sooner without them
     from perdure.cluster.control.control_plane import ControlPlane
-    from perdure.node.runtime.cluster_runtime import ClusterRuntime
 
 
 class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -178,7 +173,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_cluster_status(
-    runtime: "SingleNodeRuntime | ClusterRuntime",
+    runtime: Runtime,
     addresses: Addresses,
     findings: MaintenanceResults | None = None,
 ) -> ClusterStatus:
@@ -187,16 +182,17 @@ def read_cluster_status(
     ``addresses`` are those of this node. A single node has no register with them.
     """
     own = {int(part.partition): part for part in map(partition_statistics, runtime.partitions)}
-    if isinstance(runtime, SingleNodeRuntime):
+    cluster = runtime.as_cluster()
+    if cluster is None:
         seen = single_node_status(
             runtime.identity, own, runtime.metas, addresses, runtime.is_disk_unfit
         )
     else:
         # Leaders raise the version only after reports. A node without tables can't see if they did.
-        older_nodes = runtime.plane.older_nodes if own else runtime.older_nodes
+        older_nodes = cluster.plane.older_nodes if own else cluster.older_nodes
         seen = replace(
-            clustered_status(runtime.plane, own, runtime.blocked_takeovers()),
-            tables_replaced=runtime.table_comparer.replaced_count,
+            clustered_status(cluster.plane, own, cluster.blocked_takeovers()),
+            tables_replaced=cluster.table_comparer.replaced_count,
             held_back=find_held_back(_apply_version(runtime), older_nodes),
         )
     return replace(
@@ -206,7 +202,7 @@ def read_cluster_status(
     )
 
 
-def _apply_version(runtime: "ClusterRuntime") -> int:
+def _apply_version(runtime: Runtime) -> int:
     """Returns the latest version that a partition has. It has one only if all nodes know it."""
     stores = (local.processor.store for local in runtime.partitions)
     return max((store.apply_version for store in stores), default=1)

@@ -6,7 +6,6 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from perdure.admin.maintenance.certificates import CertificateReader
 from perdure.admin.maintenance.cluster_access import ClusterAccess
@@ -26,10 +25,7 @@ from perdure.cluster.protocol.membership import Addresses
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.node.access.register import expiring_keys
 from perdure.node.partition.leader_directory import LeaderDirectory
-from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
-
-if TYPE_CHECKING:  # a single node starts sooner without them
-    from perdure.node.runtime.cluster_runtime import ClusterRuntime
+from perdure.node.runtime.base import Runtime
 
 
 class MaintenanceService:
@@ -40,6 +36,7 @@ class MaintenanceService:
         config, clock = node.config, node.machine_clock
         self._node = node
         self._runtime = runtime
+        self._cluster = runtime.as_cluster()
         self._read_handlers = read_handlers
         self._transport = transport
         self._addresses = Addresses(
@@ -57,7 +54,7 @@ class MaintenanceService:
             backend = "etcd" if config.etcd.endpoints else "members"
         self.access = ClusterAccess(
             status=self.status,
-            control_plane=None if isinstance(runtime, SingleNodeRuntime) else runtime.plane,
+            control_plane=self._cluster.plane if self._cluster is not None else None,
             logs=self.logs,
             metadata=self.metadata,
             backend=backend,
@@ -65,10 +62,10 @@ class MaintenanceService:
         )
 
     def _open_leader_directory(self) -> LeaderDirectory | None:
-        if self._transport is None or isinstance(self._runtime, SingleNodeRuntime):
+        if self._transport is None or self._cluster is None:
             return None
         return LeaderDirectory(
-            NodeId(self._runtime.identity.node_id), self._runtime, self._transport
+            NodeId(self._runtime.identity.node_id), self._cluster, self._transport
         )
 
     def start(self) -> None:
@@ -82,11 +79,10 @@ class MaintenanceService:
             self._tasks.append(supervisor.start("maintenance.logs", work))
 
     def _led_partitions(self) -> dict[int, PartitionMeta]:
-        runtime = self._runtime
-        if isinstance(runtime, SingleNodeRuntime):
+        if self._cluster is None:
             return {}
-        known = runtime.plane.membership.partitions
-        return {number: known[number] for number, _ in runtime.plane.leaderships.led()}
+        metas = self._cluster.metas
+        return {number: metas[number] for number, _ in self._cluster.plane.leaderships.led()}
 
     def _durable_lsn(self, partition: int) -> int:
         """Returns up to which LSN all replicas have a partition's records in their tables."""
@@ -127,9 +123,10 @@ class MaintenanceService:
         await self.logs.aclose()
 
 
-def _table_check(runtime: "SingleNodeRuntime | ClusterRuntime") -> CompareTables | None:
-    if isinstance(runtime, SingleNodeRuntime):
+def _table_check(runtime: Runtime) -> CompareTables | None:
+    cluster = runtime.as_cluster()
+    if cluster is None:
         return None
     from perdure.node.runtime.table_comparison import compare_now
 
-    return partial(compare_now, runtime.plane, runtime.gateway)
+    return partial(compare_now, cluster.plane, cluster.gateway)

@@ -6,7 +6,7 @@ reaches all of them, here or on the node that leads them.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 
 import msgspec
 
@@ -35,30 +35,23 @@ from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import PartitionUnavailable
 from perdure.core.ids import PartitionId
 from perdure.core.invariant import invariant
-from perdure.core.limits import HAND_OVER_MS, OWN_DISK_LAG_MS_MAX
+from perdure.core.limits import HAND_OVER_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.apply_version import version_of_release
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.scrubs import SCRUB_KEY
 from perdure.engine.tables.timers import Outgoing
-from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.rpc_messages import Deliver, Delivered, LeaderStarted, MessagesDropped
+from perdure.node.runtime.base import BootStatistics, Runtime, RuntimeStatistics
 from perdure.node.runtime.cluster_clock import ClusterClock
 from perdure.node.runtime.disk_space import DiskSpace
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
 from perdure.node.runtime.log_trimmer import WITHOUT_SNAPSHOTS, LogTrimmer, TrimmerPorts
-from perdure.node.runtime.partition_factory import PartitionFactory
 from perdure.node.runtime.partition_replica import PartitionReplica, ReplicaPorts
 from perdure.node.runtime.partition_rpc import PartitionRpc, send_delivery
 from perdure.node.runtime.routed_gateway import RoutedGateway
-from perdure.node.runtime.single_node_runtime import (
-    BootStatistics,
-    RuntimeStatistics,
-    flush_at_end,
-    partition_statistics,
-)
 from perdure.node.runtime.table_comparison import TableComparer
 from perdure.node.runtime.table_transfer import TableServer
 from perdure.node.snapshots.cluster_barrier import SnapshotBarrier
@@ -91,7 +84,7 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_writer: SnapshotWriter | None = None
 
 
-class ClusterRuntime:
+class ClusterRuntime(Runtime):
     """Runs the partitions of one node in a cluster, from ``open`` to ``close``."""
 
     def __init__(
@@ -101,27 +94,20 @@ class ClusterRuntime:
         options: RuntimeOptions,
         cluster: ClusterPorts,
     ) -> None:
-        self.identity = identity
+        clock = ClusterClock(ports.clock)
+        super().__init__(identity, msgspec.structs.replace(ports, clock=clock), options)
+        self.clock: ClusterClock = clock
         self._machine_clock = ports.clock
-        self.clock = ClusterClock(ports.clock)
-        self._ports = msgspec.structs.replace(ports, clock=self.clock)
-        self._options = options
         self._cluster = cluster
         self._transport = cluster.transport
         self._loop = asyncio.get_running_loop()
-        routes = (self._route_message, self._route_applied, self._route_dropped)
-        self._factory = PartitionFactory(identity, self._ports, options, routes, self._on_durable)
         self._stores: list[PartitionStore] = []
         self._replicas: dict[int, PartitionReplica] = {}
-        self.partitions: list[LocalPartition] = []
         self.disk_space = DiskSpace(ports, self.partitions, self._are_others_full)
         # By partition: epoch and leader, from the leader's own announcement.
         self._reported_leaders: dict[PartitionId, tuple[int, Writer]] = {}
-        self.boot_statistics = BootStatistics(0, 0, None)
         self._is_log_open = False
         self._wal: Wal
-        self.writer: WalWriter
-        self.log_server: LogServer
         self.plane: ControlPlane
         self.gateway: RoutedGateway
         self._trimmer: LogTrimmer
@@ -269,6 +255,9 @@ class ClusterRuntime:
 
     # --- While it runs --------------------------------------------------------------------------
 
+    def as_cluster(self) -> "ClusterRuntime":
+        return self
+
     def snapshot_coordinator(self) -> ClusterSnapshots | None:
         """Returns the snapshot coordinator, or None if no destination is set."""
         if self._snapshot_barrier is None:
@@ -285,36 +274,13 @@ class ClusterRuntime:
         )
 
     @property
-    def is_unwritable(self) -> bool:
-        """True if the log rejects records for lack of space, or tables can't be written."""
-        return self.writer.is_full or any(
-            local.processor.is_unwritable for local in self.partitions
-        )
-
-    @property
-    def is_disk_full(self) -> bool:
-        """True if new work is refused, because only the reserve is free, or not even that."""
-        return self.disk_space.is_short or self.is_unwritable
-
-    @property
-    def is_disk_unfit(self) -> bool:
-        """True if other nodes should lead, because the disk is full or doesn't respond."""
-        return self.is_disk_full or self.writer.is_stuck(OWN_DISK_LAG_MS_MAX)
+    def metas(self) -> Mapping[int, PartitionMeta]:
+        return self.plane.membership.partitions
 
     def statistics(self) -> RuntimeStatistics:
-        """Returns statistics of log and partitions. Call it only after ``open``."""
-        return RuntimeStatistics(
-            self._wal.statistics(),
-            self.writer.statistics(),
-            self.boot_statistics,
-            tuple(map(partition_statistics, self.partitions)),
-            is_single_node=False,
-            trims=self._trimmer.statistics(),
-            commits=self._batcher.commits.statistics(),
-            schedules=self._factory.schedulers.statistics(),
-            sources=self._factory.sources.statistics(),
-            disk=self.disk_space.statistics(),
-        )
+        shared = self._statistics(self._wal)
+        trims = self._trimmer.statistics()
+        return msgspec.structs.replace(shared, is_single_node=False, trims=trims)
 
     def leader_of(self, partition: PartitionId) -> NodeId | None:
         """Returns the node that leads the partition, as far as registers and announcements show."""
@@ -358,19 +324,6 @@ class ClusterRuntime:
             for partition, replica in self._replicas.items()
             if replica.takeover_wait is not None
         }
-
-    def on_catalogue_change(self) -> None:
-        """Retries attempts that failed because a deployment was missing in the registry."""
-        for local in self.partitions:
-            local.leader.invoker.on_catalogue_change()
-            local.leader.delay_scan.start()
-        self._factory.on_catalogue_change()
-
-    def on_processes(self, host: str, count: int) -> None:
-        """Notes how many processes of a program's version are connected."""
-        self._factory.on_processes(host, count)
-        for local in self.partitions:
-            local.leader.invoker.on_catalogue_change()
 
     def _are_others_full(self) -> bool:
         """Returns True if new work would use up the reserves of the nodes that a quorum needs."""
@@ -490,7 +443,6 @@ class ClusterRuntime:
         self.disk_space.measure()
 
     def recycle(self) -> None:
-        """Frees the log files that are no longer needed, in the background."""
         if self._wal.statistics().files > 1:
             self.writer.recycle(self._is_dead)
 
@@ -502,7 +454,7 @@ class ClusterRuntime:
         for replica in self._replicas.values():
             replica.close()
         await self.gateway.aclose()
-        await asyncio.gather(*(flush_at_end(local.processor) for local in self.partitions))
+        await self._flush_tables()
         self._close_storage()
 
     async def abandon(self) -> None:

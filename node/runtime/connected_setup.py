@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -35,6 +35,7 @@ from perdure.node.registry.registration import make_candidate
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.registry.versions import PROGRAM, VERSION
 from perdure.node.ruleset.store import RuleStore
+from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.service_registration import check_discovered, prepare_hooks
 from perdure.web.arriving_pool import ConnectedNow
 from perdure.web.connection_pool import HttpClient
@@ -42,8 +43,6 @@ from perdure.web.request_stream import Origin
 
 if TYPE_CHECKING:
     from perdure.node.connected.other_nodes import OtherNodes
-    from perdure.node.runtime.cluster_runtime import ClusterRuntime
-    from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 
 
 class ConnectedPrograms:
@@ -57,7 +56,7 @@ class ConnectedPrograms:
         self,
         registry: RegistryStore,
         rule_store: RuleStore,
-        runtime: "SingleNodeRuntime | ClusterRuntime",
+        runtime: Runtime,
         client: HttpClient,
         process: tuple[Clock, Entropy],
         socket: Callable[[], str],
@@ -93,7 +92,8 @@ class ConnectedPrograms:
         )
         if others is not None:
             others.watch(self.processes.inform)
-            workers.is_node_dead = cast("ClusterRuntime", runtime).is_node_dead
+        if (cluster_runtime := runtime.as_cluster()) is not None:
+            workers.is_node_dead = cluster_runtime.is_node_dead
 
     def accept(self, process: Process, is_local: bool) -> Callable[[asyncio.Transport], None]:
         """Returns what uses the connection of a process that another node passes on.

@@ -23,11 +23,10 @@ from perdure.engine.erasure_commands import ScheduleScrub
 from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY, Scrub
 from perdure.node.partition.gateway import Gateway, propose_and_wait
 from perdure.node.partition.processor import Processor
-from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
+from perdure.node.runtime.base import Runtime
 from perdure.storage.data_directory import PARTITIONS_FOLDER
 
 if TYPE_CHECKING:
-    from perdure.node.runtime.cluster_runtime import ClusterRuntime
     from perdure.node.snapshots.scheduler import SnapshotScheduler
 
 log = logger("node")
@@ -62,14 +61,14 @@ class Scrubber:
 
     def __init__(
         self,
-        runtime: "SingleNodeRuntime | ClusterRuntime",
+        runtime: Runtime,
         snapshots: "SnapshotScheduler | None",
         supervisor: Supervisor,
     ) -> None:
         self.failing: dict[Place, str] = {}
         self.began_ms: dict[Place, int] = {}
         self._runtime = runtime
-        self._cluster = None if isinstance(runtime, SingleNodeRuntime) else runtime
+        self._cluster = runtime.as_cluster()
         self._snapshots = snapshots
         self._supervisor = supervisor
         self._tasks: dict[Place, asyncio.Task[None]] = {}

@@ -23,9 +23,9 @@ from perdure.core.limits import SNAPSHOT_TRANSFERS_MAX, TRIM_DELAY_MS, TRIM_NEW_
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.partition.processor import Processor
+from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.compaction_policy import reserve_bytes
 from perdure.node.runtime.identity import Identity
-from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.restored_cluster import RestoredFrom, read_origin
@@ -47,7 +47,7 @@ from perdure.storage.s3_store import S3Options, S3Store
 from perdure.storage.sealed_store import SealedStore, read_sealing_keys
 
 if TYPE_CHECKING:  # a single node starts sooner without them
-    from perdure.node.runtime.cluster_runtime import ClusterPorts, ClusterRuntime
+    from perdure.node.runtime.cluster_runtime import ClusterPorts
 
 _WITH_SNAPSHOTS = (DurabilityMode.SNAPSHOT, DurabilityMode.BALANCED, DurabilityMode.BOTH)
 
@@ -162,7 +162,7 @@ class NodeSnapshots:
 
     def start(
         self,
-        runtime: "SingleNodeRuntime | ClusterRuntime",
+        runtime: Runtime,
         registers: Registers,
         supervisor: Supervisor,
     ) -> None:
@@ -172,24 +172,22 @@ class NodeSnapshots:
         """
         if self._writer is None:
             return
+        cluster = runtime.as_cluster()
 
         def processors() -> list[Processor]:
             # On a single node halted partitions are included, so that no set is taken without them.
-            is_all = isinstance(runtime, SingleNodeRuntime)
+            is_all = cluster is None
             return [
                 local.processor for local in runtime.partitions if is_all or local.leader.is_leading
             ]
 
-        coordinator = None
-        if not isinstance(runtime, SingleNodeRuntime):
-            coordinator = runtime.snapshot_coordinator()
         ports = SnapshotSchedulerPorts(
             writer=self._writer,
             processors=processors,
             read_registers=lambda: registers.scan(""),
             clock=self._context.clock,
             entropy=self._context.entropy,
-            coordinator=coordinator,
+            coordinator=cluster.snapshot_coordinator() if cluster is not None else None,
         )
         config = self._config.snapshots
         policy = SnapshotPolicy(interval_ms=config.interval_ms, records=config.records)

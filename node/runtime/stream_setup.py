@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer
@@ -17,10 +16,9 @@ from perdure.node.config.enums import StreamKeep
 from perdure.node.config.model import Config, advertised
 from perdure.node.config.stream_settings import StreamsConfig
 from perdure.node.ingress.streams import StreamOptions
-from perdure.node.partition.gateway import LocalGateway
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
-from perdure.node.runtime.rule_setup import NodeWebhooks
+from perdure.node.runtime.base import Runtime
 from perdure.node.streams.append_handler import AppendHandler
 from perdure.node.streams.partition_streams import StreamLimits
 from perdure.node.streams.requests import (
@@ -35,11 +33,8 @@ from perdure.node.streams.stream_access import StreamAccess
 from perdure.node.streams.stream_followers import Notify, ignore
 from perdure.node.streams.subscription_service import SubscriptionPorts, SubscriptionService
 from perdure.node.streams.wake_delivery import WakeDelivery, WebhookGuard
+from perdure.node.webhooks.endpoints import NodeWebhooks
 from perdure.node.webhooks.signatures import SigningKey
-
-if TYPE_CHECKING:
-    from perdure.node.runtime.cluster_runtime import ClusterRuntime
-    from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 
 
 class NodeStreams:
@@ -71,7 +66,7 @@ class NodeStreams:
 
     def open(
         self,
-        runtime: "SingleNodeRuntime | ClusterRuntime",
+        runtime: Runtime,
         transport: Transport | None,
         webhooks: NodeWebhooks | None,
         registry: RegistryStore,
@@ -109,15 +104,15 @@ class NodeStreams:
 
 
 def _open_access(
-    runtime: "SingleNodeRuntime | ClusterRuntime",
+    runtime: Runtime,
     config: StreamsConfig,
     transport: Transport | None,
     notify: Notify = ignore,
 ) -> StreamAccess:
     limits = StreamLimits(bytes_max=config.bytes_max, drops_oldest=config.keep is StreamKeep.LATEST)
     partitions, count = runtime.partitions, runtime.identity.partition_count
-    gateway = runtime.gateway
-    if transport is None or isinstance(gateway, LocalGateway):
+    cluster = runtime.as_cluster()
+    if transport is None or cluster is None:
         return StreamAccess(partitions, count, runtime.clock, limits, notify=notify)
     from perdure.node.streams.stream_messages import AskStream, StreamAnswered
 
@@ -128,7 +123,7 @@ def _open_access(
         return decode_answer(found.answer)
 
     streams = StreamAccess(
-        partitions, count, runtime.clock, limits, gateway.call_leader, ask_node, notify
+        partitions, count, runtime.clock, limits, cluster.gateway.call_leader, ask_node, notify
     )
 
     def answer(_: Peer, message: AskStream, respond: Respond) -> None:

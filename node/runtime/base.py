@@ -1,0 +1,212 @@
+"""The base class of the single-node and cluster runtimes, and their statistics.
+
+A runtime owns a node's log, tables and partitions. The rest of the node depends on ``Runtime``
+rather than on its subclasses, so that a single node starts without importing the cluster's code.
+"""
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from perdure.cluster.log.group_commit import WalWriter, WalWriterStatistics
+from perdure.cluster.log.log_server import LogServer
+from perdure.cluster.log.segment_log import LogBatcher
+from perdure.cluster.protocol.segment_chain import PartitionMeta
+from perdure.cluster.protocol.trim_policy import TrimStatistics
+from perdure.core.ids import PartitionId
+from perdure.core.limits import OWN_DISK_LAG_MS_MAX
+from perdure.core.summary import NO_DURATIONS, SummaryStatistics
+from perdure.engine.tables.timers import Outgoing
+from perdure.node.partition.gateway import Gateway, LocalPartition
+from perdure.node.partition.leader import LeaderStatistics
+from perdure.node.partition.processor import Processor, ProcessorStatistics
+from perdure.node.runtime.disk_space import DiskSpace, DiskStatistics
+from perdure.node.runtime.identity import Identity
+from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
+from perdure.node.runtime.partition_factory import PartitionFactory
+from perdure.node.schedules.statistics import NO_SCHEDULES, ScheduleStatistics
+from perdure.node.sources.statistics import NO_SOURCES, SourceStatistics
+from perdure.storage.wal import Wal, WalStatistics
+
+if TYPE_CHECKING:
+    from perdure.node.runtime.cluster_runtime import ClusterRuntime
+
+_FLUSH_POLL_S = 0.1  # A failed flush doesn't invoke its callback, so we poll for failures.
+
+
+class Runtime(ABC):
+    """Runs a node's partitions, from ``open`` until ``close`` or ``abandon``."""
+
+    # A subclass sets this in its constructor.
+    disk_space: DiskSpace
+    # These are available once ``open`` has returned.
+    gateway: Gateway
+    writer: WalWriter
+    log_server: LogServer
+    _batcher: LogBatcher
+
+    def __init__(self, identity: Identity, ports: RuntimePorts, options: RuntimeOptions) -> None:
+        self.identity = identity
+        self.clock = ports.clock
+        self.partitions: list[LocalPartition] = []
+        self.boot_statistics = BootStatistics(0, 0, None)
+        self._ports = ports
+        self._options = options
+        routes = (self._route_message, self._route_applied, self._route_dropped)
+        self._factory = PartitionFactory(identity, ports, options, routes, self._on_durable)
+
+    @abstractmethod
+    async def open(self) -> None:
+        """Opens the log and the tables, and starts the partitions."""
+
+    @abstractmethod
+    async def close(self) -> None:
+        """Gives up leadership, flushes the tables, and closes the log and the tables."""
+
+    @abstractmethod
+    async def abandon(self) -> None:
+        """Closes everything without flushing. The next start replays the log instead."""
+
+    @abstractmethod
+    def recycle(self) -> None:
+        """Frees the log files that are no longer needed, in the background."""
+
+    @abstractmethod
+    def statistics(self) -> "RuntimeStatistics":
+        """Returns statistics of the log and the partitions. The runtime must be open."""
+
+    @property
+    @abstractmethod
+    def metas(self) -> Mapping[int, PartitionMeta]:
+        """The latest known value of each partition's register."""
+
+    def as_cluster(self) -> "ClusterRuntime | None":
+        """Returns this runtime if the node is part of a cluster, or None on a single node."""
+        return None
+
+    @property
+    def is_unwritable(self) -> bool:
+        """True if the log rejects records for lack of space, or tables can't be written."""
+        return self.writer.is_full or any(
+            local.processor.is_unwritable for local in self.partitions
+        )
+
+    @property
+    def is_disk_full(self) -> bool:
+        """True if new work is rejected because no more than the disk reserve is free."""
+        return self.disk_space.is_short or self.is_unwritable
+
+    @property
+    def is_disk_unfit(self) -> bool:
+        """True if the disk is full or unresponsive. In a cluster, other nodes should then lead."""
+        return self.is_disk_full or self.writer.is_stuck(OWN_DISK_LAG_MS_MAX)
+
+    def on_catalogue_change(self) -> None:
+        """Retries attempts that failed because their deployment was missing from the registry."""
+        for local in self.partitions:
+            local.leader.invoker.on_catalogue_change()
+            local.leader.delay_scan.start()
+        self._factory.on_catalogue_change()
+
+    def on_processes(self, host: str, count: int) -> None:
+        """Records how many workers of a program version are connected."""
+        self._factory.on_processes(host, count)
+        for local in self.partitions:
+            local.leader.invoker.on_catalogue_change()
+
+    @abstractmethod
+    def _route_message(
+        self, source: PartitionId, target: int, sequence: int, message: Outgoing
+    ) -> int:
+        """Delivers a message from a partition's outbox to the target's leader."""
+
+    @abstractmethod
+    def _route_applied(self, target: PartitionId, source: int, sequence: int) -> None:
+        """Acknowledges to the source's leader that the target has applied a message."""
+
+    @abstractmethod
+    def _route_dropped(self, source: PartitionId, target: int, sequence: int) -> None:
+        """Tells the target's leader to skip messages that the source no longer has."""
+
+    @abstractmethod
+    def _on_durable(self, partition: PartitionId, lsn: int) -> None:
+        """Called when a partition's tables have been flushed up to ``lsn``."""
+
+    def _statistics(self, wal: Wal) -> "RuntimeStatistics":
+        """Collects the statistics that both runtimes have."""
+        return RuntimeStatistics(
+            wal.statistics(),
+            self.writer.statistics(),
+            self.boot_statistics,
+            tuple(map(partition_statistics, self.partitions)),
+            commits=self._batcher.commits.statistics(),
+            schedules=self._factory.schedulers.statistics(),
+            sources=self._factory.sources.statistics(),
+            disk=self.disk_space.statistics(),
+        )
+
+    async def _flush_tables(self) -> None:
+        await asyncio.gather(*(flush_at_end(local.processor) for local in self.partitions))
+
+
+class BootStatistics(msgspec.Struct, frozen=True):
+    """What recovery did when the log was opened."""
+
+    frames_scanned: int
+    records_replayed: int
+    # The position at which the log was truncated because its last write was incomplete.
+    torn_at: str | None
+
+
+class PartitionStatistics(msgspec.Struct, frozen=True):
+    """Statistics of a partition's processor and leader on this node."""
+
+    partition: PartitionId
+    processor: ProcessorStatistics
+    leader: LeaderStatistics
+
+
+class RuntimeStatistics(msgspec.Struct, frozen=True):
+    """Statistics of the log and the partitions."""
+
+    wal: WalStatistics
+    writer: WalWriterStatistics
+    boot: BootStatistics
+    partitions: tuple[PartitionStatistics, ...]
+    # True if there is no other node that could lead.
+    is_single_node: bool = True
+    # Log trimming for the partitions that this node leads. Empty on a single node.
+    trims: tuple[TrimStatistics, ...] = ()
+    commits: SummaryStatistics = NO_DURATIONS
+    schedules: ScheduleStatistics = NO_SCHEDULES
+    sources: SourceStatistics = NO_SOURCES
+    disk: DiskStatistics = DiskStatistics()
+
+    @property
+    def is_disk_full(self) -> bool:
+        """True if new work is rejected for lack of space, or tables can't be written."""
+        is_unwritable = any(each.processor.is_unwritable for each in self.partitions)
+        return self.writer.is_full or is_unwritable or self.disk.is_short
+
+
+def partition_statistics(local: LocalPartition) -> PartitionStatistics:
+    """Returns the statistics of a partition on this node."""
+    processor = local.processor
+    return PartitionStatistics(
+        processor.partition, processor.statistics(), local.leader.statistics()
+    )
+
+
+async def flush_at_end(processor: Processor) -> None:
+    """Flushes a partition's tables at shutdown. A failure is safe: the log has every record."""
+    flushed = asyncio.Event()
+    if processor.halted is None:
+        processor.flush(flushed.set)
+    while not (flushed.is_set() or processor.halted is not None or processor.is_unwritable):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_FLUSH_POLL_S):
+                await flushed.wait()
