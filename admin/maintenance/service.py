@@ -3,7 +3,6 @@
 ``access`` is for the admin endpoints, ``statistics`` for the metrics.
 """
 
-import asyncio
 from collections.abc import Callable
 from functools import partial
 
@@ -23,6 +22,7 @@ from perdure.admin.maintenance.started_node import StartedNode
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import Addresses
 from perdure.cluster.protocol.segment_chain import PartitionMeta
+from perdure.core.task_set import TaskSet
 from perdure.node.access.register import expiring_keys
 from perdure.node.partition.leader_directory import LeaderDirectory
 from perdure.node.runtime.base import Runtime
@@ -44,7 +44,7 @@ class MaintenanceService:
         )
         self._verify_interval_ms = config.worker.log_verify_interval_ms
         self._certificates = CertificateReader(config, clock)
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks = TaskSet()
         self.logs = LogMaintenance(
             runtime.log_server, transport, clock, _table_check(runtime), self._durable_lsn
         )
@@ -73,10 +73,10 @@ class MaintenanceService:
         supervisor = self._node.supervisor
         if self._transport is None:
             return
-        self._tasks.append(supervisor.start("maintenance.metadata", self.metadata.run()))
+        self._tasks.add(supervisor.start("maintenance.metadata", self.metadata.run()))
         if self._verify_interval_ms is not None:
             work = self.logs.run(self._verify_interval_ms, self._led_partitions)
-            self._tasks.append(supervisor.start("maintenance.logs", work))
+            self._tasks.add(supervisor.start("maintenance.logs", work))
 
     def _led_partitions(self) -> dict[int, PartitionMeta]:
         if self._cluster is None:
@@ -117,9 +117,7 @@ class MaintenanceService:
 
     async def aclose(self) -> None:
         """Cancels the background tasks."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.aclose()
         await self.logs.aclose()
 
 

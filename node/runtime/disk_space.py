@@ -4,7 +4,6 @@ New work is refused as soon as it would use the reserve. Accepted invocations ma
 long as ``DISK_CLEANUP_BYTES`` stay free. The rest is only for purging, expiring and compacting.
 """
 
-import asyncio
 from collections.abc import Callable, Sequence
 
 import msgspec
@@ -13,6 +12,7 @@ from perdure.cluster.log.group_commit import WalWriter
 from perdure.core.errors import DiskFull
 from perdure.core.limits import DISK_CHECK_INTERVAL_MS, DISK_CLEANUP_BYTES, DISK_RESUME_BYTES, MIB
 from perdure.core.structured_logging import logger
+from perdure.core.timer import Timer
 from perdure.engine.commands import (
     Command,
     Effects,
@@ -64,7 +64,7 @@ class DiskSpace:
         self._partitions = partitions
         self.compactor = Compactor(compaction, ports.storage_thread, self._check, ports.on_failure)
         self._free_bytes = self._reserve_bytes = 0
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = Timer()
         self.is_short = self._is_refusing = False
 
     def start(self, writer: WalWriter) -> None:
@@ -128,8 +128,7 @@ class DiskSpace:
 
     def close(self) -> None:
         """Stops checking and compacting. Call it before the tables are closed."""
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         self.compactor.close()
         if self.ports.compaction is not None:
             self.ports.compaction.thread.close()  # waits until a cancelled copy has ended
@@ -137,10 +136,7 @@ class DiskSpace:
     def _check(self) -> None:
         if not self._tables:
             return
-        if self._timer is not None:
-            self._timer.cancel()
-        loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(DISK_CHECK_INTERVAL_MS / 1000, self._check)
+        self._timer.start(DISK_CHECK_INTERVAL_MS / 1000, self._check)
         self._reserve_bytes = reserve_bytes(store.usage for store in self._tables.values())
         self._writer.wal.keep_free_bytes = self._reserve_bytes
         self.measure()

@@ -33,6 +33,7 @@ from perdure.core.errors import (
 )
 from perdure.core.executor import Executor
 from perdure.core.invariant import InvariantViolation, invariant
+from perdure.core.timer import Timer
 from perdure.engine.apply_version import check_known
 from perdure.engine.commands import Announce
 from perdure.engine.tables.meta import Meta
@@ -108,7 +109,7 @@ class PartitionReplica:
         self._following: asyncio.Task[None] | None = None
         self._awaited_lsn: int | None = None  # a takeover waits until the log is applied up to here
         self._has_reached = asyncio.Event()
-        self._notification: asyncio.Handle | None = None  # about to be sent to the observer
+        self._notification = Timer()  # about to be sent to the observer
         self._download = TableDownload(
             parts.processor,
             ports.storage_thread,
@@ -372,12 +373,11 @@ class PartitionReplica:
         following, self._following = self._following, None
         if following is not None:
             following.cancel()
-        if self._notification is not None:
-            self._notification.cancel()
+        self._notification.cancel()
 
     def _notify(self, callback: Callable[[int], None]) -> None:
         """Calls back in the next turn of the loop, unless the replica gets another task before."""
-        self._notification = self._loop.call_soon(callback, self._partition)
+        self._notification.start_soon(callback, self._partition)
 
     def _report_broken(self, reason: str) -> None:
         self._loop.call_soon(self._ports.observer().on_broken, self._partition, reason)

@@ -39,6 +39,7 @@ from perdure.core.limits import (
     ROUTE_RETRY_MS_MAX,
     ROUTE_TIMEOUT_MS,
 )
+from perdure.core.task_set import TaskSet
 from perdure.engine.actions import Outcome
 from perdure.engine.apply_version import VERSIONS
 from perdure.engine.commands import Command, Invoke, encode_command
@@ -127,7 +128,7 @@ class RoutedGateway:
         self.place = self.placement.place
         self.advise: AdviseClient | None = self.placement.advise
         self._tickets = count(1)
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self._early_results: dict[InvocationId, Result] = {}  # received along with the outcome
         self._leader_changes: dict[PartitionId, asyncio.Future[None]] = {}  # set on a new leader
         self._requests: dict[asyncio.Timeout, tuple[PartitionId, NodeId]] = {}  # repeatable ones
@@ -274,10 +275,7 @@ class RoutedGateway:
         for awaited in self._awaited.values():
             awaited.timer.cancel()
         self._awaited.clear()
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tasks.aclose()
 
     # --- Asking another node --------------------------------------------------------------------
 
@@ -564,9 +562,7 @@ class RoutedGateway:
         return local if local is not None and local.leader.is_leading else None
 
     def _start(self, work: Coroutine[None, None, None]) -> Cancel:
-        task = self._loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task = self._tasks.add(self._loop.create_task(work))
         return lambda: None if task.done() else _cancel(task)
 
 

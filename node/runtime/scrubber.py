@@ -18,7 +18,9 @@ from perdure.core.executor import run_in_executor
 from perdure.core.ids import PartitionId, first_partition_key
 from perdure.core.limits import SCRUB_CHECK_MS, SCRUB_FORCED_ROUNDS_MAX, SCRUB_PAUSE_MS_MAX
 from perdure.core.structured_logging import logger
+from perdure.core.task_set import cancel_and_wait
 from perdure.core.task_supervisor import Supervisor
+from perdure.core.timer import Timer
 from perdure.engine.erasure_commands import ScheduleScrub
 from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY, Scrub
 from perdure.node.partition.gateway import Gateway, propose_and_wait
@@ -72,7 +74,7 @@ class Scrubber:
         self._snapshots = snapshots
         self._supervisor = supervisor
         self._tasks: dict[Place, asyncio.Task[None]] = {}
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = Timer()
         self._seen: dict[int, Scrub] = {}  # by the last check
         self._is_closed = False
         self._ports = runtime.disk_space.ports
@@ -90,11 +92,8 @@ class Scrubber:
     async def aclose(self) -> None:
         """Stops scrubbing. It continues after the next start."""
         self._is_closed = True
-        if self._timer is not None:
-            self._timer.cancel()
-        for task in self._tasks.values():
-            task.cancel()
-        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+        self._timer.cancel()
+        await cancel_and_wait(*self._tasks.values())
 
     async def adopt(self, lsns: _Lsns, delay_ms: int) -> None:
         """Schedules a scrub for partitions whose records this node doesn't apply.
@@ -163,12 +162,10 @@ class Scrubber:
             if place not in self._tasks and self._due(place):
                 self.began_ms[place] = now_ms
                 self._tasks[place] = self._supervisor.start(f"scrub.{place}", self._run(place))
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
         if later := [scrub.due_ms for scrub in self._seen.values() if scrub.due_ms > now_ms]:
             wait_ms = min(min(later) - now_ms, SCRUB_PAUSE_MS_MAX)  # the clock may jump
-            self._timer = asyncio.get_running_loop().call_later(wait_ms / 1000, self._check)
+            self._timer.start(wait_ms / 1000, self._check)
 
     def _due(self, place: Place) -> _Lsns:
         now_ms, done = self._runtime.clock.now_ms(), self._scrubbed[place]

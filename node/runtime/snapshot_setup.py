@@ -1,6 +1,5 @@
 """Sets up a node's snapshots from its configuration: destination, writer, schedule and source."""
 
-import asyncio
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
@@ -20,6 +19,7 @@ from perdure.core.errors import InvalidConfiguration
 from perdure.core.executor import PoolExecutor
 from perdure.core.ids import PartitionId
 from perdure.core.limits import SNAPSHOT_TRANSFERS_MAX, TRIM_DELAY_MS, TRIM_NEW_REPLICA_MS
+from perdure.core.task_set import TaskSet
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.partition.processor import Processor
@@ -146,7 +146,7 @@ class NodeSnapshots:
         self._transfer_threads = PoolExecutor("snapshots", SNAPSHOT_TRANSFERS_MAX + 1)
         self._copy_thread = PoolExecutor("copies", 1)
         self._unpack_numbers = count(1)
-        self._running: asyncio.Task[None] | None = None
+        self._tasks = TaskSet()
         self._store = open_store(config.snapshots)
         self._writer = self._make_writer(self._store) if self._store is not None else None
 
@@ -192,13 +192,11 @@ class NodeSnapshots:
         config = self._config.snapshots
         policy = SnapshotPolicy(interval_ms=config.interval_ms, records=config.records)
         self.scheduler = SnapshotScheduler(ports, policy, config.destination or "")
-        self._running = supervisor.start("snapshots", self.scheduler.run())
+        self._tasks.add(supervisor.start("snapshots", self.scheduler.run()))
 
     async def stop(self) -> None:
         """Stops taking snapshots. One that is in progress is abandoned."""
-        if self._running is not None:
-            self._running.cancel()
-            await asyncio.gather(self._running, return_exceptions=True)
+        await self._tasks.aclose()
         if self.scheduler is not None:
             await self.scheduler.aclose()
 
