@@ -39,16 +39,18 @@ from perdure.node.partition.activity import Activity
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
+from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.compactor import CompactionPorts
 from perdure.node.runtime.door_setup import make_doors
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.interfaces import RuntimePorts
 from perdure.node.runtime.options import runtime_options
-from perdure.node.runtime.rule_setup import NodeWebhooks, open_rules
+from perdure.node.runtime.rule_setup import open_rules
 from perdure.node.runtime.scrubber import Scrubber
 from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 from perdure.node.runtime.stream_setup import NodeStreams
 from perdure.node.tracing.tracer_type import Tracer
+from perdure.node.webhooks.endpoints import NodeWebhooks
 from perdure.server.first_start import needs_restore, restore_single_node
 from perdure.server.host_process import HostProcess
 from perdure.server.listeners import HttpListeners
@@ -67,14 +69,12 @@ if TYPE_CHECKING:  # These are imported only by nodes that use them.
     from perdure.node.bootstrap.cluster_bootstrap import BootstrapResult
     from perdure.node.connected.other_nodes import OtherNodes
     from perdure.node.connected.processes import Process
-    from perdure.node.runtime.cluster_runtime import ClusterRuntime
     from perdure.node.runtime.connected_setup import ConnectedPrograms
     from perdure.node.runtime.snapshot_setup import NodeSnapshots
     from perdure.node.tracing.export import Tracing
     from perdure.server.administration import Administration
     from perdure.server.engine_process import EngineProcess
 
-    AnyRuntime = SingleNodeRuntime | ClusterRuntime
 
 log = structured_logging.logger("node")
 
@@ -238,7 +238,7 @@ class Node:
         """Returns the Unix socket for workers on this machine, or an empty string."""
         return self._listeners.socket_path()
 
-    def _check_accepting(self, runtime: "AnyRuntime") -> None:
+    def _check_accepting(self, runtime: Runtime) -> None:
         if self._shutdown.is_requested:
             raise Draining("this node is stopping: retry later, or use another node")
         if runtime.is_unwritable:
@@ -323,7 +323,7 @@ class CoreComponents(msgspec.Struct, frozen=True, kw_only=True):
     tracing: "Tracing | None"
     client: HttpClient
     discovery: Discovery
-    runtime: "AnyRuntime"
+    runtime: Runtime
     workers: Workers
     programs: "_LazyPrograms"
     scrubber: Scrubber
@@ -408,7 +408,7 @@ class _Startup:
         shutdown.add(_StopStep.STORAGE, self._storage.close)
         self._cluster_waits: list[asyncio.Future[Any]] = []
         # These two can't be passed on, because components that are opened earlier refer to them.
-        self._runtime: AnyRuntime | None = None
+        self._runtime: Runtime | None = None
         self._audit: AuditLog | None = None
 
     async def run(self) -> CoreComponents:
@@ -699,12 +699,12 @@ class _Startup:
         ports: RuntimePorts,
         client: HttpClient,
         workers: Workers,
-    ) -> "tuple[AnyRuntime, _LazyPrograms]":
+    ) -> "tuple[Runtime, _LazyPrograms]":
         """Opens the log and the tables, and starts the partitions."""
         options = runtime_options(self._config)
         others: OtherNodes | None = None
         if metadata.cluster is None:
-            runtime: AnyRuntime = SingleNodeRuntime(metadata.identity, ports, options)
+            runtime: Runtime = SingleNodeRuntime(metadata.identity, ports, options)
         else:
             from perdure.node.runtime.cluster_setup import make_cluster_runtime
 
@@ -733,7 +733,7 @@ class _Startup:
 
     def _make_programs(
         self,
-        runtime: "AnyRuntime",
+        runtime: Runtime,
         stores: _Stores,
         client: HttpClient,
         workers: Workers,
@@ -755,7 +755,7 @@ class _Startup:
         )
 
     def _start_background_tasks(
-        self, runtime: "AnyRuntime", metadata: _Metadata, stores: _Stores
+        self, runtime: Runtime, metadata: _Metadata, stores: _Stores
     ) -> Scrubber:
         if metadata.cluster is not None:
             self._supervisor.start("registry", stores.registry.follow())
@@ -770,7 +770,7 @@ class _Startup:
 
     async def _serve_ingress(
         self,
-        runtime: "AnyRuntime",
+        runtime: Runtime,
         metadata: _Metadata,
         stores: _Stores,
         programs: _LazyPrograms,

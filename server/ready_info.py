@@ -9,10 +9,10 @@ import perdure
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core import structured_logging
 from perdure.node.access.doors import Doors
+from perdure.node.runtime.base import Runtime
 
 if TYPE_CHECKING:  # a node loads the one that it needs
-    from perdure.node.runtime.cluster_runtime import ClusterRuntime
-    from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
+    pass
 
 log = structured_logging.logger("node")
 
@@ -36,7 +36,7 @@ def report_ready(
     urls: dict[Listener, str],
     folder: Path,
     took_ms: int,
-    runtime: "SingleNodeRuntime | ClusterRuntime",
+    runtime: Runtime,
     doors: Doors,
     fixed_settings: dict[str, str],
 ) -> ReadyInfo:

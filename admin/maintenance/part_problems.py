@@ -17,7 +17,7 @@ from perdure.core.limits import LONG_JOURNAL_ENTRIES, SLOW_QUEUE_MS
 from perdure.node.config.durations import format_duration
 from perdure.node.connected.processes import Process
 from perdure.node.registry.calls import HANDLER_PREFIX
-from perdure.node.runtime.single_node_runtime import RuntimeStatistics
+from perdure.node.runtime.base import RuntimeStatistics
 from perdure.node.sources.edits import address_of, kind_of, name_of
 from perdure.node.streams.subscription_names import id_of, without_path
 from perdure.node.webhooks.inbound import AWAKEABLE, split_handler

@@ -24,15 +24,14 @@ from perdure.node.invoker.discovery import Discovery
 from perdure.node.partition.activity import Activity
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
-from perdure.node.runtime.rule_setup import NodeWebhooks
+from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.scrubber import Scrubber
 from perdure.node.snapshots.scheduler import SnapshotScheduler
+from perdure.node.webhooks.endpoints import NodeWebhooks
 from perdure.web.connection_pool import HttpClient
 
 if TYPE_CHECKING:
     from perdure.core.worker_group import WorkerGroup
-    from perdure.node.runtime.cluster_runtime import ClusterRuntime
-    from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
     from perdure.node.tracing.export import Tracing
 
 
@@ -46,7 +45,7 @@ class StartedNode(msgspec.Struct, frozen=True, kw_only=True):
     entropy: Entropy
     # When the node was created, in monotonic time.
     started_at: float
-    runtime: "SingleNodeRuntime | ClusterRuntime"
+    runtime: Runtime
     metadata: Registers
     registry: RegistryStore
     # Returns the workers that are connected to this node.

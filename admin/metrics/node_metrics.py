@@ -7,7 +7,7 @@ descriptions say what they mean here. perdure's own names begin with ``perdure_`
 from perdure.admin.metrics.listener_statistics import Listener, ListenerStatistics
 from perdure.admin.metrics.metric_types import Row, counter, gauge
 from perdure.admin.metrics.node_statistics import NodeStatistics
-from perdure.node.runtime.single_node_runtime import PartitionStatistics
+from perdure.node.runtime.base import PartitionStatistics
 from perdure.node.snapshots.scheduler import SnapshotStatistics
 
 NODE: tuple[Row[NodeStatistics], ...] = (

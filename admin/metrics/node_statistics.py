@@ -13,7 +13,7 @@ from perdure.admin.sql.query_service import QueryStatistics
 from perdure.node.access.gate import PortStatistics
 from perdure.node.ingress.request_stats import IngressStatistics
 from perdure.node.partition.pool_statistics import PoolStatistics
-from perdure.node.runtime.single_node_runtime import RuntimeStatistics
+from perdure.node.runtime.base import RuntimeStatistics
 from perdure.node.snapshots.scheduler import SnapshotStatistics
 from perdure.node.webhooks.statistics import WebhookStatistics
 from perdure.web.connection_pool import ClientStatistics

@@ -6,10 +6,9 @@ register with a lower version than before was rolled back (I-19).
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from typing import TypeVar
 
-from perdure.cluster.metadata.register_store import MetadataStore, Registers, Versioned
+from perdure.cluster.metadata.register_store import Registers, Versioned
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import MetadataConflict, MetadataRegressed, MetadataUnavailable
@@ -25,27 +24,6 @@ from perdure.core.task_supervisor import run_together
 log = logger("metadata")
 
 T = TypeVar("T")
-
-
-async def follow_register(
-    metadata: MetadataStore, key: str, read: Callable[[], Awaitable[None]]
-) -> None:
-    """Calls ``read`` whenever a register may have changed; runs until cancelled.
-
-    That is at once, after hints, and at intervals, because hints may be lost.
-    """
-    notified = asyncio.Event()
-    notified.set()  # the caller has read it before this watched
-    unwatch = metadata.watch(key, lambda _: notified.set())
-    try:
-        while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(REGISTER_REFRESH_MS / 1000):
-                    await notified.wait()
-            notified.clear()
-            await read()
-    finally:
-        unwatch()
 
 
 async def retry_until_available(

@@ -71,13 +71,13 @@ from perdure.node.ingress.routes import (
 from perdure.node.ingress.stream_requests import PREFIX
 from perdure.node.ingress.stream_responses import EXPOSED
 from perdure.node.ingress.streams import StreamEndpoint, StreamOptions
-from perdure.node.ingress.webhooks import WebhookReceiver
 from perdure.node.partition.gateway import FoundInvocation, Gateway
 from perdure.node.registry.calls import enter_pools
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.model import OutputRules, ServiceType
 from perdure.node.streams.stream_access import StreamAccess
 from perdure.node.tracing.tracer_type import Tracer
+from perdure.node.webhooks.endpoints import Receiver
 from perdure.proto.automatic_keys import BUCKETS_HEADER, is_automatic
 from perdure.web.exchange import Exchange
 from perdure.web.header_fields import combine
@@ -121,7 +121,7 @@ class IngressApplication:
         recorded: RecordedHeaders,
         tracer: Tracer | None = None,
         streams: StreamAccess | None = None,
-        webhooks: WebhookReceiver | None = None,
+        webhooks: Receiver | None = None,
         connect: "Callable[[], ConnectEndpoint] | None" = None,
         audit: "Callable[[], AuditLog | None]" = lambda: None,
     ) -> None:
@@ -350,7 +350,7 @@ class IngressApplication:
                 check_method(exchange.method, *READ)
                 self._respond_at_once(exchange, responses.readiness(self._find_blocker()))
 
-    def _receive_webhook(self, exchange: Exchange, webhooks: WebhookReceiver) -> None:
+    def _receive_webhook(self, exchange: Exchange, webhooks: Receiver) -> None:
         check_method(exchange.method, "POST")
         command = webhooks.receive(exchange, self._recorded)
         if isinstance(command, Invoke):

@@ -20,14 +20,8 @@ from perdure.node.registry.taken_pool import HANDLER, SERVICE, TakenPool
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.limit_defaults import LimitDefaults
 from perdure.node.runtime.schedule_setup import add_schedule_service
-from perdure.node.webhooks import endpoints
 from perdure.node.webhooks.delivery import WebhookDelivery, open_client
-
-
-class NodeWebhooks(endpoints.NodeWebhooks, frozen=True):
-    """A node's webhooks, with the concrete receiver that the ingress requires."""
-
-    receiver: WebhookReceiver
+from perdure.node.webhooks.endpoints import NodeWebhooks
 
 
 async def open_rules(

@@ -21,7 +21,6 @@ from perdure.node.partition.gateway import LocalGateway, LocalPartition
 from perdure.node.partition.processor import Proposed
 from perdure.node.runtime.base import (
     BootStatistics,
-    PartitionStatistics,
     Runtime,
     RuntimeStatistics,
 )
@@ -32,8 +31,6 @@ from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
 from perdure.node.runtime.recovery import Recovery
 
 log = logger("node")
-
-__all__ = ["PartitionStatistics", "RuntimeStatistics", "SingleNodeRuntime"]
 
 
 class SingleNodeRuntime(Runtime):
