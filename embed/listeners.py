@@ -54,7 +54,8 @@ class EmbeddedListeners(HttpListeners):
 
         Otherwise, the application is created on its first request.
 
-        another process listens there => Another process is listening on the address
+        Raises:
+            AddressInUse: Another process is listening on the address.
         """
         application = _MadeWhenNeeded(make_application)
         self.servers[name] = InProcessServer(application, caller=_OWN_PROCESS)

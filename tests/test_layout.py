@@ -37,7 +37,7 @@ BELOW = {
 LAYERS = {
     "server": (
         *("workers", "process", "lock_wait", "process_signals", "handler_processes"),
-        *("node", "first_start", "administration", "ready_info"),
+        *("node", "startup", "shutdown", "first_start", "administration", "ready_info"),
         *("host_process", "engine_process", "machine_config", "machine_status"),
         *("listeners", "admin_socket", "preloading"),
     ),
