@@ -42,6 +42,7 @@ from perdure.core.limits import (
     ROUTE_RETRY_MS_MAX,
     ROUTE_TIMEOUT_MS,
 )
+from perdure.core.retry import Backoff
 from perdure.node.access.caller import Caller
 from perdure.node.access.caller_message import CallerMessage, to_message
 from perdure.node.partition.gateway import Gateway
@@ -191,7 +192,7 @@ class LeaderForwarder:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (ROUTE_TIMEOUT_MS / 1000 if is_patient else 0)
         timeout_ms = ADMIN_FORWARD_MS if is_patient else ADMIN_FORWARD_ONCE_MS
-        pause_ms = ROUTE_RETRY_MS_INITIAL
+        backoff = Backoff(ROUTE_RETRY_MS_INITIAL, ROUTE_RETRY_MS_MAX)
         while True:
             try:
                 return await self._send(request, timeout_ms / 1000)
@@ -199,8 +200,7 @@ class LeaderForwarder:
                 may_be_done = isinstance(error, OutcomeUnknown) and request.method != "GET"
                 if may_be_done or loop.time() >= deadline:
                     raise
-            await asyncio.sleep(pause_ms / 1000)
-            pause_ms = min(2 * pause_ms, ROUTE_RETRY_MS_MAX)
+            await asyncio.sleep(backoff.next_delay_ms() / 1000)
 
     async def _send(self, request: ForwardRequest, seconds: float) -> Response:
         partition = PartitionId(request.partition)

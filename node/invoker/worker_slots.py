@@ -15,6 +15,8 @@ from itertools import count
 from typing import Any
 
 from perdure.core.limits import FREE_SLOTS_MAX, SLOTS_POLL_MS, WORKER_POLL_MS
+from perdure.core.task_set import TaskSet
+from perdure.core.timer import Timer
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedStart
 
 Ask = Callable[[str, list[str]], Coroutine[Any, Any, dict[str, int] | None]]
@@ -108,8 +110,8 @@ class DeploymentSlots:
         self._usable = usable
         self._waiting: dict[_Line, list[tuple[Rank, int, QueuedStart]]] = {}  # heaps
         self._numbers = count()
-        self._tasks = set[asyncio.Task[None]]()
-        self._timer: asyncio.TimerHandle | None = None
+        self._tasks = TaskSet()
+        self._timer = Timer()
         self._is_wake_due = False
         self._limiter: ConcurrencyLimiter | None = None
         self._turn: QueuedStart | None = None  # at the limiter, for whichever attempt is next
@@ -187,10 +189,8 @@ class DeploymentSlots:
 
     def close(self) -> None:
         self._waiting.clear()
-        if self._timer is not None:
-            self._timer.cancel()
-        for task in self._tasks:
-            task.cancel()
+        self._timer.cancel()
+        self._tasks.cancel()
 
     def _remove(self, lines: list[_Line]) -> list[tuple[str, QueuedStart]]:
         """Removes the invocations of some lines. Returns them by rank, with their handlers."""
@@ -266,21 +266,13 @@ class DeploymentSlots:
             is_asked = worker.asked_for is not None
             if not is_asked or (worker.free is not None and wanted - (worker.asked_for or wanted)):
                 self._refresh(worker, frozenset(wanted))
-        if self._timer is None:  # workers may leave or freeze without answering
-            self._timer = asyncio.get_running_loop().call_later(
-                SLOTS_POLL_MS / 1000, self._on_timer
-            )
-
-    def _on_timer(self) -> None:
-        self._timer = None
-        self._wake()
+        if not self._timer.is_pending:  # workers may leave or freeze without answering
+            self._timer.start(SLOTS_POLL_MS / 1000, self._wake)
 
     def _refresh(self, worker: WorkerCredit, wanted: frozenset[str]) -> None:
         worker.asked_for = wanted
         work = self._read_answer(worker, wanted, set(worker.attempts))
-        task = asyncio.create_task(work, name="workers.slots")
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(work, name="workers.slots")
 
     async def _read_answer(
         self, worker: WorkerCredit, wanted: frozenset[str], accounted: set[object]
