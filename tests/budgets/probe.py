@@ -1,0 +1,148 @@
+"""Instrumentation that runs inside the server and the worker.
+
+A ``.pth`` file calls ``install`` when the interpreter starts. Counting starts on a signal, because
+profiling the imports would make the start several times slower. The counters live in a
+memory-mapped file, so that the test can read them without running code in the process.
+
+At the top level, import only what perdure needs anyway: anything else would be counted as one of
+its imports.
+"""
+
+import os
+import signal
+import sys
+from importlib.machinery import (
+    EXTENSION_SUFFIXES,
+    SOURCE_SUFFIXES,
+    ExtensionFileLoader,
+    FileFinder,
+    SourceFileLoader,
+)
+
+# The 64-bit slots of the shared file. The test writes the last one, and reads the others.
+CALLS, SYNCS, LOG_BYTES, IS_SAMPLING = range(4)
+COUNTERS_BYTES = 4 * 8
+# Timers up to this length are part of a request. Longer ones are background work.
+SHORT_TIMER_SECONDS = 0.002
+START_SIGNAL = 40  # a real-time signal, which perdure doesn't use
+
+_counters = memoryview(b"")
+_GLOBALS = globals()
+
+
+def install(library_folders: list[str], packages: list[str]) -> None:
+    """Makes only ``packages`` importable from ``library_folders``, and waits for the signal."""
+
+    class RestrictedFinder(FileFinder):
+        def find_spec(self, name, target=None):
+            return super().find_spec(name, target) if name in packages else None
+
+    loaders = (ExtensionFileLoader, EXTENSION_SUFFIXES), (SourceFileLoader, SOURCE_SUFFIXES)
+    for folder in library_folders:
+        sys.path.append(folder)
+        sys.path_importer_cache[folder] = RestrictedFinder(folder, *loaders)
+    signal.signal(START_SIGNAL, _on_signal)
+
+
+def _on_signal(*_: object) -> None:
+    """Starts counting, and reports the imported modules or the reason why it can't count."""
+    modules = sorted(sys.modules)
+    import json
+    import traceback
+
+    prefix = f"{os.environ['PROBE_FOLDER']}/{os.getpid()}"
+    try:
+        _start_counting(f"{prefix}.counters")
+        report = {"modules": modules}
+    except Exception:
+        report = {"error": traceback.format_exc()}
+    with open(f"{prefix}.partial", "w") as file:
+        json.dump(report, file)
+    os.rename(f"{prefix}.partial", f"{prefix}.json")
+
+
+def _start_counting(path: str) -> None:
+    import mmap
+    import threading
+
+    global _counters
+    with open(path, "r+b") as file:
+        _counters = memoryview(mmap.mmap(file.fileno(), COUNTERS_BYTES)).cast("q")
+    if "up" in sys.orig_argv:
+        _remove_clock_dependence()
+        _intercept_disk_writes()
+    elif "django" in sys.modules:
+        _pin_django_worker_id()
+    _hold_background_timers()
+    threading.setprofile(_count_call)
+    sys.setprofile(_count_call)
+
+
+def _count_call(frame, event, _argument) -> None:
+    if (event == "call" or event == "c_call") and frame.f_globals is not _GLOBALS:
+        _counters[CALLS] += 1
+
+
+def _hold_background_timers() -> None:
+    """Keeps pings, flushes and other periodic work out of the samples.
+
+    The slower the machine, the more requests would overlap with such work.
+    """
+    import asyncio
+
+    loop_class = type(asyncio.get_running_loop())
+    call_later = loop_class.call_later
+
+    def call_much_later(loop, delay, callback, *args, **options):
+        if delay > SHORT_TIMER_SECONDS and _counters[IS_SAMPLING]:
+            delay += 3600
+        return call_later(loop, delay, callback, *args, **options)
+
+    _replace(loop_class, "call_later", call_much_later)
+
+
+def _remove_clock_dependence() -> None:
+    """Turns off the server's decisions that depend on how fast the machine is."""
+    from perdure.cluster.log import group_commit
+    from perdure.node.partition import invocation_history
+
+    # The web UI's history reads the journal of an invocation every so often.
+    _replace(invocation_history.HandlerHistory, "is_sample_due", lambda *_: False)
+    # It also sorts its list of the slowest invocations whenever it adds one.
+    _replace(invocation_history, "HISTORY_SLOWEST_COUNT", 1)
+    # Slow syncs move to a thread.
+    _replace(group_commit, "WAL_INLINE_SYNC_MS_MAX", 3_600_000)
+
+
+def _pin_django_worker_id() -> None:
+    """A task's result stores the host name and the process id, whose lengths vary."""
+    import socket
+
+    from perdure.django import execution
+
+    _replace(socket, "gethostname", lambda: "worker")
+    _replace(execution, "getpid", lambda: 12345)
+
+
+def _intercept_disk_writes() -> None:
+    """Counts the log's bytes and syncs. Syncs are skipped, so a busy disk costs no time."""
+    pwritev = os.pwritev
+
+    def count_write(descriptor, parts, offset):
+        for part in parts:
+            if any(part):  # the padding to a full sector would hide small changes
+                _counters[LOG_BYTES] += len(part)
+        return pwritev(descriptor, parts, offset)
+
+    def count_sync(_descriptor):
+        _counters[SYNCS] += 1
+
+    _replace(os, "pwritev", count_write)
+    _replace(os, "fdatasync", count_sync)
+    _replace(os, "fsync", count_sync)
+
+
+def _replace(owner: object, name: str, value: object) -> None:
+    """Like ``setattr``, but raises ``AttributeError`` if there is nothing to replace."""
+    getattr(owner, name)
+    setattr(owner, name, value)
