@@ -57,6 +57,7 @@ def test_modules_imported_at_startup(python: Path, check: Check, tmp_path: Path)
     for role, names in modules.items():
         packages = Counter(name.partition(".")[0] for name in names)
         del packages["tests"]
+        del packages["unicodedata"]  # the compiler imports it, unless the bytecode is cached
         measured[f"{role}_perdure_modules"] = packages.pop("perdure")
         measured[f"{role}_other_modules"] = packages.total()
     check("startup", measured)
