@@ -58,13 +58,13 @@ def _parse_units(text: str) -> Decimal:
 
 
 def _parse_iso(text: str) -> Decimal:
-    found = _ISO.fullmatch(text.upper())
-    if found is None or text.upper().endswith("T") or not any(found.groups()):
+    match = _ISO.fullmatch(text.upper())
+    if match is None or text.upper().endswith("T") or not any(match.groups()):
         raise ValueError(f"expected {SYNTAX}; ISO years and months have no fixed length")
     return sum(
         (
             Decimal(value.replace(",", ".")) * _UNITS_MS[unit]
-            for unit, value in found.groupdict().items()
+            for unit, value in match.groupdict().items()
             if value
         ),
         Decimal(0),

@@ -755,11 +755,11 @@ class SelfCall(AttemptError):
 
 def catalogue() -> dict[str, type[PerdureError]]:
     """Returns a mapping from each error code to its class."""
-    found: dict[str, type[PerdureError]] = {}
+    classes: dict[str, type[PerdureError]] = {}
     pending: list[type[PerdureError]] = [PerdureError]
     while pending:
         kind = pending.pop()
         if "code" in vars(kind):
-            found[kind.code] = kind
+            classes[kind.code] = kind
         pending.extend(kind.__subclasses__())
-    return found
+    return classes

@@ -25,16 +25,19 @@ def format_traceback(error: BaseException, trace: TracebackType | None) -> str:
     root = TracebackException(type(error), error, trace, compact=True)
     pending: list[tuple[TracebackException | None, BaseException | None]] = [(root, error)]
     while pending:
-        each, raised = pending.pop()
-        if each is None or raised is None or isinstance(raised, QuotedTraceback):
+        summary, raised = pending.pop()
+        if summary is None or raised is None or isinstance(raised, QuotedTraceback):
             continue
-        fields = vars(each)  # the message has no public attribute
+        fields = vars(summary)  # the message has no public attribute
         for name in ("_str", "msg"):
             if isinstance(fields.get(name), str):
                 fields[name] = escape(fields[name])
         if isinstance(notes := fields.get("__notes__"), list):
             fields["__notes__"] = [escape(n) if isinstance(n, str) else n for n in notes]
-        pending += [(each.__cause__, raised.__cause__), (each.__context__, raised.__context__)]
+        pending += [
+            (summary.__cause__, raised.__cause__),
+            (summary.__context__, raised.__context__),
+        ]
         if isinstance(raised, BaseExceptionGroup):
-            pending += zip(each.exceptions or (), raised.exceptions, strict=False)
+            pending += zip(summary.exceptions or (), raised.exceptions, strict=False)
     return "\n".join(map(escape, "".join(root.format()).rstrip("\n").split("\n")))

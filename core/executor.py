@@ -205,6 +205,6 @@ async def wait_for_answer(answer: Future[T]) -> T:
 
     A failure that comes then is marked as seen. Otherwise the event loop would log it.
     """
-    found = asyncio.wrap_future(answer)
-    found.add_done_callback(lambda done: done.cancelled() or done.exception())
-    return await asyncio.shield(found)
+    future = asyncio.wrap_future(answer)
+    future.add_done_callback(lambda done: done.cancelled() or done.exception())
+    return await asyncio.shield(future)

@@ -102,8 +102,8 @@ def _guess(text: str) -> str:
         rest = rest[prefix.end() :]
     if _PORT.match(rest):
         return f"{scheme}://localhost:{rest}"
-    if (found := re.match(_IPV6_WITH_PORT, rest)) and _is_ipv6(found[1]):
-        return f"{scheme}://[{found[1]}]:{rest[found.start(2) :]}"
+    if (match := re.match(_IPV6_WITH_PORT, rest)) and _is_ipv6(match[1]):
+        return f"{scheme}://[{match[1]}]:{rest[match.start(2) :]}"
     host, slash, path = rest.partition("/")
     return f"{scheme}://[{host}]{slash}{path}" if _is_ipv6(host) else f"{scheme}://{rest}"
 

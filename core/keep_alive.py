@@ -22,9 +22,9 @@ SocketOption = tuple[int, int, int]
 
 def keep_alive_options() -> list[SocketOption]:
     """Returns the options for a TCP socket, as far as this system has them."""
-    found = [
+    options = [
         (socket.IPPROTO_TCP, getattr(socket, name), value)
         for name, value in _VALUES.items()
         if hasattr(socket, name)
     ]
-    return [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1), *found]
+    return [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1), *options]

@@ -71,11 +71,11 @@ def parse_labels(text: str) -> Labels:
     Raises:
         ValueError: The text or one of its labels is invalid.
     """
-    found = dict[str, str]()
+    labels = dict[str, str]()
     for pair in filter(None, map(str.strip, text.split(","))):
         name, equals, value = pair.partition("=")
         if not equals:
             raise ValueError(f"{pair[:80]!r} is not a valid label: expected name=value")
-        found[name] = unquote(value, errors="strict")
-        check_label(name, found[name])
-    return tuple(sorted(found.items()))
+        labels[name] = unquote(value, errors="strict")
+        check_label(name, labels[name])
+    return tuple(sorted(labels.items()))

@@ -24,9 +24,9 @@ def parse_memory(text: str) -> int:
     Raises:
         ValueError: the text is not a positive number with a unit.
     """
-    found = _SIZE.fullmatch(text.strip().upper())
-    if found is not None:
-        power = " KMG".index(found[2] or " ")
-        if size := int(float(found[1]) * (1024 if found[3] else 1000) ** power):
+    match = _SIZE.fullmatch(text.strip().upper())
+    if match is not None:
+        power = " KMG".index(match[2] or " ")
+        if size := int(float(match[1]) * (1024 if match[3] else 1000) ** power):
             return size
     raise ValueError(f"{text!r} is not an amount of memory, such as 500MB or 2GiB")

@@ -39,13 +39,13 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     def to_arguments(self) -> list[str]:
         """Returns the same as options of ``perdure run``."""
-        found = {
+        options = {
             "grace": self.grace_s,
             "only": ",".join(self.only) if self.only else None,
             "max-invocations": self.invocations_max,
             "max-memory": self.memory_bytes_max and f"{self.memory_bytes_max}B",
         }
-        return [f"--{name}={value}" for name, value in found.items() if value is not None]
+        return [f"--{name}={value}" for name, value in options.items() if value is not None]
 
 
 class WorkerGroup:

@@ -222,8 +222,8 @@ def find_blocked(traceback: str) -> Blocked | None:
     from perdure.sdk.source_location import is_users
 
     main = traceback.rpartition("Thread ")[2]  # the main thread is listed last
-    found = re.findall(r'File "(.+)", line (\d+) in (.+)', main)
-    lines = [each for each in found if is_users(each[0])]
+    frames = re.findall(r'File "(.+)", line (\d+) in (.+)', main)
+    lines = [each for each in frames if is_users(each[0])]
     if not lines:
         return None
     module = next((file for file, _, function in lines if function == "<module>"), lines[0][0])

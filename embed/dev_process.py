@@ -247,5 +247,5 @@ def program_files(failed: Iterable[str] = ()) -> tuple[Path, ...]:
     ]
     named = {Path(name) for name in (*loaded, *failed) if name and not name.startswith("<")}
     # On Debian, some standard library modules are symlinks to user-editable files.
-    found = {file.resolve() for file in named if not is_installed(file)}
-    return tuple(sorted(file for file in found if not is_installed(file)))
+    files = {file.resolve() for file in named if not is_installed(file)}
+    return tuple(sorted(file for file in files if not is_installed(file)))

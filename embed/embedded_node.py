@@ -45,7 +45,7 @@ class EmbeddedNode:
         self,
         config: Config,
         services: InProcessServer,
-        wanted: frozenset[Listener] = frozenset(),
+        enabled: frozenset[Listener] = frozenset(),
         host_process: HostProcess | None = None,
         *,
         has_schedules: bool = True,
@@ -58,7 +58,7 @@ class EmbeddedNode:
         self._allows_private = allows_private
         self._clock = parts.clock
         self._host = f"{next(_NUMBERS)}.{HOST}"
-        self._listeners = EmbeddedListeners(config, parts.clock, wanted, self._host)
+        self._listeners = EmbeddedListeners(config, parts.clock, enabled, self._host)
         parts = msgspec.structs.replace(
             parts,
             listeners=self._listeners,

@@ -81,13 +81,13 @@ class Embedded(Client):
         super().__init__(URL, codec=app.payloads)
         self.on_failure = on_failure
         ports = {Listener.INGRESS: ingress, Listener.ADMIN: admin}
-        wanted = frozenset(name for name, address in ports.items() if address is not None)
+        enabled = frozenset(name for name, address in ports.items() if address is not None)
         self._endpoint = Endpoint(app)
         self._endpoint.is_worker = True
         self._engine = EmbeddedNode(
             replace(self._configure(folder, ingress, admin), shutdown_timeout_ms=_CALLS_END_MS),
             InProcessServer(self._endpoint, self._endpoint.on_head),
-            wanted,
+            enabled,
             HostProcess(storage=MemoryStorage() if folder is None else None),
         )
         self._shared: dict[Listener, socket] = {}  # ports that outlive this process

@@ -22,13 +22,13 @@ class EmbeddedListeners(HttpListeners):
     last_request_ms = 50
 
     def __init__(
-        self, config: Config, clock: Clock, wanted: frozenset[Listener], host: str
+        self, config: Config, clock: Clock, enabled: frozenset[Listener], host: str
     ) -> None:
         """``host`` is the ingress host name in the URLs that this process's services receive."""
         super().__init__(config, clock)
         self._host = host
         self.servers: dict[Listener, InProcessServer] = {}
-        self._wanted = wanted
+        self._wanted = enabled
 
     def is_wanted(self, name: Listener) -> bool:
         return name in self._wanted

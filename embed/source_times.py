@@ -34,11 +34,11 @@ class SourceTimes:
     ) -> ModuleSpec | None:
         """Called by the import system, before it reads a module."""
         for finder in sys.meta_path:
-            found = finder.find_spec(name, path, target) if finder is not self else None
-            if found is not None:
-                if found.has_location and found.origin and name.partition(".")[0] != "perdure":
-                    self._note(Path(found.origin).resolve())
-                return found
+            spec = finder.find_spec(name, path, target) if finder is not self else None
+            if spec is not None:
+                if spec.has_location and spec.origin and name.partition(".")[0] != "perdure":
+                    self._note(Path(spec.origin).resolve())
+                return spec
         return None
 
     def _note(self, file: Path) -> None:

@@ -101,10 +101,10 @@ def _find_refusal(context: ApplyContext, command: Invoke) -> Refused | None:
     ):
         return None
     pools, queue = pools_of(flow), queue_of(flow, command.target)
-    found = context.pool_tree().find_full_queue(pools, queue)
-    if found is None:
+    full_queue = context.pool_tree().find_full_queue(pools, queue)
+    if full_queue is None:
         return None
-    pool, pattern, retry_after_ms = found
+    pool, pattern, retry_after_ms = full_queue
     context.actions.append(CallRefused(pattern))
     return Refused(pool.decode(), pattern, retry_after_ms)
 
@@ -255,8 +255,8 @@ def describe_existing(store: PartitionStore, id: InvocationId, row: Invocation) 
 
 
 def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) -> Existing:
-    found = describe_existing(context.store, command.id, known)
-    result = found.result
+    existing = describe_existing(context.store, command.id, known)
+    result = existing.result
     if command.sink is not None:
         sink = command.sink
         if known.spec.target.kind == HandlerKind.WORKFLOW_RUN:
@@ -267,7 +267,7 @@ def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) 
             context.send(sink.caller, Complete(sink, payload, isinstance(result, Failure)))
         else:
             add_attacher(context, command.id, known, sink)
-    return msgspec.structs.replace(found, is_repeat=_is_repeat(command, known.spec))
+    return msgspec.structs.replace(existing, is_repeat=_is_repeat(command, known.spec))
 
 
 def _is_repeat(command: Invoke, known: Spec) -> bool:

@@ -30,13 +30,13 @@ def find_closed(
     parts = pool.split("/")
     for length in range(1, len(parts) + 1):
         name = "/".join(parts[:length])
-        found, row = find_rule(rules, name), row_of(name.encode())
+        matched, row = find_rule(rules, name), row_of(name.encode())
         if row is not None and row.held_until_ms:
-            pattern = found[0] if found is not None else ""
+            pattern = matched[0] if matched is not None else ""
             return ClosedPool(name, pattern, row.held_until_ms, is_held=True)
-        if found is None or row is None:
+        if matched is None or row is None:
             continue
-        pattern, rule = found
+        pattern, rule = matched
         if rule.concurrency is not None and row.usage >= rule.concurrency:
             return ClosedPool(name, pattern, 0)
         if rule.rate is not None and (at_ms := next_start_ms(row.arrival_us, rule)) > now_ms:

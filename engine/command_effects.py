@@ -79,14 +79,14 @@ def attach_target(
         case "invocation_id":
             return parse_invocation_id(message.invocation_id)
         case "idempotent_request_target":
-            wanted = message.idempotent_request_target
-            key = wanted.service_key if wanted.HasField("service_key") else None
+            target = message.idempotent_request_target
+            key = target.service_key if target.HasField("service_key") else None
             return idempotent_invocation_id(
-                wanted.service_name,
+                target.service_name,
                 key,
-                wanted.handler_name,
-                wanted.idempotency_key,
-                wanted.scope or None,
+                target.handler_name,
+                target.idempotency_key,
+                target.scope or None,
             )
         case "workflow_target":
             workflow = message.workflow_target

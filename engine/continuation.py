@@ -30,13 +30,13 @@ def continue_as_new(
     target: InvocationId,
     row: Invoked,
     progress: Progress,
-    wanted: Continuation,
+    continuation: Continuation,
     value: bytes,
 ) -> None:
     """Starts the next run on the latest deployment. ``value`` is its input."""
     store, old = context.store, row.spec
     journal = [entry for _, entry in store.journal.scan(target)]
-    signals, cancel_index = _pending_signals(journal, wanted)
+    signals, cancel_index = _pending_signals(journal, continuation)
     if cancel_index is not None and old.prefix and cancel_index < old.prefix.journal_length:
         # The handler never waited in this run, so it might never notice the cancellation.
         finish(context, target, old, progress, CANCELED)
@@ -51,7 +51,7 @@ def continue_as_new(
         accepted_lsn=context.lsn,
         prefix=Prefix(len(entries), 1, None, target, progress.host),
         random_seed=seed,
-        run=Run(number, seed, wanted.last_awakeable, (), wanted.declared_input),
+        run=Run(number, seed, continuation.last_awakeable, (), continuation.declared_input),
     )
     store.journal.clear(target)
     store.notifications.clear(target)
@@ -63,10 +63,12 @@ def continue_as_new(
     run_session(context, target, Invoked(spec, fresh, context.lsn, row.is_pausing), Status.INVOKED)
 
 
-def _pending_signals(journal: list[Entry], wanted: Continuation) -> tuple[list[Entry], int | None]:
+def _pending_signals(
+    journal: list[Entry], continuation: Continuation
+) -> tuple[list[Entry], int | None]:
     """Returns the signals that the handler hasn't received, and the index of the first cancel."""
-    received = Counter[str | int]({**wanted.signals})
-    received[notifications.CANCEL_SIGNAL] = wanted.cancels
+    received = Counter[str | int]({**continuation.signals})
+    received[notifications.CANCEL_SIGNAL] = continuation.cancels
     pending: list[Entry] = []
     cancel_index = None
     for index, entry in enumerate(journal):

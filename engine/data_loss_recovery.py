@@ -135,12 +135,12 @@ def trim_eras(context: ApplyContext, partition: int, below: int) -> None:
     """Deletes messages of earlier eras, because the receiver has applied newer ones."""
     outbox, upper = context.store.outbox, outbox_key(partition, below)
     lower = outbox_key(partition, 0)
-    while found := outbox.scan(lower, _SCAN_COUNT):
-        for key, _ in found:
+    while rows := outbox.scan(lower, _SCAN_COUNT):
+        for key, _ in rows:
             if key >= upper:
                 return
             outbox.delete(key)
-        lower = outbox.after(found[-1][0])
+        lower = outbox.after(rows[-1][0])
 
 
 # --- Missing results ------------------------------------------------------------------------------
@@ -151,11 +151,9 @@ def partitions_to_query(store: PartitionStore, partition_count: int) -> dict[int
 
     The value is the LSN at which this partition learned of the loss.
     """
-    found = store.sequences.scan(RESULT_REQUESTS, partition_count)
+    rows = store.sequences.scan(RESULT_REQUESTS, partition_count)
     size = len(RESULT_REQUESTS)
-    return {
-        int.from_bytes(key[size:]): lsn for key, lsn in found if key.startswith(RESULT_REQUESTS)
-    }
+    return {int.from_bytes(key[size:]): lsn for key, lsn in rows if key.startswith(RESULT_REQUESTS)}
 
 
 def request_results(context: ApplyContext, command: RequestResults) -> None:

@@ -77,7 +77,7 @@ def forget_group(context: ApplyContext, run: InvocationId, row: Scheduled) -> No
 
 
 def gather_call(
-    context: ApplyContext, command: Invoke, wanted: Gather
+    context: ApplyContext, command: Invoke, options: Gather
 ) -> Accepted | Existing | Refused:
     """Adds a call to the run of its group, or begins a new run."""
     store = context.store
@@ -85,22 +85,22 @@ def gather_call(
         return accept(context, command)  # the first call of a group was repeated
     if (joined := store.joined.get(command.id)) is not None:
         return _repeat(context, command, joined)
-    body = _item(command, wanted) if wanted.count else b""
-    group = store.gathering.get(wanted.group)
-    if group is not None and wanted.count and group.bytes + len(body) > GATHERED_BYTES_MAX:
+    body = _item(command, options) if options.count else b""
+    group = store.gathering.get(options.group)
+    if group is not None and options.count and group.bytes + len(body) > GATHERED_BYTES_MAX:
         _start_now(context, group)
         group = None
     if group is None:
         group = OpenGroup(command.id, context.now_ms)
-        due_ms = context.now_ms + min(wanted.quiet_ms or wanted.wait_ms, wanted.wait_ms)
+        due_ms = context.now_ms + min(options.quiet_ms or options.wait_ms, options.wait_ms)
         accept(context, msgspec.structs.replace(command, sink=None, execute_at_ms=due_ms))
     else:
         if group.next_number < group.count:  # stored before callers could leave
             group = msgspec.structs.replace(group, next_number=group.count)
             add_caller(context, group.run, None)  # for those that have no row
-        due_ms = _join(context, command, wanted, group)
-    call = add_caller(context, group.run, command.sink or wanted.notified)
-    if wanted.count:
+        due_ms = _join(context, command, options, group)
+    call = add_caller(context, group.run, command.sink or options.notified)
+    if options.count:
         item = GatheredInput(body, call)
         store.gathered.put(group.run, index_suffix(group.next_number), item, len(body))
     group = msgspec.structs.replace(
@@ -109,12 +109,12 @@ def gather_call(
         bytes=group.bytes + len(body),
         next_number=group.next_number + 1,
     )
-    store.gathering.put(wanted.group, group)
-    if wanted.notified is not None:
-        sink = wanted.notified
+    store.gathering.put(options.group, group)
+    if options.notified is not None:
+        sink = options.notified
         payload = notifications.invocation_id(sink.completion_id, format_invocation_id(group.run))
         context.send(sink.caller, Complete(sink, payload, False))
-    if wanted.count and group.count >= wanted.count:
+    if options.count and group.count >= options.count:
         _start_now(context, group)
         due_ms = 0
     return Accepted(due_ms, group.run)
@@ -125,20 +125,20 @@ def _repeat(context: ApplyContext, command: Invoke, run: InvocationId) -> Accept
     row = context.store.invocations.get(run)
     if row is None:  # its retention has ended
         return Accepted(0, run)
-    found = describe_existing(context.store, run, row)
-    return msgspec.structs.replace(found, is_repeat=True, run=run)
+    existing = describe_existing(context.store, run, row)
+    return msgspec.structs.replace(existing, is_repeat=True, run=run)
 
 
-def _join(context: ApplyContext, command: Invoke, wanted: Gather, group: OpenGroup) -> int:
+def _join(context: ApplyContext, command: Invoke, options: Gather, group: OpenGroup) -> int:
     """Adds a call to the run of its group. Returns when the run starts."""
     store, run = context.store, group.run
     row = store.invocations.get(run)
     invariant(isinstance(row, Scheduled), "groups have a scheduled run", id=run)
     assert isinstance(row, Scheduled)
     spec, due_ms = row.spec, row.spec.execute_at_ms
-    if not wanted.count:
+    if not options.count:
         _put_entry(context, run, command.input)
-        due_ms = min(context.now_ms + wanted.quiet_ms, group.first_at_ms + wanted.wait_ms)
+        due_ms = min(context.now_ms + options.quiet_ms, group.first_at_ms + options.wait_ms)
         store.timers.delete(timer_key(spec.execute_at_ms, TimerKind.START, run, 0))
         context.set_timer(due_ms, TimerKind.START, run, spec.accepted_lsn)
     spec = msgspec.structs.replace(
@@ -148,11 +148,11 @@ def _join(context: ApplyContext, command: Invoke, wanted: Gather, group: OpenGro
         journal_retention_ms=max(spec.journal_retention_ms, command.journal_retention_ms),
     )
     if store.apply_version >= LABELS:
-        spec = _merge_options(context, run, spec, command, is_batch=wanted.count > 0)
+        spec = _merge_options(context, run, spec, command, is_batch=options.count > 0)
     store.invocations.put(run, Scheduled(spec, row.has_attachers, row.group))
-    if wanted.repeatable_ms:
+    if options.repeatable_ms:
         store.joined.put(command.id, run)
-        until_ms = context.now_ms + wanted.repeatable_ms
+        until_ms = context.now_ms + options.repeatable_ms
         context.set_timer(until_ms, TimerKind.FORGET_CALL, command.id, context.lsn)
     return due_ms
 
@@ -210,18 +210,18 @@ def take_out(context: ApplyContext, run: InvocationId, group: bytes, calls: set[
         if item.call in calls:
             store.gathered.delete(run, suffix)
             size += len(item.value)
-    found = store.gathering.get(group)
-    assert found is not None
-    count = found.count - len(calls)
+    open_group = store.gathering.get(group)
+    assert open_group is not None
+    count = open_group.count - len(calls)
     store.gathering.put(
-        group, msgspec.structs.replace(found, count=count, bytes=found.bytes - size)
+        group, msgspec.structs.replace(open_group, count=count, bytes=open_group.bytes - size)
     )
 
 
-def _item(command: Invoke, wanted: Gather) -> bytes:
+def _item(command: Invoke, options: Gather) -> bytes:
     """Returns what a call adds to the array of its batch. The leader has checked the input."""
     body = pb.InputCommandMessage.FromString(command.input).value.content
-    return body.strip()[1:-1].strip() if wanted.takes_lists else body or b"null"
+    return body.strip()[1:-1].strip() if options.takes_lists else body or b"null"
 
 
 def _start_now(context: ApplyContext, group: OpenGroup) -> None:

@@ -131,8 +131,8 @@ def _call_hooks(
     hooks = context.store.ruleset.hooks.get(event)
     if not hooks or spec.source.kind in FROM_HOOKS:
         return
-    wanted = [(name, hook) for name, hook in hooks if covers(hook.handlers, spec.target)]
-    if not wanted:
+    matching = [(name, hook) for name, hook in hooks if covers(hook.handlers, spec.target)]
+    if not matching:
         return
     attempt = context.attempt
     if attempt is not None and attempt.id != invocation:
@@ -148,7 +148,7 @@ def _call_hooks(
         (failure.code, failure.message) if failure is not None else None,
     )
     source = Source(SourceKind.HOOK, invocation, details.target)
-    for name, hook in wanted:
+    for name, hook in matching:
         included = details
         if INPUT in hook.include:
             included = with_payload(included, INPUT, _input_of(context, invocation))

@@ -115,5 +115,5 @@ _WORDS = {
 
 def _streams_of(context: ApplyContext, target: InvocationId) -> list[tuple[bytes, Stream]]:
     prefix = invocation_streams(target)
-    found = context.store.streams.scan(prefix, _SCAN_COUNT)
-    return [(key, stream) for key, stream in found if key.startswith(prefix)]
+    rows = context.store.streams.scan(prefix, _SCAN_COUNT)
+    return [(key, stream) for key, stream in rows if key.startswith(prefix)]

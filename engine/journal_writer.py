@@ -301,14 +301,14 @@ def relabel(store: PartitionStore, target: InvocationId, spec: Spec, labels: Lab
 def build_invoked_index(store: PartitionStore) -> None:
     """Indexes the invocations that were invoked before apply version ``INVOKED_INDEX``."""
     lower = b""
-    while found := store.scan_statuses(Status.INVOKED, Status.INVOKED, lower, _SCAN_COUNT):
-        for key, session in found:
+    while rows := store.scan_statuses(Status.INVOKED, Status.INVOKED, lower, _SCAN_COUNT):
+        for key, session in rows:
             id = split_status_key(key)[2]
             row = store.invocations.get(id)
             assert row is not None, "only existing invocations have a status"
             store.invoked.add(row.spec, session, id)
         store.invoked.write_rows()
-        lower = found[-1][0] + b"\0"
+        lower = rows[-1][0] + b"\0"
 
 
 def _arrival(suffix: bytes, failed: bool) -> Arrival:

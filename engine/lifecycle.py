@@ -453,8 +453,8 @@ def _refusal_for(row: Completed | None) -> OperatorResult:
 
 def joined_runs(context: ApplyContext, target: InvocationId) -> list[InvocationId]:
     """Returns the debounced or batched runs that include calls from this invocation."""
-    found = context.store.notifications.scan(target)
-    return [run for suffix, _ in found if (run := run_of_suffix(suffix)) is not None]
+    rows = context.store.notifications.scan(target)
+    return [run for suffix, _ in rows if (run := run_of_suffix(suffix)) is not None]
 
 
 def encode_completion(sink: CallerSink, result: Result) -> Complete:

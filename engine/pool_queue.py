@@ -105,15 +105,15 @@ class PoolTree:
         With it come the pattern of its rule, and the time in ms until the next start of its rate.
         """
         for pool in pools:
-            found = rule_of(self._store.ruleset, pool)
-            if found is None or found[1].queue is None:
+            matched = rule_of(self._store.ruleset, pool)
+            if matched is None or matched[1].queue is None:
                 continue
             row = self._store.pools.get(pool) or EMPTY
-            if row.waiting >= found[1].queue and not self._has_place(
+            if row.waiting >= matched[1].queue and not self._has_place(
                 pools, queue, is_new=True, may_overtake=True
             ):
-                due_ms = max(next_start_ms(row.arrival_us, found[1]), row.held_until_ms)
-                return pool, found[0], max(due_ms - self._now_ms, 0)
+                due_ms = max(next_start_ms(row.arrival_us, matched[1]), row.held_until_ms)
+                return pool, matched[0], max(due_ms - self._now_ms, 0)
         return None
 
     def _has_place(
@@ -129,12 +129,12 @@ class PoolTree:
             row = store.pools.get(pool) or EMPTY
             if row.held_until_ms:
                 return False
-            found = rule_of(store.ruleset, pool)
-            if found is not None:
-                if not _has_room(row, found[1]):
+            matched = rule_of(store.ruleset, pool)
+            if matched is not None:
+                if not _has_room(row, matched[1]):
                     return False
-                if is_new and found[1].rate is not None:
-                    is_due = next_start_ms(row.arrival_us, found[1]) <= self._now_ms
+                if is_new and matched[1].rate is not None:
+                    is_due = next_start_ms(row.arrival_us, matched[1]) <= self._now_ms
                     if not is_due or (row.waiting and not may_overtake):
                         return False
             is_waited_for = is_waited_for or row.waiting > 0
@@ -146,9 +146,9 @@ class PoolTree:
         """Counts an invocation that starts."""
         arrival_us = row.arrival_us
         starts = row.starts
-        found = rule_of(self._store.ruleset, pool) if is_new else None
-        if found is not None and found[1].rate is not None:
-            arrival_us = after_start(arrival_us, found[1], self._now_ms)
+        matched = rule_of(self._store.ruleset, pool) if is_new else None
+        if matched is not None and matched[1].rate is not None:
+            arrival_us = after_start(arrival_us, matched[1], self._now_ms)
             self._rated[pool] = None
         if len(row.lines) > 1 and parent_of(pool) is None:
             starts = (starts + 1) % _STARTS_CYCLE
@@ -177,8 +177,8 @@ class PoolTree:
         Its object's lock is free if it needs that. Returns None if nothing can start.
         """
         store = self._store
-        while (found := self._walk(root)) is not None:
-            path, line = found
+        while (candidate := self._walk(root)) is not None:
+            path, line = candidate
             queue = path[-1]
             is_new = line.number & 1 == 1  # odd lines hold invocations that have not run yet
             if is_new and not _is_free(store, lock_of_queue(queue)):
@@ -205,14 +205,14 @@ class PoolTree:
         """Corrects the turns of a branch, and those above it if that matters to them."""
         while (parent := parent_of(key)) is not None:
             row = self._store.pools.get(key) or EMPTY
-            wanted = self._startable(key, row)
+            startable = self._startable(key, row)
             held = _held(row)
-            if wanted == held:
+            if startable == held:
                 return
             for number in held:
-                if number not in wanted:
+                if number not in startable:
                     self._take_turn(parent, key, number)
-            for number in wanted:
+            for number in startable:
                 if number not in held:
                     self._give_turn(parent, key, number)
             key = parent
@@ -235,8 +235,8 @@ class PoolTree:
         """
         store = self._store
         until_ms = max(self._now_ms, at_ms)
-        found = store.pool_times.scan(b"", POOLS_PER_RECORD_MAX)
-        due = [key for key, _ in found if int.from_bytes(key[:8]) <= until_ms]
+        rows = store.pool_times.scan(b"", POOLS_PER_RECORD_MAX)
+        due = [key for key, _ in rows if int.from_bytes(key[:8]) <= until_ms]
         for key in due:
             pool = key[8:]
             store.pool_times.delete(key)
@@ -252,9 +252,9 @@ class PoolTree:
     def on_rule_changed(self, pool: bytes) -> None:
         """Corrects the turns of a pool, and what earlier starts mean for its rate."""
         row = self._store.pools.get(pool)
-        found = rule_of(self._store.ruleset, pool)
+        matched = rule_of(self._store.ruleset, pool)
         if row is not None and row.arrival_us:
-            rule = found[1] if found is not None else _NO_RULE
+            rule = matched[1] if matched is not None else _NO_RULE
             arrival_us = latest_arrival_us(row.arrival_us, rule, self._now_ms)
             self._store.pools.put(pool, replace(row, arrival_us=arrival_us))
             self._rated[pool] = None
@@ -269,8 +269,8 @@ class PoolTree:
             row = store.pools.get(pool)
             if row is None:
                 continue
-            found = rule_of(store.ruleset, pool)
-            rule = found[1] if found is not None else _NO_RULE
+            matched = rule_of(store.ruleset, pool)
+            rule = matched[1] if matched is not None else _NO_RULE
             if row.arrival_us <= self._now_ms * 1000 or rule.rate is None:
                 row = replace(row, arrival_us=0)
             at_ms = row.held_until_ms
@@ -325,12 +325,12 @@ class PoolTree:
                 return (URGENCY_DEFAULT,) if lines else ()
             return tuple(sorted(map(branch_line, lines)))
         numbers = tuple([line.number for line in row.lines])
-        found = rule_of(self._store.ruleset, key) if is_pool(key) else None
-        if found is None:
+        matched = rule_of(self._store.ruleset, key) if is_pool(key) else None
+        if matched is None:
             return numbers
-        if not _has_room(row, found[1]):
+        if not _has_room(row, matched[1]):
             return ()
-        if found[1].rate is not None and self._now_ms < next_start_ms(row.arrival_us, found[1]):
+        if matched[1].rate is not None and self._now_ms < next_start_ms(row.arrival_us, matched[1]):
             self._rated[key] = None
             return tuple([number for number in numbers if number >= STARTED])
         return numbers
@@ -366,15 +366,15 @@ class PoolTree:
         parent = parent_of(key)
         row = self._store.pools.get(key) or EMPTY
         assert parent is not None
-        wanted = self._startable(key, row)
+        startable = self._startable(key, row)
         held = _held(row)
-        if wanted == held and self._is_alone(parent, urgency):
+        if startable == held and self._is_alone(parent, urgency):
             return
         stays = self._stays_first(key, row)
         for number in held:
-            if number not in wanted or (number & URGENCY_LAST == urgency and not stays):
+            if number not in startable or (number & URGENCY_LAST == urgency and not stays):
                 self._take_turn(parent, key, number)
-        for number in wanted:
+        for number in startable:
             if number not in held or (number & URGENCY_LAST == urgency and not stays):
                 self._give_turn(parent, key, number)
 
@@ -386,8 +386,8 @@ class PoolTree:
 
     def _stays_first(self, key: bytes, row: Pool) -> bool:
         """Returns whether a pool has another turn at once, as the weight of its rule says."""
-        found = rule_of(self._store.ruleset, key) if is_pool(key) else None
-        weight = found[1].weight if found is not None else 1
+        matched = rule_of(self._store.ruleset, key) if is_pool(key) else None
+        weight = matched[1].weight if matched is not None else 1
         starts = row.starts + 1 if row.starts + 1 < weight else 0
         if starts != row.starts:
             self._store.pools.put(key, replace(row, starts=starts))
@@ -444,11 +444,11 @@ class PoolTree:
         """
         tail = 0
         line = None
-        for each in row.lines:
-            if each.number == number:
-                line = each
-            if (each.number ^ number) & URGENCY_LAST == 0:
-                tail = max(tail, each.tail)
+        for current in row.lines:
+            if current.number == number:
+                line = current
+            if (current.number ^ number) & URGENCY_LAST == 0:
+                tail = max(tail, current.tail)
         head, count = (line.head, line.count) if line is not None else (tail, 0)
         self._store.pool_turns.put(turn_key(key, number, tail), value)
         return _with_line(row, Line(number, head, tail + 1, count + 1)), tail

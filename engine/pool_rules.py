@@ -19,18 +19,18 @@ def rule_of(ruleset: RuleTable, pool: bytes) -> tuple[str, Rule] | None:
     """Returns the rule of a pool with its pattern, or None."""
     if not ruleset.rules:
         return None
-    found = ruleset.found_rules
-    if pool not in found:
-        if len(found) >= _FOUND_MAX:
-            found.clear()
-        found[pool] = find_rule(ruleset.rules, pool.decode())
-    return found[pool]
+    cache = ruleset.found_rules
+    if pool not in cache:
+        if len(cache) >= _FOUND_MAX:
+            cache.clear()
+        cache[pool] = find_rule(ruleset.rules, pool.decode())
+    return cache[pool]
 
 
 def limit_of(ruleset: RuleTable, pool: bytes) -> int | None:
     """Returns how many invocations may run in a pool, or None if any number may."""
-    found = rule_of(ruleset, pool)
-    return found[1].concurrency if found is not None else None
+    matched = rule_of(ruleset, pool)
+    return matched[1].concurrency if matched is not None else None
 
 
 def find_rule(rules: Mapping[str, Rule], pool: str) -> tuple[str, Rule] | None:

@@ -150,9 +150,9 @@ def pools_with_waiting(store: PartitionStore, lower: bytes) -> tuple[tuple[bytes
 
     Also returns where to continue. That is empty at the end.
     """
-    found = store.pools.scan(lower, POOLS_PER_RECORD_MAX)
-    pools = tuple(key for key, row in found if (row.waiting or row.arrival_us) and is_pool(key))
-    return pools, found[-1][0] + b"\0" if len(found) == POOLS_PER_RECORD_MAX else b""
+    rows = store.pools.scan(lower, POOLS_PER_RECORD_MAX)
+    pools = tuple(key for key, row in rows if (row.waiting or row.arrival_us) and is_pool(key))
+    return pools, rows[-1][0] + b"\0" if len(rows) == POOLS_PER_RECORD_MAX else b""
 
 
 def refresh_pools(context: ApplyContext, command: RefreshPools) -> None:

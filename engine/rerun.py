@@ -148,8 +148,8 @@ def _retain(
 
 def _callees(entries: list[Entry]) -> dict[int, str]:
     """Returns the ids of called invocations, by the id of the completion that reported them."""
-    found = (each for each in entries if each.type == T.CALL_INVOCATION_ID_COMPLETION)
-    messages = (pb.NotificationMessage.FromString(each.payload) for each in found)
+    completions = (each for each in entries if each.type == T.CALL_INVOCATION_ID_COMPLETION)
+    messages = (pb.NotificationMessage.FromString(each.payload) for each in completions)
     return {each.completion_id: each.invocation_id for each in messages if each.invocation_id}
 
 
@@ -195,8 +195,10 @@ def _roll_back_state(context: ApplyContext, group: bytes, journal: list[Entry], 
             known.setdefault(read.key, read.value.content if read.HasField("value") else None)
         elif entry.type == T.GET_LAZY_STATE_COMMAND:
             key = pb.GetLazyStateCommandMessage.FromString(entry.payload).key
-            found = pb.NotificationMessage.FromString(journal[index + 1].payload)
-            known.setdefault(key, found.value.content if found.HasField("value") else None)
+            notification = pb.NotificationMessage.FromString(journal[index + 1].payload)
+            known.setdefault(
+                key, notification.value.content if notification.HasField("value") else None
+            )
         elif entry.type == T.CLEAR_ALL_STATE_COMMAND:
             if index < cut:
                 known = dict.fromkeys(known)

@@ -151,20 +151,20 @@ def _with_completions(journal: list[Entry], length: int) -> list[Entry] | None:
     Returns None if a completion never arrived.
     """
     prefix, suffix = journal[:length], journal[length:]
-    wanted: set[int] = set()
+    pending_ids: set[int] = set()
     for entry in prefix:
         if is_command(entry.type):
-            wanted |= completion_ids(entry)
+            pending_ids |= completion_ids(entry)
         else:
-            wanted.discard(_notification(entry).completion_id)
+            pending_ids.discard(_notification(entry).completion_id)
     late: list[Entry] = []
     for entry in suffix:
         if not is_command(entry.type) and entry.type != T.SIGNAL_NOTIFICATION:
             completion_id = _notification(entry).completion_id
-            if completion_id in wanted:
-                wanted.discard(completion_id)
+            if completion_id in pending_ids:
+                pending_ids.discard(completion_id)
                 late.append(entry)
-    return None if wanted else [*prefix, *late]
+    return None if pending_ids else [*prefix, *late]
 
 
 def completion_ids(entry: Entry) -> set[int]:

@@ -201,13 +201,13 @@ def request_run_results(context: ApplyContext, address: InvocationId) -> list[Re
     """
     key = schedule_key(split_schedule_address(address))
     row = context.store.schedules.get(key)
-    found: list[RequestResult] = []
+    requests: list[RequestResult] = []
     for planned_ms in row.running if row is not None else ():
         run = context.store.schedule_runs.get(key, run_suffix(planned_ms))
         if row is not None and run is not None:
             sink = run_sink(split_schedule_key(key), row.created_lsn, planned_ms)
-            found.append(RequestResult(run.id, sink, True, None))
-    return found
+            requests.append(RequestResult(run.id, sink, True, None))
+    return requests
 
 
 def run_sink(name: str, created_lsn: int, planned_ms: int) -> CallerSink:

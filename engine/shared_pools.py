@@ -49,7 +49,7 @@ def ask_first_pool(context: ApplyContext, target: InvocationId, spec: Spec, is_n
         is_new and spec.accepted_lsn == context.lsn and spec.source.kind == SourceKind.INGRESS
     )
     may_refuse = is_request and any(
-        (found := rule_of(store.ruleset, pool)) is not None and found[1].queue is not None
+        (matched := rule_of(store.ruleset, pool)) is not None and matched[1].queue is not None
         for name in flow.pools
         for pool in path_of(name)
     )

@@ -114,8 +114,8 @@ def on_subscriptions_changed(context: ApplyContext, before: dict[str, Subscripti
 
 def _forget(store: PartitionStore, subscription: str) -> None:
     prefix = subscription_prefix(subscription)
-    while found := store.sources.scan(prefix, _SCAN_COUNT):
-        for key, _ in found:
+    while rows := store.sources.scan(prefix, _SCAN_COUNT):
+        for key, _ in rows:
             if not key.startswith(prefix):
                 return
             store.parked.clear(key)
@@ -146,12 +146,12 @@ def end_sample(context: ApplyContext, sink: CallerSink) -> None:
 def forget_samples(context: ApplyContext) -> None:
     """Recounts samples, because ends of earlier ones may be lost with the records of a loss."""
     table, lower = context.store.sources, b""
-    while found := table.scan(lower, _SCAN_COUNT):
-        for key, row in found:
+    while rows := table.scan(lower, _SCAN_COUNT):
+        for key, row in rows:
             if row.open_count:
                 changed = msgspec.structs.replace(row, open_count=0, era=row.era + 1)
                 table.put(key, changed, len(row.position))
-        lower = table.after(found[-1][0])
+        lower = table.after(rows[-1][0])
 
 
 def _size(record: ParkedRecord) -> int:

@@ -85,12 +85,12 @@ class _Partitions:
 
     def empty_outbox(self, source: int) -> None:
         outbox, lower = self._stores[source].outbox, b""
-        while found := outbox.scan(lower, _MESSAGES_PER_SCAN):
-            for key, message in found:
+        while rows := outbox.scan(lower, _MESSAGES_PER_SCAN):
+            for key, message in rows:
                 target, sequence = split_outbox_key(key)
                 self._deliver(Origin(source, sequence), target, message.payload)
                 self.apply(source, TrimOutbox(target, sequence))
-            lower = outbox.after(found[-1][0])
+            lower = outbox.after(rows[-1][0])
 
     def apply(self, number: int, command: Command, origin: Origin | None = None) -> None:
         """Applies a record, and then the rest of any ticket renewal that it has started."""
@@ -123,9 +123,9 @@ class _Partitions:
 
 def _renewal_timers(store: PartitionStore) -> Iterator[bytes]:
     lower = b""
-    while found := store.timers.scan(lower, _TIMERS_PER_SCAN):
-        yield from (key for key, _ in found if _is_renewal(key))
-        lower = store.timers.after(found[-1][0])
+    while rows := store.timers.scan(lower, _TIMERS_PER_SCAN):
+        yield from (key for key, _ in rows if _is_renewal(key))
+        lower = store.timers.after(rows[-1][0])
 
 
 def _is_renewal(timer: bytes) -> bool:

@@ -40,8 +40,8 @@ def note_loss(context: ApplyContext, stream: Stream) -> Stream:
 
     Readers may have seen text that was lost. What comes now takes the same positions.
     """
-    found = next_break(context, stream.breaks, stream.tail)
-    breaks = (*stream.breaks, found)[-STREAM_BREAKS_MAX:]
+    stream_break = next_break(context, stream.breaks, stream.tail)
+    breaks = (*stream.breaks, stream_break)[-STREAM_BREAKS_MAX:]
     epoch = context.store.lost_epoch
     return msgspec.structs.replace(stream, breaks=breaks, lost_epoch=epoch)
 
@@ -54,10 +54,10 @@ def standing(stream: Stream, at: Break) -> int:
     """
     position = at.position
     is_known = position == 0
-    for each in stream.breaks:
-        if each.number > at.number:
-            position = min(position, each.position)
-        is_known = is_known or each.number == at.number
+    for stream_break in stream.breaks:
+        if stream_break.number > at.number:
+            position = min(position, stream_break.position)
+        is_known = is_known or stream_break.number == at.number
     return min(position, stream.tail) if is_known else 0
 
 
@@ -101,16 +101,16 @@ def claim_piece(context: ApplyContext, stream: Stream, append: StreamAppend) -> 
 def _take_back(context: ApplyContext, stream: Stream, piece: str, begin: int) -> Stream:
     """Removes the items of a piece, which begins at ``begin``. Later items move up."""
     store, group = context.store, stream_group(stream.spec.number)
-    found = store.stream_items.scan_from(group, position_suffix(begin + 1), _SCAN_COUNT)
-    removed = next((at for at, (_, item) in enumerate(found) if item.piece == piece), None)
+    rows = store.stream_items.scan_from(group, position_suffix(begin + 1), _SCAN_COUNT)
+    removed = next((at for at, (_, item) in enumerate(rows) if item.piece == piece), None)
     if removed is None:
         return stream
-    cut = int.from_bytes(found[removed][0]) - found[removed][1].count
-    for suffix, _ in found[removed:]:
+    cut = int.from_bytes(rows[removed][0]) - rows[removed][1].count
+    for suffix, _ in rows[removed:]:
         store.stream_items.delete(group, suffix)
     tail, size = cut, stream.size
     begins: dict[str, int] = {}
-    for _, item in found[removed:]:
+    for _, item in rows[removed:]:
         if item.piece == piece:
             size -= item.size
             continue

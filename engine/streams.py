@@ -99,11 +99,11 @@ def _compare(known: Stream, command: CreateStream) -> StreamOutcome:
     if known.state == StreamState.DELETED:
         return StreamOutcome(StreamResult.TAKEN, known)
     spec = known.spec
-    wanted = (command.lifetime_ms, command.expires_at_ms)
+    expiry = (command.lifetime_ms, command.expires_at_ms)
     is_same = (
         spec.origin == command.origin
         and media_type(command.content_type) in ("", media_type(spec.content_type))
-        and ((spec.lifetime_ms, spec.expires_at_ms) == wanted or (spec.origin and not any(wanted)))
+        and ((spec.lifetime_ms, spec.expires_at_ms) == expiry or (spec.origin and not any(expiry)))
         and (known.state == StreamState.CLOSED or not command.is_closed)
     )
     if not is_same:
@@ -307,15 +307,15 @@ def trim(context: ApplyContext, command: TrimStream) -> StreamOutcome:
     first, size = stream.first, stream.size
     end = position_suffix(command.position)
     while first < command.position:
-        found = context.store.stream_items.scan_from(group, position_suffix(first + 1), 64)
-        for suffix, item in found:
+        rows = context.store.stream_items.scan_from(group, position_suffix(first + 1), 64)
+        for suffix, item in rows:
             if suffix > end:
                 break
             context.store.stream_items.delete(group, suffix)
             first = int.from_bytes(suffix)
             size -= item.size
         else:
-            if found:
+            if rows:
                 continue
         break
     stream = msgspec.structs.replace(stream, first=first, size=size)

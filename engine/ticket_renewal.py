@@ -60,12 +60,12 @@ def continue_renewal(context: ApplyContext, target: InvocationId, reason: int, l
 def forget_members(context: ApplyContext, command: ForgetMembers) -> None:
     """Frees the places of all invocations of a partition, which will report them again."""
     members, lower = context.store.pool_members, b""
-    while found := members.scan(lower, POOLS_PER_RECORD_MAX):
-        for key, member in found:
+    while rows := members.scan(lower, POOLS_PER_RECORD_MAX):
+        for key, member in rows:
             id = InvocationId(key[-INVOCATION_ID_BYTES:])
             if partition_of(partition_key_of(id), context.partition_count) == command.partition:
                 remove_member(context, key, member)
-        lower = members.after(found[-1][0])
+        lower = members.after(rows[-1][0])
 
 
 def _partitions_to_inform(context: ApplyContext, lost: int) -> list[int]:
@@ -77,8 +77,8 @@ def _partitions_to_inform(context: ApplyContext, lost: int) -> list[int]:
 def _renew(context: ApplyContext, lower: bytes, reason: int, last: int) -> None:
     """Renews tickets with numbers up to ``last``. Later ones are right."""
     store = context.store
-    found = store.pool_tickets.scan(lower, POOLS_PER_RECORD_MAX)
-    for key, ticket in found:
+    rows = store.pool_tickets.scan(lower, POOLS_PER_RECORD_MAX)
+    for key, ticket in rows:
         if ticket.number > last:
             continue
         target = InvocationId(key)
@@ -88,8 +88,8 @@ def _renew(context: ApplyContext, lower: bytes, reason: int, last: int) -> None:
             _enter_in_order(context, target, row.spec, ticket, isinstance(row, Inboxed))
         else:
             _report(context, target, row.spec, ticket, isinstance(row, Inboxed), reason)
-    if len(found) == POOLS_PER_RECORD_MAX:
-        target = InvocationId(found[-1][0])
+    if len(rows) == POOLS_PER_RECORD_MAX:
+        target = InvocationId(rows[-1][0])
         context.set_timer(context.now_ms, TimerKind.RENEW_TICKETS, target, last, reason)
 
 

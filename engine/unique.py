@@ -28,36 +28,36 @@ CALLS_ITSELF = Failure(409, "an invocation can't wait for a call with its own un
 
 def accept_call(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refused:
     """Accepts an invocation, or lets the call join the run of its group or unique key."""
-    wanted = command.gather
-    if wanted is None:
+    options = command.gather
+    if options is None:
         return accept(context, command)
-    if not wanted.on_conflict or context.store.apply_version < UNIQUE_KEYS:
-        return gather_call(context, command, wanted)
+    if not options.on_conflict or context.store.apply_version < UNIQUE_KEYS:
+        return gather_call(context, command, options)
     store = context.store
     known = store.joined.get(command.id)
     if known is None and store.invocations.get(command.id) is not None:
         known = command.id
     if known is not None:
-        return _repeat(context, command, wanted, known)
-    holder = store.unique.get(wanted.group)
+        return _repeat(context, command, options, known)
+    holder = store.unique.get(options.group)
     if holder is None:
         run = command.id
         outcome = accept(context, replace(command, sink=None))
         if isinstance(outcome, Refused):
             return outcome
-        store.unique.put(wanted.group, KeyHolder(run))
+        store.unique.put(options.group, KeyHolder(run))
     elif command.sink is not None and _is_from(command, holder.run):
-        _send_id(context, wanted, command.id)
+        _send_id(context, options, command.id)
         context.send(command.sink.caller, encode_completion(command.sink, CALLS_ITSELF))
         return Accepted(0, command.id)
     else:
-        run = _resolve_conflict(context, command, wanted, holder)
-    if wanted.repeatable_ms:  # also for a new run, which leaves no row if it is replaced early
+        run = _resolve_conflict(context, command, options, holder)
+    if options.repeatable_ms:  # also for a new run, which leaves no row if it is replaced early
         store.joined.put(command.id, run)
-        until_ms = context.now_ms + wanted.repeatable_ms
+        until_ms = context.now_ms + options.repeatable_ms
         context.set_timer(until_ms, TimerKind.FORGET_CALL, command.id, context.lsn)
-    _send_id(context, wanted, run)
-    add_caller(context, run, command.sink or wanted.notified)
+    _send_id(context, options, run)
+    add_caller(context, run, command.sink or options.notified)
     row = store.invocations.get(run)
     assert row is not None
     if row.spec.completion_retention_ms < command.completion_retention_ms:
@@ -79,14 +79,14 @@ def take_key(context: ApplyContext, rerun: InvocationId, spec: Spec) -> None:
 
 
 def _resolve_conflict(
-    context: ApplyContext, command: Invoke, wanted: Gather, holder: KeyHolder
+    context: ApplyContext, command: Invoke, options: Gather, holder: KeyHolder
 ) -> InvocationId:
     """Returns the run that a call joins, or makes the call the holder's successor."""
     store = context.store
     cancel_signal = store.notifications.get(holder.run, signal_suffix(notifications.CANCEL_SIGNAL))
     # A run that sends its own next one neither joins nor cancels itself, nor replaces a newer call.
     may_go_on = cancel_signal is None and not _is_from(command, holder.run)
-    replaces = wanted.on_conflict == OnConflict.REPLACE and not _is_from(command, holder.run)
+    replaces = options.on_conflict == OnConflict.REPLACE and not _is_from(command, holder.run)
     if holder.successor is not None:
         if not replaces:
             return holder.successor
@@ -96,30 +96,32 @@ def _resolve_conflict(
     due_ms = command.execute_at_ms or context.now_ms
     accept(context, replace(command, sink=None, execute_at_ms=due_ms))
     store.timers.delete(timer_key(due_ms, TimerKind.START, command.id, 0))
-    store.unique.put(wanted.group, KeyHolder(holder.run, command.id))
+    store.unique.put(options.group, KeyHolder(holder.run, command.id))
     if may_go_on and replaces:  # a second signal would interrupt its cleanup
         cancel(context, holder.run)
     return command.id
 
 
-def _repeat(context: ApplyContext, command: Invoke, wanted: Gather, run: InvocationId) -> Existing:
+def _repeat(context: ApplyContext, command: Invoke, options: Gather, run: InvocationId) -> Existing:
     """Answers a call that has been accepted before, and leaves the key's holder alone."""
     row = context.store.invocations.get(run)
     # Results are retained for as long as calls may be repeated, unless the run never started.
-    found = Existing(0, CANCELED, 0) if row is None else describe_existing(context.store, run, row)
-    _send_id(context, wanted, run)
-    if found.result is None:
-        add_caller(context, run, command.sink or wanted.notified)
+    existing = (
+        Existing(0, CANCELED, 0) if row is None else describe_existing(context.store, run, row)
+    )
+    _send_id(context, options, run)
+    if existing.result is None:
+        add_caller(context, run, command.sink or options.notified)
     elif command.sink is not None:
-        context.send(command.sink.caller, encode_completion(command.sink, found.result))
-    return replace(found, is_repeat=True, run=run)
+        context.send(command.sink.caller, encode_completion(command.sink, existing.result))
+    return replace(existing, is_repeat=True, run=run)
 
 
 def _is_from(command: Invoke, run: InvocationId) -> bool:
     return command.source.kind in FROM_SERVICES and command.source.invocation == run
 
 
-def _send_id(context: ApplyContext, wanted: Gather, run: InvocationId) -> None:
-    if (sink := wanted.notified) is not None:
+def _send_id(context: ApplyContext, options: Gather, run: InvocationId) -> None:
+    if (sink := options.notified) is not None:
         payload = notifications.invocation_id(sink.completion_id, format_invocation_id(run))
         context.send(sink.caller, Complete(sink, payload, False))

@@ -116,15 +116,15 @@ def allow_open_files() -> int:
     select(2). A node that reaches its limit can't create the next file of its log and stops.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = OPEN_FILES_WANTED
+    target = OPEN_FILES_WANTED
     if hard != resource.RLIM_INFINITY:
-        wanted = min(wanted, hard)
-    while soft != resource.RLIM_INFINITY and soft < wanted:
+        target = min(target, hard)
+    while soft != resource.RLIM_INFINITY and soft < target:
         try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
             break
         except (ValueError, OSError):  # macOS has a lower limit than getrlimit returns
-            wanted //= 2
+            target //= 2
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 

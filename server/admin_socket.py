@@ -150,8 +150,8 @@ class SocketApplication:
 
 
 def _refuse(exchange: Exchange, error: PerdureError) -> None:
-    found = responses.refusal(error)
-    exchange.respond(found.status, found.headers, found.body)
+    response = responses.refusal(error)
+    exchange.respond(response.status, response.headers, response.body)
 
 
 def _bind(path: Path) -> socket.socket:

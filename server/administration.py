@@ -77,7 +77,7 @@ class Administration:
         node = self._node
         registry = node.registry.registry
         status = self._maintenance.status()
-        found = NodeStatistics(
+        statistics = NodeStatistics(
             pools=read_pools(node.runtime.partitions, node.runtime.clock.now_ms()),
             refused_calls=node.activity.refused_calls,
             cluster=self._maintenance.statistics(status),
@@ -114,7 +114,7 @@ class Administration:
         )
         catalogue = node.registry.catalogue
         return without_removed(
-            found, lambda name: catalogue.service(name) is not None, node.rule_store.ruleset
+            statistics, lambda name: catalogue.service(name) is not None, node.rule_store.ruleset
         )
 
     def readiness_blockers(self) -> Iterable[str]:

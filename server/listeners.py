@@ -299,9 +299,9 @@ def _in_turn(*checks: OnHead) -> OnHead | None:
         return checks[0] if checks else None
 
     def check(exchange: Exchange) -> None:
-        for each in checks:
+        for validate in checks:
             if not exchange.is_finished:
-                each(exchange)
+                validate(exchange)
 
     return check
 

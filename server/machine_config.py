@@ -94,16 +94,16 @@ def _check_overlap(configs: list[Config]) -> None:
         ("cluster.bind-address", bind),
         ("the metadata member", Address(bind.host, bind.port + 1)),
     ]
-    for each in configs[1:]:
-        for address in (each.bind_address, each.cluster.bind_address):
+    for config in configs[1:]:
+        for address in (config.bind_address, config.cluster.bind_address):
             for user, other in used:
                 if address.port and address.port == other.port and address.overlaps(other):
                     raise InvalidConfiguration(
-                        f"engine process {each.node_name} needs {address}, which is used by "
+                        f"engine process {config.node_name} needs {address}, which is used by "
                         f"{user}: each process uses the ports {WORKER_PORTS_EACH} above the "
                         "bind-address and cluster.bind-address of the previous one"
                     )
-            used.append((each.node_name, address))
+            used.append((config.node_name, address))
 
 
 def _check_omitted(config: Config, count: int) -> None:

@@ -21,8 +21,8 @@ def stop_signals() -> list[signal.Signals]:
     ``nohup`` has made it ignore SIGHUP, and a shell in the background SIGQUIT. That stays so.
     """
     optional = (signal.SIGHUP, signal.SIGQUIT)
-    wanted = [each for each in optional if signal.getsignal(each) is not signal.SIG_IGN]
-    return [signal.SIGTERM, signal.SIGINT, *wanted]
+    not_ignored = [each for each in optional if signal.getsignal(each) is not signal.SIG_IGN]
+    return [signal.SIGTERM, signal.SIGINT, *not_ignored]
 
 
 def handle_report_signals(loop: asyncio.AbstractEventLoop, config: Config) -> None:

@@ -164,10 +164,10 @@ class OsFile:
     def is_at(self, path: Path, size: int) -> bool:
         """Returns whether this file is at a path, with this size."""
         try:
-            found = path.stat()
+            path_stat = path.stat()
         except FileNotFoundError:
             return False
-        return os.path.samestat(found, os.fstat(self._fd)) and found.st_size == size
+        return os.path.samestat(path_stat, os.fstat(self._fd)) and path_stat.st_size == size
 
     def sync_data(self) -> None:
         sync_descriptor(self._fd, is_data_only=True)

@@ -380,37 +380,37 @@ class LmdbSnapshot:
     def scan(
         self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int
     ) -> list[tuple[bytes, bytes]]:
-        found: list[tuple[bytes, bytes]] = []
+        rows: list[tuple[bytes, bytes]] = []
         size = 0
         with self._lock, self._transaction().cursor() as cursor:
             if not cursor.set_range(lower):
-                return found
+                return rows
             for key, value in cursor:
                 if key >= upper:
                     break
-                found.append((key, value))
+                rows.append((key, value))
                 size += len(value)
-                if len(found) >= rows_max or size >= bytes_max:
+                if len(rows) >= rows_max or size >= bytes_max:
                     break
-        return found
+        return rows
 
     def scan_back(
         self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int
     ) -> list[tuple[bytes, bytes]]:
-        found: list[tuple[bytes, bytes]] = []
+        rows: list[tuple[bytes, bytes]] = []
         size = 0
         with self._lock, self._transaction().cursor() as cursor:
             is_there = cursor.prev() if cursor.set_range(upper) else cursor.last()
             if not is_there:
-                return found
+                return rows
             for key, value in cursor.iterprev():
                 if key < lower:
                     break
-                found.append((key, value))
+                rows.append((key, value))
                 size += len(value)
-                if len(found) >= rows_max or size >= bytes_max:
+                if len(rows) >= rows_max or size >= bytes_max:
                     break
-        return found
+        return rows
 
     def close(self) -> None:
         with self._lock:
@@ -596,12 +596,12 @@ def read_value(folder: Path, key: bytes, row_count: int | None = None) -> bytes 
         env = lmdb.open(str(folder), readonly=True, lock=False, create=False, max_readers=1)
         try:
             with env.begin() as txn, txn.cursor() as cursor:
-                found = txn.stat()["entries"]
+                entry_count = txn.stat()["entries"]
                 if row_count is None:
                     row_count = sum(1 for _ in cursor.iternext(keys=True, values=False))
-                if row_count != found:
+                if row_count != entry_count:
                     raise SnapshotDamaged(
-                        f"the store at {folder} has {found} rows instead of {row_count}"
+                        f"the store at {folder} has {entry_count} rows instead of {row_count}"
                     )
                 return txn.get(key)
         finally:
@@ -658,9 +658,9 @@ def _write(
     try:
         with env.begin(write=True) as txn, txn.cursor() as cursor:
             for lower, upper in cleared:
-                found = cursor.set_range(lower)
-                while found and cursor.key() < upper:
-                    found = cursor.delete()  # moves to the next entry; False at the end
+                has_row = cursor.set_range(lower)
+                while has_row and cursor.key() < upper:
+                    has_row = cursor.delete()  # moves to the next entry; False at the end
             for key in deleted:
                 txn.delete(key)
             for start in range(0, len(written), _PUT_BATCH_COUNT):

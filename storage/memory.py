@@ -209,15 +209,15 @@ class MemorySnapshot:
         return self._take(range(end - 1, start - 1, -1), rows_max, bytes_max)
 
     def _take(self, positions: range, rows_max: int, bytes_max: int) -> list[tuple[bytes, bytes]]:
-        found: list[tuple[bytes, bytes]] = []
+        rows: list[tuple[bytes, bytes]] = []
         size = 0
         for position in positions:
             key = self._keys[position]
-            found.append((key, self._values[key]))
+            rows.append((key, self._values[key]))
             size += len(self._values[key])
-            if len(found) >= rows_max or size >= bytes_max:
+            if len(rows) >= rows_max or size >= bytes_max:
                 break
-        return found
+        return rows
 
     def close(self) -> None:
         """Does nothing: there is no handle to release."""

@@ -122,9 +122,9 @@ class DirectoryStore:
         path = self._path(key)
         with self._locked():
             if condition is not None:
-                found = self.get(key)
-                wanted = condition.etag if isinstance(condition, Match) else None
-                if (found.etag if found is not None else None) != wanted:
+                existing = self.get(key)
+                expected_etag = condition.etag if isinstance(condition, Match) else None
+                if (existing.etag if existing is not None else None) != expected_etag:
                     raise ConditionFailed(key)
             temporary = self._root / _TEMPORARY
             try:
@@ -153,14 +153,14 @@ class DirectoryStore:
 
     def list(self, prefix: str) -> Iterator[ListedObject]:
         try:
-            found = [
+            files = [
                 (path.relative_to(self._root).as_posix(), path)
                 for path in self._root.rglob("*")
                 if not path.name.startswith(".") and path.is_file()
             ]
         except OSError as error:
             raise self._failed(error) from error
-        for key, path in sorted(found):
+        for key, path in sorted(files):
             if key.startswith(prefix):
                 try:
                     stat = path.stat()

@@ -121,10 +121,10 @@ class S3Store:
 
     def list(self, prefix: str) -> Iterator[ListedObject]:
         token: dict[str, str] = {}
-        found: list[ListedObject] = []
+        objects: list[ListedObject] = []
         while True:
             page = self._call(partial(self._list_page, self._prefix + prefix, token))
-            found += (
+            objects += (
                 ListedObject(
                     item["Key"][len(self._prefix) :],
                     item["Size"],
@@ -136,7 +136,7 @@ class S3Store:
                 break
             token = {"ContinuationToken": page["NextContinuationToken"]}
         # Not every store lists in the order of the keys, for example directory buckets of AWS.
-        yield from sorted(found, key=lambda item: item.key)
+        yield from sorted(objects, key=lambda item: item.key)
 
     def _list_page(self, prefix: str, token: dict[str, str], client: Any) -> dict[str, Any]:
         page: dict[str, Any] = client.list_objects_v2(
@@ -280,10 +280,10 @@ class S3Store:
 
 def _credentials_in_files(session: Any) -> _Credentials | None:
     """Returns credentials from files, or None if they come from a source that renews them."""
-    found = session.get_credentials()
-    if found is None or found.method not in _FILE_METHODS:
+    credentials = session.get_credentials()
+    if credentials is None or credentials.method not in _FILE_METHODS:
         return None
-    return found.access_key, found.secret_key, found.token
+    return credentials.access_key, credentials.secret_key, credentials.token
 
 
 def _put_part(target: dict[str, str], upload: str, number: int, part: bytes, client: Any) -> str:

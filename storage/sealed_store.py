@@ -41,10 +41,10 @@ class SealedStore:
             ObjectStoreRefused: the key of its seal is missing.
             SnapshotDamaged: the object was changed.
         """
-        found = self.inner.get(key)
-        if found is None or not found.content.startswith(_MAGIC):
-            return found
-        return StoredObject(self._open(key, found.content), found.etag)
+        stored = self.inner.get(key)
+        if stored is None or not stored.content.startswith(_MAGIC):
+            return stored
+        return StoredObject(self._open(key, stored.content), stored.etag)
 
     def put(self, key: str, content: bytes, condition: Condition | None = None) -> str:
         return self.inner.put(key, self._seal(key, content) if self._keys else content, condition)

@@ -116,19 +116,19 @@ class ArrivingPool(Pool):
         Its event loop is evidently running, so they are broken, even if a proxy keeps them open.
         """
         delay, loop = OVERDUE_PING_MS / 1000, asyncio.get_running_loop()
-        for each in self._connections:
-            if each.process == process and not each.is_responsive:
-                loop.call_later(delay, each.drop_if_silent, each.received_bytes)
+        for connection in self._connections:
+            if connection.process == process and not connection.is_responsive:
+                loop.call_later(delay, connection.drop_if_silent, connection.received_bytes)
 
     def _count_processes(self, *, is_lost: bool = False) -> None:
         reusable = (each for each in self._connections if each.codec.is_reusable())
         usable = [each for each in reusable if not each.is_draining]
         own = {each.process for each in usable if not each.is_reserve}
         present = own or {each.process for each in usable}
-        found = ConnectedNow(len(present), bool(present) and not own)
-        if found != self._now:
-            self._now = found
-            self._on_processes(self.origin, replace(found, is_lost=is_lost and not present))
+        connected = ConnectedNow(len(present), bool(present) and not own)
+        if connected != self._now:
+            self._now = connected
+            self._on_processes(self.origin, replace(connected, is_lost=is_lost and not present))
 
     def _group_by_process(self) -> None:
         self._arrived = [each for each in self._arrived if each in self._connections]

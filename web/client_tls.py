@@ -26,11 +26,11 @@ class ClientTls:
         Raises:
             InvalidConfiguration: the first files can't be used.
         """
-        found = self._contexts.get(http_version)
-        if found is None:
+        context = self._contexts.get(http_version)
+        if context is None:
             make = partial(self._make_for, http_version)
-            found = self._contexts[http_version] = CurrentContext(self._version, make)
-        return found.get()
+            context = self._contexts[http_version] = CurrentContext(self._version, make)
+        return context.get()
 
     def _make_for(self, http_version: str | None) -> ssl.SSLContext:
         context = self._make()

@@ -67,10 +67,10 @@ def load_native_codec() -> None:
     package = find_spec("zttp")
     if package is None or "zttp" in sys.modules:
         return
-    found = PathFinder.find_spec("zttp._zttp", package.submodule_search_locations)
-    if found is not None and found.loader is not None:
-        native = module_from_spec(found)
-        found.loader.exec_module(native)
+    spec = PathFinder.find_spec("zttp._zttp", package.submodule_search_locations)
+    if spec is not None and spec.loader is not None:
+        native = module_from_spec(spec)
+        spec.loader.exec_module(native)
         sys.modules["zttp"] = sys.modules["zttp._zttp"] = native
 
 

@@ -108,7 +108,7 @@ class HttpClient:
         if origin.is_connected:
             from perdure.web.arriving_pool import ArrivingPool
 
-            pool = ArrivingPool(origin, self._context, lambda *found: self.on_processes(*found))
+            pool = ArrivingPool(origin, self._context, lambda *args: self.on_processes(*args))
         else:
             pool = Pool(origin, self._context)
         self._pools[origin] = pool

@@ -69,10 +69,10 @@ class DeliveryDeadline:
 
     def _check(self) -> None:
         self._timer = None
-        found = ack_silence(self._transport)
-        if found is None:
+        timings = ack_silence(self._transport)
+        if timings is None:
             return
-        silence, round_trip = found
+        silence, round_trip = timings
         now, since = self._loop.time(), self._unacknowledged_since
         if self._clock.monotonic() - now - self._offset > self._timeout:
             self._on_timeout()

@@ -255,8 +255,8 @@ class Client(_Http2):
                     events.append(Reset(event.stream_id, int(event.error_code)))
                 case h2.events.WindowUpdated() | h2.events.RemoteSettingsChanged():
                     if isinstance(event, h2.events.RemoteSettingsChanged):
-                        wanted = self._connection.remote_settings.max_concurrent_streams
-                        self.streams_max = min(STREAMS_PER_CONNECTION_MAX, wanted)
+                        streams_max = self._connection.remote_settings.max_concurrent_streams
+                        self.streams_max = min(STREAMS_PER_CONNECTION_MAX, streams_max)
                     events.append(Writable())
                 case h2.events.ConnectionTerminated():
                     self._go_away(event.last_stream_id or 0)

@@ -30,8 +30,8 @@ class HeldPort:
             start_serving=False,
         )
         try:
-            for each in self._listener.sockets:
-                with socket.socket(fileno=os.dup(each.fileno())) as same:
+            for sock in self._listener.sockets:
+                with socket.socket(fileno=os.dup(sock.fileno())) as same:
                     same.listen(BACKLOG)
         except OSError:
             self.close()

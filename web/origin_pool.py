@@ -225,10 +225,10 @@ class Pool:
 
     def _add_connections(self) -> None:
         # One connection at a time carries many HTTP/2 streams; HTTP/1.1 needs one per request.
-        wanted = len(self._waiting) if self._version == "HTTP/1.1" else 1
+        needed = len(self._waiting) if self._version == "HTTP/1.1" else 1
         open_count = len(self._connections) + len(self._connecting)
         capacity = self._context.limits.connections_per_origin_max - open_count
-        for _ in range(min(wanted - len(self._connecting), capacity)):
+        for _ in range(min(needed - len(self._connecting), capacity)):
             task = asyncio.create_task(self._connect())
             self._connecting.add(task)
             task.add_done_callback(self._on_connect_done)
@@ -237,14 +237,14 @@ class Pool:
         self._connecting.discard(task)
         if task.cancelled():
             return
-        found = task.result()
-        if isinstance(found, str):
+        connection = task.result()
+        if isinstance(connection, str):
             # Only now: streams that come after this failure need another try.
-            self._on_connect_failed(found)
-        elif found.is_closed:
+            self._on_connect_failed(connection)
+        elif connection.is_closed:
             self._open_waiting()  # those that came after the peer had closed it
         else:
-            self.on_capacity(found)  # it may be full already, so that streams need another one
+            self.on_capacity(connection)  # it may be full already, so that streams need another one
 
     async def _connect(self) -> ClientConnection | str:
         """Returns a new connection, or why there is none."""

@@ -293,17 +293,17 @@ def _pause(listener: asyncio.Server) -> None:
     """Stops asyncio from accepting. uvloop sets a connection up in one go, and needs no pause."""
     loop = listener.get_loop()
     if isinstance(loop, asyncio.SelectorEventLoop):
-        for each in listener.sockets:
-            loop.remove_reader(each)
+        for sock in listener.sockets:
+            loop.remove_reader(sock)
 
 
 def _accept_waiting(listener: asyncio.Server) -> list[socket.socket]:
     """Accepts the connections that the event loop has not accepted yet."""
-    found = list[socket.socket]()
-    for each in listener.sockets:
-        with socket.socket(fileno=os.dup(each.fileno())) as listening:
+    accepted = list[socket.socket]()
+    for sock in listener.sockets:
+        with socket.socket(fileno=os.dup(sock.fileno())) as listening:
             listening.setblocking(False)
             with suppress(BlockingIOError, ConnectionAbortedError):
                 while True:
-                    found.append(listening.accept()[0])
-    return found
+                    accepted.append(listening.accept()[0])
+    return accepted

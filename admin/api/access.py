@@ -113,8 +113,8 @@ async def get_doors(context: Context, request: Request) -> Doors:
             callers.sort(key=lambda each: each.last_at, reverse=True)
     issuers = context.doors.issuers.status() if context.doors.issuers is not None else []
     states = [
-        IssuerState(name=each.name, url=each.url, keys=each.key_count, failure=each.failure)
-        for each in issuers
+        IssuerState(name=issuer.name, url=issuer.url, keys=issuer.key_count, failure=issuer.failure)
+        for issuer in issuers
     ]
     return Doors(doors, states)
 
@@ -161,12 +161,12 @@ def _status(gate: Gate, access: Access) -> DoorStatus:
 def _counted(callers: UnidentifiedCallers) -> list[Stranger]:
     return [
         Stranger(
-            address=each.address,
-            program=each.program,
-            count=each.times,
-            last_at=format_time(each.last_at_ms),
+            address=caller.address,
+            program=caller.program,
+            count=caller.times,
+            last_at=format_time(caller.last_at_ms),
         )
-        for each in callers.all()
+        for caller in callers.all()
     ]
 
 

@@ -112,8 +112,8 @@ class Roll(msgspec.Struct, kw_only=True):
 async def list_keys(context: Context, request: Request) -> Keys:
     """List API keys and their permissions, without their secrets."""
     access, used = context.doors.store.table.access, await context.doors.use.read_all()
-    found = [_summary(context, name, access, used) for name in sorted(access.keys)]
-    return Keys(found)
+    summaries = [_summary(context, name, access, used) for name in sorted(access.keys)]
+    return Keys(summaries)
 
 
 @ROUTES.add("GET", f"{_AT}/{{name}}", right=Right.OWN, errors=(404,))
@@ -218,13 +218,13 @@ def _summary(context: Context, name: str, access: Access, used: Times) -> KeySum
         made_by=key.made_by,
         secrets=[
             Secret(
-                start=each.start,
-                made_at=format_time(each.made_at_ms),
-                expires_at=given(_time(each.expires_at_ms)),
-                last_used_at=given(_time(used.get(each.sha256))),
+                start=digest.start,
+                made_at=format_time(digest.made_at_ms),
+                expires_at=given(_time(digest.expires_at_ms)),
+                last_used_at=given(_time(used.get(digest.sha256))),
             )
-            for each in key.digests
-            if each is key.newest or each.is_valid(now_ms)
+            for digest in key.digests
+            if digest is key.newest or digest.is_valid(now_ms)
         ],
         is_in_file=context.doors.store.is_in_file(name),
     )

@@ -437,9 +437,9 @@ def _forward_request(exchange: Exchange) -> ForwardRequest:
 
     The range of a value becomes a parameter: nodes forward few headers.
     """
-    target, wanted = exchange.target, exchange.header(b"range")
-    if wanted is not None:
-        parameter = urlencode({RANGE.name: wanted.decode("latin-1")})
+    target, byte_range = exchange.target, exchange.header(b"range")
+    if byte_range is not None:
+        parameter = urlencode({RANGE.name: byte_range.decode("latin-1")})
         target = f"{target}{'&' if '?' in target else '?'}{parameter}"
     content_type = exchange.header(b"content-type")
     accept = exchange.header(b"accept")

@@ -78,10 +78,10 @@ async def export_audit_log(context: Context, request: Request) -> AuditPage:
     )
 
 
-def _decode(found: list[bytes]) -> list[Line]:
+def _decode(raw_lines: list[bytes]) -> list[Line]:
     """Decodes lines. Those that were changed are left to the check of the log."""
     lines = list[Line]()
-    for line in found:
+    for line in raw_lines:
         with suppress(msgspec.DecodeError):
             lines.append(msgspec.json.decode(line, type=Line))
     return lines

@@ -86,33 +86,33 @@ class Journal(msgspec.Struct, frozen=True):
 def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
     """Returns what a future stands for. Completions of older entries are counted, not named."""
     completions, signals, names = _leaves(future)
-    found = [_awakeable(journal.id, index) for index in signals]
-    found += [Awaited(kind="signal", name=name) for name in names]
-    wanted = set(completions)
-    for index, entry, message in journal.commands_back(entries_max) if wanted else ():
+    awaited = [_awakeable(journal.id, index) for index in signals]
+    awaited += [Awaited(kind="signal", name=name) for name in names]
+    pending_ids = set(completions)
+    for index, entry, message in journal.commands_back(entries_max) if pending_ids else ():
         ids = {getattr(message, name) for name in COMMANDS[entry.type].completion_fields}
-        if ids & wanted:
-            wanted -= ids
-            found.append(_begun_by(journal, index, entry, message))
-            if not wanted or len(found) >= AWAITED_MAX:
+        if ids & pending_ids:
+            pending_ids -= ids
+            awaited.append(_begun_by(journal, index, entry, message))
+            if not pending_ids or len(awaited) >= AWAITED_MAX:
                 break
     count = len(completions) + len(signals) + len(names)
-    return Waiting(tuple(found[:AWAITED_MAX]), max(count, len(found)), _is_all(future))
+    return Waiting(tuple(awaited[:AWAITED_MAX]), max(count, len(awaited)), _is_all(future))
 
 
 def last_steps(journal: Journal, entries_max: int) -> Waiting:
     """Returns the last steps without a result, for an attempt that doesn't say what it awaits."""
-    found: list[Awaited] = []
+    steps: list[Awaited] = []
     for index, entry, message in journal.commands_back(entries_max):
         command = COMMANDS[entry.type]
         id = getattr(message, "result_completion_id", 0)
-        if not id or journal.is_complete(id) or len(found) >= AWAITED_MAX:
+        if not id or journal.is_complete(id) or len(steps) >= AWAITED_MAX:
             break
-        if command.is_awaited or not found:
-            found.append(_begun_by(journal, index, entry, message))
+        if command.is_awaited or not steps:
+            steps.append(_begun_by(journal, index, entry, message))
         if not command.is_awaited:
             break
-    return Waiting(tuple(found), len(found), False)
+    return Waiting(tuple(steps), len(steps), False)
 
 
 def _begun_by(journal: Journal, index: int, entry: Entry, message: Any) -> Awaited:

@@ -76,15 +76,15 @@ async def get_cluster(context: Context, request: Request) -> Cluster:
 
     With `partition`, return only the view of that partition's leader.
     """
-    found = cluster_json(context.cluster.status())
+    cluster = cluster_json(context.cluster.status())
     if limited_viewer(request.caller) is not None:  # what parts of nodes do names services
-        found.problems = [each for each in found.problems if each.node is UNSET]
+        cluster.problems = [each for each in cluster.problems if each.node is UNSET]
     elif request.get(ONE_PARTITION) is None:
         # A node that is down needs no handling here: it is already reported as a problem.
         remote = await query_other_nodes(context, _AT, _NodeProblems, {})
         problems = chain.from_iterable(each.problems for each in remote.results.values())
-        found.problems = merge_problems(found.problems, problems)
-    return found
+        cluster.problems = merge_problems(cluster.problems, problems)
+    return cluster
 
 
 @ROUTES.add("GET", "/perdure/nodes", right=Right.LOOK, is_filtered=True)
@@ -125,20 +125,20 @@ async def drain_node(context: Context, request: Request) -> NodeDetail:
     """Drain a node by moving its leaderships, tables and log records to other nodes."""
     plane = plane_of(context)
     seen = context.cluster.status()
-    found = find_node(seen, request.parameters["node"])
-    node, copies = found.node, seen.cluster.replication
+    status = find_node(seen, request.parameters["node"])
+    node, copies = status.node, seen.cluster.replication
 
     def change(known: NodeMeta) -> NodeMeta:
         zone_quorum.check_drain(seen.cluster, plane.membership.nodes, node)
         return edits.drain({**plane.membership.nodes, node: known}, node, copies)
 
     drained = await _edit_node(context, node, change)
-    if found.value.worker is not WorkerState.ACTIVE:
+    if status.value.worker is not WorkerState.ACTIVE:
         return drained  # a repeated request must not end the drain
     await plane.membership.refresh()
     try:  # two drains at once: the one that was written last sees both
-        edits.check_remaining(plane.membership.nodes, node, copies if found.value.may_store else 0)
-        zone_quorum.check_drain(seen.cluster, {**plane.membership.nodes, node: found.value}, node)
+        edits.check_remaining(plane.membership.nodes, node, copies if status.value.may_store else 0)
+        zone_quorum.check_drain(seen.cluster, {**plane.membership.nodes, node: status.value}, node)
     except MembershipRefused:
         await plane.membership.edit_node(node, edits.undrain)
         raise

@@ -167,11 +167,11 @@ def cluster_json(status: ClusterStatus) -> Cluster:
 
 def merge_problems(own: list[Problem], others: Iterable[Problem]) -> list[Problem]:
     """Returns the problems of a node with those that only others can know, the worst first."""
-    found = {problem.what: problem for problem in own}
+    by_subject = {problem.what: problem for problem in own}
     for problem in others:
         if problem.node is not UNSET:
-            found.setdefault(problem.what, problem)
-    return sorted(found.values(), key=lambda problem: Severity[problem.severity.upper()])
+            by_subject.setdefault(problem.what, problem)
+    return sorted(by_subject.values(), key=lambda problem: Severity[problem.severity.upper()])
 
 
 def node_json(node: NodeStatus, status: ClusterStatus) -> Node:

@@ -29,9 +29,9 @@ def show_process(process: Process) -> ConnectedProcess:
     )
 
 
-def merge_processes(found: Iterable[ConnectedProcess]) -> list[ConnectedProcess]:
+def merge_processes(processes: Iterable[ConnectedProcess]) -> list[ConnectedProcess]:
     """Returns each process once, the oldest first: it may be connected to several nodes."""
     known: dict[str, ConnectedProcess] = {}
-    for process in sorted(found, key=lambda each: each.since):
+    for process in sorted(processes, key=lambda each: each.since):
         known.setdefault(process.id, process)
     return list(known.values())

@@ -45,9 +45,9 @@ class Context(StartedNode, frozen=True, kw_only=True):
 
     @property
     def streams(self) -> StreamEndpoint:
-        found = self.ingress.streams
-        assert found is not None  # every node has streams
-        return found
+        endpoint = self.ingress.streams
+        assert endpoint is not None  # every node has streams
+        return endpoint
 
     async def propose(self, command: Command, partition_key: int) -> Outcome:
         """Proposes a command to its partition; returns the outcome once it is applied.

@@ -55,8 +55,8 @@ class DatabaseList(msgspec.Struct):
 async def list_databases(context: Context, request: Request) -> DatabaseList:
     """List PostgreSQL databases. The list is empty for callers restricted to certain services."""
     known = context.rule_store.ruleset.connections if request.caller.may(Right.LOOK) else {}
-    found = [_database(*each) for each in sorted(known.items()) if each[0].startswith(_PREFIX)]
-    return DatabaseList(found)
+    databases = [_database(*each) for each in sorted(known.items()) if each[0].startswith(_PREFIX)]
+    return DatabaseList(databases)
 
 
 @ROUTES.add(
@@ -77,10 +77,10 @@ async def put_database(context: Context, request: Request) -> Database:
         )
     if properties.get("sslkey", "").startswith("engine:"):
         raise BadRequest("sslkey must be the path of a file")
-    for each in ("host", "dbname"):  # a URL may have a password, and these are shown
-        if "://" in properties.get(each, ""):
+    for setting in ("host", "dbname"):  # a URL may have a password, and these are shown
+        if "://" in properties.get(setting, ""):
             raise BadRequest(
-                f"{each}: URLs are not accepted here; set host, port, dbname, user and password "
+                f"{setting}: URLs are not accepted here; set host, port, dbname, user and password "
                 "separately"
             )
     context.gateway.check_version(SOURCES, "subscriptions")

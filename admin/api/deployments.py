@@ -86,12 +86,12 @@ class DeploymentUpdate(msgspec.Struct):
 @ROUTES.add("GET", "/deployments", right=Right.LOOK, is_filtered=True)
 async def list_deployments(context: Context, request: Request) -> Deployments:
     """List deployments, oldest first."""
-    found = sorted(
+    deployments = sorted(
         context.registry.registry.deployments.values(), key=lambda d: (d.created_at_ms, d.id)
     )
     shown = [
         _without_secrets(request.caller, deployment_item(deployment))
-        for deployment in found
+        for deployment in deployments
         if may_see_deployment(request.caller, deployment)
     ]
     return Deployments(shown)
@@ -137,12 +137,12 @@ async def register_deployment(context: Context, request: Request) -> Response:
     if known is not None and not is_forced:
         check_services(request.caller, Right.DEPLOY, known.services)
         return _registered(context, request, known, Change.UNCHANGED)
-    found = await context.discovery.discover(endpoint)
-    check_services(request.caller, Right.DEPLOY, _names(found.discovered))
-    check_discovered(found.discovered)
+    discovery = await context.discovery.discover(endpoint)
+    check_services(request.caller, Right.DEPLOY, _names(discovery.discovered))
+    check_discovered(discovery.discovered)
     candidate = make_candidate(
         endpoint,
-        found,
+        discovery,
         context.clock.now_ms(),
         context.entropy,
         overwrites=is_forced,
@@ -153,7 +153,7 @@ async def register_deployment(context: Context, request: Request) -> Response:
         outcome = register(context.registry.registry, candidate)
     else:
         await prepare_hooks(
-            context.rule_store, context.registry.catalogue, found.discovered.services
+            context.rule_store, context.registry.catalogue, discovery.discovered.services
         )
         outcome = await store_deployment(context.registry, candidate)
     return _registered(context, request, outcome.deployment, outcome.change)
@@ -191,13 +191,13 @@ async def update_deployment(context: Context, request: Request) -> DeploymentDet
         return _detail(context, request, known)
     endpoint = _moved(known, body)
     _warn_about_other_kind(request, body, endpoint)
-    found = await context.discovery.discover(endpoint)
-    check_services(request.caller, Right.DEPLOY, _names(found.discovered))
+    discovery = await context.discovery.discover(endpoint)
+    check_services(request.caller, Right.DEPLOY, _names(discovery.discovered))
     update = Update(
         uri=endpoint.uri,
-        http_version=found.http_version,
+        http_version=discovery.http_version,
         headers=endpoint.headers,
-        discovered=found.discovered,
+        discovered=discovery.discovered,
         overwrites=body.overwrite,
         function=endpoint.function,
     )
@@ -209,7 +209,7 @@ async def update_deployment(context: Context, request: Request) -> DeploymentDet
         changed = edit(context.registry.registry)
     else:
         await prepare_hooks(
-            context.rule_store, context.registry.catalogue, found.discovered.services
+            context.rule_store, context.registry.catalogue, discovery.discovered.services
         )
         changed = await context.registry.change(edit)
         log.info("admin.deployment.updated", id=deployment_id, address=endpoint.address)
@@ -236,15 +236,15 @@ def _names(discovered: Discovered) -> list[str]:
 
 
 def _detail(context: Context, request: Request, deployment: Deployment) -> DeploymentDetail:
-    found = deployment_detail(deployment, context.registry.catalogue.defaults)
-    return _without_secrets(request.caller, found)
+    detail = deployment_detail(deployment, context.registry.catalogue.defaults)
+    return _without_secrets(request.caller, detail)
 
 
-def _without_secrets(caller: Caller, found: D) -> D:
+def _without_secrets(caller: Caller, deployment: D) -> D:
     """Masks the headers of a deployment, which may be credentials, unless the caller owns them."""
-    if isinstance(found.additional_headers, dict) and not caller.may(Right.OWN):
-        found.additional_headers = dict.fromkeys(found.additional_headers, "***")
-    return found
+    if isinstance(deployment.additional_headers, dict) and not caller.may(Right.OWN):
+        deployment.additional_headers = dict.fromkeys(deployment.additional_headers, "***")
+    return deployment
 
 
 def _warn_about_other_kind(

@@ -56,14 +56,14 @@ async def compact_disk(context: Context, request: Request) -> Disk:
 
 def _disk_json(context: Context) -> Disk:
     runtime = context.runtime
-    found = runtime.disk_space.statistics()
-    compactor = found.compactor
+    statistics = runtime.disk_space.statistics()
+    compactor = statistics.compactor
     running = compactor.running
     copied = {running.partition: running.copied_bytes} if running is not None else {}
     return Disk(
         node=context.config.node_name,
-        free_bytes=found.free_bytes,
-        reserve_bytes=found.reserve_bytes,
+        free_bytes=statistics.free_bytes,
+        reserve_bytes=statistics.reserve_bytes,
         is_full=runtime.is_disk_full,
         log_bytes=runtime.writer.wal.statistics().disk_bytes,
         reclaimed_bytes=compactor.reclaimed_bytes,
@@ -76,6 +76,6 @@ def _disk_json(context: Context) -> Disk:
                 copied_bytes=given(copied.get(partition)),
                 failure=given(compactor.failing.get(partition)),
             )
-            for partition, usage in sorted(found.tables.items())
+            for partition, usage in sorted(statistics.tables.items())
         ],
     )

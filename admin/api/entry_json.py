@@ -52,14 +52,14 @@ def entry_detail(
 
     ``has_payload`` False: without value and headers, but with the size of the value.
     """
-    found = EntryDetail(**msgspec.structs.asdict(entry_json(index, entry)))
+    detail = EntryDetail(**msgspec.structs.asdict(entry_json(index, entry)))
     message = decode_entry(entry.type, entry.payload)
     value = _value(message)
     if value is not None:
-        found.payload = payload_json(value, bytes_max) if has_payload else hidden_payload(value)
+        detail.payload = payload_json(value, bytes_max) if has_payload else hidden_payload(value)
     headers = getattr(message, "headers", ()) if has_payload else ()
-    found.headers = [Header(each.key, each.value) for each in headers] or UNSET
-    return found
+    detail.headers = [Header(each.key, each.value) for each in headers] or UNSET
+    return detail
 
 
 def payload_of(entry: Entry) -> bytes:
@@ -70,13 +70,13 @@ def payload_of(entry: Entry) -> bytes:
 def payload_json(value: bytes, bytes_max: int) -> Payload:
     """Returns the beginning of a value."""
     shown = value[:bytes_max]
-    found = Payload(size=len(value), is_cut=len(shown) < len(value))
-    text = _text(shown, found.is_cut)
+    payload = Payload(size=len(value), is_cut=len(shown) < len(value))
+    text = _text(shown, payload.is_cut)
     if text is None:
-        found.value_base64 = base64.b64encode(shown).decode()
+        payload.value_base64 = base64.b64encode(shown).decode()
     else:
-        found.value = text
-    return found
+        payload.value = text
+    return payload
 
 
 def hidden_payload(value: bytes) -> Payload:

@@ -147,16 +147,16 @@ async def erase(context: Context, request: Request) -> Erasure:
     body = request.json(ErasureRequest)
     steps = _first_steps(body, context.gateway.partition_count)
     context.gateway.check_version(ERASURE, "erasures")
-    found = await _run(context, steps, dry_run=True)
+    preview = await _run(context, steps, dry_run=True)
     callers, warnings, failures = list[str](), list[str](), list[str]()
     if not body.dry_run:
         # This comes first, because a repeated request can't find the keys of erased workflows.
-        failures += await _redact_everywhere(context, found.workflow_keys)
+        failures += await _redact_everywhere(context, preview.workflow_keys)
         values = {step.label[1] for step in steps if step.label} | {o.key for o in body.objects}
         # Calls may be on their way between partitions, so only an empty round proves the end.
         for number in range(ERASURE_ROUNDS_MAX):
             erased = await _run(context, steps, dry_run=False)
-            values |= erased.workflow_keys - found.workflow_keys
+            values |= erased.workflow_keys - preview.workflow_keys
             if not erased.count and number:
                 break
         else:
@@ -165,14 +165,14 @@ async def erase(context: Context, request: Request) -> Erasure:
         await schedule_scrub(context.gateway, delay_ms)
         scrub = Redaction([], await read_last_erasures(context), delay_ms)
         failures += await _redact_everywhere(context, values, scrub)
-        rows, missing = await read_by_id(context, [*map(parse_invocation, found.callers)], None)
+        rows, missing = await read_by_id(context, [*map(parse_invocation, preview.callers)], None)
         callers = sorted(rows)
         warnings += [f"callers in partition {each} could not be checked" for each in missing]
     if body.objects and any(p.processor.store.ruleset.hooks for p in context.runtime.partitions):
         warnings.append("earlier hook events about these objects stay until their retention ends")
     return Erasure(
-        invocations=found.count,
-        kept_objects=sorted(found.objects - {*body.objects})[:ERASURE_LISTED_MAX],
+        invocations=preview.count,
+        kept_objects=sorted(preview.objects - {*body.objects})[:ERASURE_LISTED_MAX],
         kept_callers=callers[:ERASURE_LISTED_MAX],
         warnings=warnings,
         failures=[*dict.fromkeys(failures)],
@@ -253,8 +253,8 @@ async def _ask_leader(context: Context, step: ErasureStep) -> ErasedPage:
     while True:
         await asyncio.sleep(0)
         try:
-            found = await context.forwarder.ask(request, is_patient=True)
-            return msgspec.convert(found, ErasedPage)
+            document = await context.forwarder.ask(request, is_patient=True)
+            return msgspec.convert(document, ErasedPage)
         except (PartitionUnavailable, OutcomeUnknown):
             if loop.time() >= deadline:
                 raise

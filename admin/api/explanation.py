@@ -94,16 +94,16 @@ async def _follow(context: Context, reader: InvocationReader, start: Link) -> Ch
     deadline = loop.time() + WHY_MS_MAX / 1000
     search = follow(start)
     try:
-        wanted = next(search)
+        next_id = next(search)
         while True:
             partition = partition_of(
-                partition_key_of(parse_invocation_id(wanted)), context.gateway.partition_count
+                partition_key_of(parse_invocation_id(next_id)), context.gateway.partition_count
             )
             if context.forwarder.is_local(partition):
-                found = reader.link(wanted)
+                link = reader.link(next_id)
             else:
-                found = await _ask(context, partition, wanted, deadline - loop.time())
-            wanted = search.send(found)
+                link = await _ask(context, partition, next_id, deadline - loop.time())
+            next_id = search.send(link)
     except StopIteration as end:
         chain: Chain = end.value
         return chain

@@ -117,10 +117,10 @@ async def find(context: Context, request: Request) -> Hits:
 
 def _rank(hits: Iterable[Hit], text: str) -> list[Hit]:
     """Returns the exact hits, then the best ones of each kind, and then further ones."""
-    found = {(hit.kind, hit.name, hit.service, hit.handler): hit for hit in hits}.values()
+    unique = {(hit.kind, hit.name, hit.service, hit.handler): hit for hit in hits}.values()
     small, counts = text.lower(), Counter[str]()
     ranked: list[tuple[bool, int, Hit]] = []
-    for hit in sorted(found, key=lambda hit: not hit.name.lower().startswith(small)):
+    for hit in sorted(unique, key=lambda hit: not hit.name.lower().startswith(small)):
         ranked.append((not hit.is_exact, counts[hit.kind] // _TOGETHER, hit))
         counts[hit.kind] += 1
     ranked.sort(key=lambda each: each[:2])
@@ -134,17 +134,19 @@ async def _find_invocations(
 
     Returns None if some could not be read.
     """
-    wanted: dict[str, Hit] = {}
+    candidates: dict[str, Hit] = {}
     for id, hit in islice(_candidates(registry, text), FIND_LOOKS_MAX):
-        wanted[format_invocation_id(id)] = hit
-    rows, missing = await read_by_id(context, [parse_invocation_id(id) for id in wanted], viewer)
+        candidates[format_invocation_id(id)] = hit
+    rows, missing = await read_by_id(
+        context, [parse_invocation_id(id) for id in candidates], viewer
+    )
     if missing and not rows:
         return None
-    found: list[Hit] = []
+    hits: list[Hit] = []
     for name, row in rows.items():
-        wanted[name].invocation = cast("Invocation", row)
-        found.append(wanted[name])
-    return found
+        candidates[name].invocation = cast("Invocation", row)
+        hits.append(candidates[name])
+    return hits
 
 
 def _candidates(registry: Registry, text: str) -> Iterator[tuple[InvocationId, Hit]]:

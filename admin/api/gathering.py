@@ -52,12 +52,12 @@ async def list_gatherings(context: Context, request: Request) -> GatheringList:
     declared = declaring_handlers(context.registry.registry)
     paths = sorted(declared | context.rule_store.ruleset.gatherings.keys())
     names = [path.split("/") for path in paths]
-    found = [
+    listed = [
         _listed(context, service, handler)
         for service, handler in names
         if request.caller.may(Right.LOOK, service, handler)
     ]
-    return GatheringList(found)
+    return GatheringList(listed)
 
 
 @ROUTES.add(
@@ -69,18 +69,21 @@ async def put_gathering(context: Context, request: Request) -> ListedGathering:
     With `off`, every call runs individually.
     """
     service_name, name = request.parameters["service"], request.parameters["handler"]
-    wanted = read_settings(request.json(GatherSettings))
+    settings = read_settings(request.json(GatherSettings))
     service = context.registry.registry.service(service_name)
     handler = service.handlers.get(name) if service is not None else None
     if service is None or handler is None:
         raise NotFound(f"there is no handler {service_name}/{name}: register its deployment first")
-    check_handler(service, handler, wanted)
+    check_handler(service, handler, settings)
     context.gateway.check_version(GATHERING, "debouncing and batching")
-    path, stored = f"{service_name}/{name}", replace(wanted, modified_at_ms=context.clock.now_ms())
+    path, stored = (
+        f"{service_name}/{name}",
+        replace(settings, modified_at_ms=context.clock.now_ms()),
+    )
 
     def edit(ruleset: Ruleset) -> Ruleset:
         known = ruleset.gatherings.get(path)
-        if known is not None and replace(known, modified_at_ms=0) == wanted:
+        if known is not None and replace(known, modified_at_ms=0) == settings:
             return ruleset
         if known is None and len(ruleset.gatherings) >= GATHERINGS_MAX:
             raise Unprocessable(
@@ -119,15 +122,15 @@ def _listed(context: Context, service_name: str, name: str) -> ListedGathering:
     service = context.registry.registry.service(service_name)
     handler = service.handlers.get(name) if service is not None else None
     try:
-        found = changed
-        if found is None and handler is not None:
-            found = declared_settings(handler)
-        if found is not None:
-            settings = show_settings(found)
+        effective = changed
+        if effective is None and handler is not None:
+            effective = declared_settings(handler)
+        if effective is not None:
+            settings = show_settings(effective)
         if service is None or handler is None:
             problem = "the handler isn't registered"
-        elif found is not None:
-            check_handler(service, handler, found)
+        elif effective is not None:
+            check_handler(service, handler, effective)
     except PerdureError as error:
         problem = error.message
     return ListedGathering(

@@ -170,19 +170,19 @@ def _read(context: Context, request: Request) -> History:
     start_ms = now_ms - step_ms * count
     handlers: list[HandlerTotals] = []
     points: dict[int, HistoryPoint] = {}
-    for (service, handler, deployment), found in history.handlers.items():
+    for (service, handler, deployment), recorded in history.handlers.items():
         if not request.caller.may(Right.LOOK, service, handler):
             continue
         if request.get(SERVICE) in (None, service) and request.get(HANDLER) in (None, handler):
             totals = HandlerTotals(
                 service=service, handler=handler, deployment=deployment, durations=[], slowest=[]
             )
-            _count(totals, found, start_ms)
+            _count(totals, recorded, start_ms)
             if totals.ended:
-                totals.sampled = _sampled(found.samples, start_ms)
-                totals.steps = _steps(found.steps, start_ms)
+                totals.sampled = _sampled(recorded.samples, start_ms)
+                totals.steps = _steps(recorded.steps, start_ms)
                 handlers.append(totals)
-            for at_ms, step in (found.coarse if is_day else found.fine).since(start_ms):
+            for at_ms, step in (recorded.coarse if is_day else recorded.fine).since(start_ms):
                 point = points.setdefault(at_ms, HistoryPoint(at=format_time(at_ms)))
                 point.ended += step.count
                 point.failed += step.failed
@@ -198,9 +198,9 @@ def _read(context: Context, request: Request) -> History:
     )
 
 
-def _count(totals: HandlerTotals, found: HandlerHistory, start_ms: int) -> None:
+def _count(totals: HandlerTotals, history: HandlerHistory, start_ms: int) -> None:
     """Adds up the steps since a time. Only the long ones have classes of durations."""
-    for _, step in found.coarse.since(start_ms - COARSE_MS):
+    for _, step in history.coarse.since(start_ms - COARSE_MS):
         totals.ended += step.count
         totals.failed += step.failed
         totals.duration_ms += step.duration_ms
@@ -212,25 +212,25 @@ def _count(totals: HandlerTotals, found: HandlerHistory, start_ms: int) -> None:
             duration_ms=slow.duration_ms,
             ended_at=format_time(slow.at_ms),
         )
-        for slow in found.slowest
+        for slow in history.slowest
         if slow.at_ms >= start_ms
     ]
 
 
 def _sampled(samples: Iterable[Sample], start_ms: int) -> list[Sampled]:
     """Adds up samples by the class of their duration."""
-    found: dict[int, Sampled] = {}
+    by_class: dict[int, Sampled] = {}
     for sample in samples:
         if sample.at_ms >= start_ms:
             number = duration_class(sample.duration_ms)
-            sums = found.setdefault(number, Sampled(duration_class=number, count=0))
+            sums = by_class.setdefault(number, Sampled(duration_class=number, count=0))
             _add_sampled(sums, Sampled(**sample.spent._asdict(), duration_class=number, count=1))
-    return [found[number] for number in sorted(found)]
+    return [by_class[number] for number in sorted(by_class)]
 
 
 def _steps(samples: Iterable[StepSample], start_ms: int) -> list[StepTotals]:
     """Adds up steps by their name."""
-    found: dict[str, StepTotals] = {}
+    by_name: dict[str, StepTotals] = {}
     for sample in samples:
         if sample.at_ms >= start_ms:
             one = StepTotals(
@@ -240,8 +240,8 @@ def _steps(samples: Iterable[StepSample], start_ms: int) -> list[StepTotals]:
                 slowest_ms=sample.duration_ms,
                 slowest=format_invocation_id(sample.id),
             )
-            _add_step(found, one)
-    return list(found.values())
+            _add_step(by_name, one)
+    return list(by_name.values())
 
 
 def _spent_by(context: Context, id: InvocationId) -> Given[TimeSpent]:
@@ -262,20 +262,20 @@ def merge(parts: Iterable[History]) -> History:
     since, step_ms = "", 0
     for part in parts:
         since, step_ms = max(since, part.since), part.step_ms
-        for found in part.handlers:
-            place = (found.service, found.handler, found.deployment)
-            known = handlers.setdefault(place, found)
-            if known is not found:
-                _add(known, found)
+        for incoming in part.handlers:
+            place = (incoming.service, incoming.handler, incoming.deployment)
+            known = handlers.setdefault(place, incoming)
+            if known is not incoming:
+                _add(known, incoming)
         for point in part.points:
             total = points.setdefault(point.at, point)
             if total is not point:
                 total.ended += point.ended
                 total.failed += point.failed
                 total.duration_ms += point.duration_ms
-    for each in handlers.values():
-        each.p50_ms, each.p95_ms, each.p99_ms = (
-            quantile_ms(each.durations, quantile) for quantile in (0.5, 0.95, 0.99)
+    for totals in handlers.values():
+        totals.p50_ms, totals.p95_ms, totals.p99_ms = (
+            quantile_ms(totals.durations, quantile) for quantile in (0.5, 0.95, 0.99)
         )
     return History(
         since=since,
@@ -285,37 +285,37 @@ def merge(parts: Iterable[History]) -> History:
     )
 
 
-def _add(known: HandlerTotals, found: HandlerTotals) -> None:
-    known.ended += found.ended
-    known.failed += found.failed
-    known.duration_ms += found.duration_ms
-    known.turn_ms += found.turn_ms
-    known.durations = _sum(known.durations, found.durations)
-    slowest = sorted([*known.slowest, *found.slowest], key=_duration, reverse=True)
+def _add(known: HandlerTotals, incoming: HandlerTotals) -> None:
+    known.ended += incoming.ended
+    known.failed += incoming.failed
+    known.duration_ms += incoming.duration_ms
+    known.turn_ms += incoming.turn_ms
+    known.durations = _sum(known.durations, incoming.durations)
+    slowest = sorted([*known.slowest, *incoming.slowest], key=_duration, reverse=True)
     known.slowest = slowest[:HISTORY_SLOWEST_COUNT]
     sampled = {each.duration_class: each for each in known.sampled}
-    for more in found.sampled:
+    for more in incoming.sampled:
         _add_sampled(sampled.setdefault(more.duration_class, more), more)
     known.sampled = [sampled[number] for number in sorted(sampled)]
     steps = {step.name: step for step in known.steps}
-    for step in found.steps:
+    for step in incoming.steps:
         _add_step(steps, step)
     known.steps = list(steps.values())
 
 
-def _add_sampled(known: Sampled, found: Sampled) -> None:
-    if known is not found:
+def _add_sampled(known: Sampled, incoming: Sampled) -> None:
+    if known is not incoming:
         for name in ("count", *Spent._fields):
-            setattr(known, name, getattr(known, name) + getattr(found, name))
+            setattr(known, name, getattr(known, name) + getattr(incoming, name))
 
 
-def _add_step(known: dict[str, StepTotals], found: StepTotals) -> None:
-    step = known.setdefault(found.name, found)
-    if step is not found:
-        step.count += found.count
-        step.duration_ms += found.duration_ms
-        if found.slowest_ms > step.slowest_ms:
-            step.slowest_ms, step.slowest = found.slowest_ms, found.slowest
+def _add_step(known: dict[str, StepTotals], incoming: StepTotals) -> None:
+    step = known.setdefault(incoming.name, incoming)
+    if step is not incoming:
+        step.count += incoming.count
+        step.duration_ms += incoming.duration_ms
+        if incoming.slowest_ms > step.slowest_ms:
+            step.slowest_ms, step.slowest = incoming.slowest_ms, incoming.slowest
 
 
 def _duration(slow: SlowInvocation) -> int:

@@ -108,12 +108,12 @@ async def remove_host(context: Context, request: Request) -> HostRemoved:
         )
 
     running = [each.node for each in nodes if not plane.detector.state(each.node).is_gone]
-    for each in nodes:
-        removal(each.node)(each.value)
-    for each in nodes:
-        host_edits.check_stopped(membership.nodes, each.node, running)
-    for each in reversed(nodes):
-        await membership.edit_node(each.node, removal(each.node))
+    for node in nodes:
+        removal(node.node)(node.value)
+    for node in nodes:
+        host_edits.check_stopped(membership.nodes, node.node, running)
+    for node in reversed(nodes):
+        await membership.edit_node(node.node, removal(node.node))
     return HostRemoved(request.parameters["host"], [each.value.name for each in nodes], True)
 
 
@@ -133,11 +133,11 @@ async def _edit_all(context: Context, nodes: list[NodeStatus], edit: Edit) -> No
 def _find(context: Context, request: Request) -> list[NodeStatus]:
     host = request.parameters["host"]
     known = {each.node: each for each in context.cluster.status().nodes}
-    found = host_edits.nodes_of({node: each.value for node, each in known.items()}, host)
-    if not found:
+    node_ids = host_edits.nodes_of({node: each.value for node, each in known.items()}, host)
+    if not node_ids:
         hosts = ", ".join(sorted({each.value.host_name for each in known.values()}))
         raise NotFound(f"there is no host {host!r}: the hosts are {hosts}")
-    return [known[node] for node in found]
+    return [known[node] for node in node_ids]
 
 
 def _describe(context: Context, request: Request) -> Host:

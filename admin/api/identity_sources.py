@@ -202,7 +202,7 @@ def _source(context: Context, name: str) -> IdentitySource:
     store = context.doors.store
     in_file = _is_in_file(context, name)
     from_file = rules_of(store.from_file, name) if in_file or name == CERTIFICATES else ()
-    found = IdentitySource(
+    source = IdentitySource(
         name=name,
         is_in_file=in_file,
         rules=[
@@ -211,12 +211,12 @@ def _source(context: Context, name: str) -> IdentitySource:
     )
     proxy, issuer = store.table.access.proxy, store.table.access.issuers.get(name)
     if name == PROXY and proxy is not None:
-        found.user_header, found.groups_header = proxy.user_header, proxy.groups_header
-        found.address_header = proxy.address_header
+        source.user_header, source.groups_header = proxy.user_header, proxy.groups_header
+        source.address_header = proxy.address_header
     elif issuer is not None:
-        found.url, found.audience, found.scope = issuer.url, issuer.audience, issuer.scope
-        found.jwks_url, found.client_id = given(issuer.jwks_url), given(issuer.client_id)
-    return found
+        source.url, source.audience, source.scope = issuer.url, issuer.audience, issuer.scope
+        source.jwks_url, source.client_id = given(issuer.jwks_url), given(issuer.client_id)
+    return source
 
 
 def _rule(rule: Rule, *, is_in_file: bool) -> IdentityRule:

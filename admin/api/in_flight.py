@@ -53,11 +53,11 @@ async def get_in_flight_history(context: Context, request: Request) -> InFlightH
     """Get per-minute counts of in-flight invocations by status for the last hour."""
     if limited_viewer(request.caller) is not None:
         return InFlightHistory(points=[])
-    found = InFlightHistory(points=context.totals.points(context.clock.now_ms()))
+    history = InFlightHistory(points=context.totals.points(context.clock.now_ms()))
     partition = request.get(ONE_PARTITION)
     if partition is not None:
-        found.now = await _shared_count(context, partition)
-    return found
+        history.now = await _shared_count(context, partition)
+    return history
 
 
 async def follow(context: Context) -> None:

@@ -160,8 +160,10 @@ async def apply_verb(
         unknown = [each for each in targets if format_invocation_id(each) not in known]
         targets = [each for each in targets if format_invocation_id(each) in known]
         outcome = await apply_verb(context, verb, deployment, targets, None)
-        for each in map(format_invocation_id, unknown):
-            outcome.failed.append(FailedInvocation(each, f"there is no invocation {each}"))
+        for unknown_id in map(format_invocation_id, unknown):
+            outcome.failed.append(
+                FailedInvocation(unknown_id, f"there is no invocation {unknown_id}")
+            )
         return outcome
 
     async def apply(target: InvocationId) -> object:

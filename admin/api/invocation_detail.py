@@ -72,7 +72,7 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
     reader = InvocationReader(context, ENTRIES_SHOWN, viewer, caller=request.caller)
     await reader.ask_pool(parse_invocation(request.parameters["id"]))
     target, row = _find(context, request)
-    found = invocation_json.detail(
+    invocation = invocation_json.detail(
         reader.summary(target, row),
         row,
         reader.session(target, row),
@@ -97,11 +97,11 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
         if read_bytes > INSPECTION_BYTES_PER_TURN:
             read_bytes = 0
             await asyncio.sleep(0)
-    found.journal = cast("list[JournalEntry]", journal.rows)
-    found.events = cast("list[InvocationEvent]", events.rows[::-1])
+    invocation.journal = cast("list[JournalEntry]", journal.rows)
+    invocation.events = cast("list[InvocationEvent]", events.rows[::-1])
     if journal.is_full and index < length:
-        found.next_from = index
-    return found
+        invocation.next_from = index
+    return invocation
 
 
 @ROUTES.add(

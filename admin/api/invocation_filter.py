@@ -103,38 +103,40 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             return False
         return "succeeded" in self.endings if row.is_success else self.endings != {"succeeded"}
 
-    def admits_shown(self, found: Invocation) -> bool:
+    def admits_shown(self, invocation: Invocation) -> bool:
         """Returns whether the filter admits an invocation as lists show it."""
         return (
-            (self.statuses is None or found.status in self.statuses)
-            and (self.endings is None or _ending(found) in self.endings)
-            and (self.deployment is None or found.deployment == self.deployment)
-            and (self.error is None or _contains(_error_text(found), self.error))
-            and (self.caller is None or found.invoked_by_id == format_invocation_id(self.caller))
-            and (not self.needs_completion or self._admits_completion(_completed_at_ms(found)))
-            and self.labels.issubset((found.labels or {}).items())
-            and found.service not in self.not_services
-            and found.handler not in self.not_handlers
-            and (self.attention_before_ms is None or self._needs_attention(found))
+            (self.statuses is None or invocation.status in self.statuses)
+            and (self.endings is None or _ending(invocation) in self.endings)
+            and (self.deployment is None or invocation.deployment == self.deployment)
+            and (self.error is None or _contains(_error_text(invocation), self.error))
+            and (
+                self.caller is None or invocation.invoked_by_id == format_invocation_id(self.caller)
+            )
+            and (not self.needs_completion or self._admits_completion(_completed_at_ms(invocation)))
+            and self.labels.issubset((invocation.labels or {}).items())
+            and invocation.service not in self.not_services
+            and invocation.handler not in self.not_handlers
+            and (self.attention_before_ms is None or self._needs_attention(invocation))
             and _may_see(
                 self.viewer,
-                found.service,
-                found.handler,
-                found.key if isinstance(found.key, str) else None,
+                invocation.service,
+                invocation.handler,
+                invocation.key if isinstance(invocation.key, str) else None,
             )
         )
 
-    def _needs_attention(self, found: Invocation) -> bool:
+    def _needs_attention(self, invocation: Invocation) -> bool:
         """Returns whether an invocation is paused, fails again and again, or waits for long."""
-        match found.status:
+        match invocation.status:
             case "paused":
                 return True
             case "backing-off":
                 # A step with retries of its own doesn't count in ``retry_count``.
-                failures = max(found.retry_count or 0, found.failures_in_a_row or 0)
+                failures = max(invocation.retry_count or 0, invocation.failures_in_a_row or 0)
                 return failures >= _FAILURES_MIN
             case "ready" | "pending":
-                return parse_time(found.modified_at) < (self.attention_before_ms or 0)
+                return parse_time(invocation.modified_at) < (self.attention_before_ms or 0)
             case _:
                 return False
 
@@ -163,30 +165,34 @@ def _may_have_failed(row: invocations.Invocation) -> bool:
             return row.progress.event_count > 0
 
 
-def _contains(message: str, wanted: str) -> bool:
+def _contains(message: str, needle: str) -> bool:
     """Returns whether a message contains a text, in which `#` may stand for a number or an id."""
-    if wanted in message.lower():
+    if needle in message.lower():
         return True
-    return "#" in wanted and wanted in mask_numbers(" ".join(message.split())).lower()
+    return "#" in needle and needle in mask_numbers(" ".join(message.split())).lower()
 
 
-def _completed_at_ms(found: Invocation) -> int | None:
-    return parse_time(found.completed_at) if isinstance(found.completed_at, str) else None
+def _completed_at_ms(invocation: Invocation) -> int | None:
+    return parse_time(invocation.completed_at) if isinstance(invocation.completed_at, str) else None
 
 
-def _ending(found: Invocation) -> str | None:
-    if not isinstance(found.result, Outcome):
+def _ending(invocation: Invocation) -> str | None:
+    if not isinstance(invocation.result, Outcome):
         return None
-    if found.result.kind == "success":
+    if invocation.result.kind == "success":
         return "succeeded"
-    return ending_of(found.result.code or 0, found.result.message or "")
+    return ending_of(invocation.result.code or 0, invocation.result.message or "")
 
 
-def _error_text(found: Invocation) -> str:
+def _error_text(invocation: Invocation) -> str:
     """Returns the message of the last failure, or of the one that an invocation ended with."""
-    if isinstance(found.result, Outcome):
-        return found.result.message or ""
-    return found.last_failure.message if isinstance(found.last_failure, FailedAttempt) else ""
+    if isinstance(invocation.result, Outcome):
+        return invocation.result.message or ""
+    return (
+        invocation.last_failure.message
+        if isinstance(invocation.last_failure, FailedAttempt)
+        else ""
+    )
 
 
 def _parse_statuses(text: str) -> frozenset[str]:

@@ -199,7 +199,7 @@ def summary(
     """Returns an invocation as lists show it."""
     spec = row.spec
     caller, scheduled_at_ms = spec.source.invocation, spec.execute_at_ms
-    found = Invocation(
+    invocation = Invocation(
         id=format_invocation_id(id),
         target=spec.target.text(),
         service=spec.target.service,
@@ -217,21 +217,24 @@ def summary(
         deadline_at=format_time(spec.deadline_ms) if spec.deadline_ms else UNSET,
     )
     if not isinstance(row, Scheduled | Inboxed):
-        _add_progress(found, row.progress)
+        _add_progress(invocation, row.progress)
     if isinstance(row, Invoked) and session is not None:
-        _add_session(found, session)
+        _add_session(invocation, session)
     elif last_event is not None and last_event.failure is not None:
-        found.last_failure = failure_json(last_event.failure)
+        invocation.last_failure = failure_json(last_event.failure)
     if isinstance(row, Queued) and row.retry_at_ms:
-        found.next_retry_at = format_time(row.retry_at_ms)
-        found.retry_count = row.retries
+        invocation.next_retry_at = format_time(row.retry_at_ms)
+        invocation.retry_count = row.retries
     if spec.flow is not None:
-        found.scope, found.limit_key = spec.flow.scope or UNSET, spec.flow.limit_key or UNSET
+        invocation.scope, invocation.limit_key = (
+            spec.flow.scope or UNSET,
+            spec.flow.limit_key or UNSET,
+        )
     if isinstance(row, Completed):
-        found.completed_at = format_time(row.completed_at_ms)
-        found.result = _outcome(row, result)
-        found.expires_at = format_time(row.completed_at_ms + spec.completion_retention_ms)
-    return found
+        invocation.completed_at = format_time(row.completed_at_ms)
+        invocation.result = _outcome(row, result)
+        invocation.expires_at = format_time(row.completed_at_ms + spec.completion_retention_ms)
+    return invocation
 
 
 def detail(
@@ -242,7 +245,7 @@ def detail(
     shows_progress: bool = False,
 ) -> InvocationDetail:
     """Returns an invocation as its own page shows it, still without journal and events."""
-    found = InvocationDetail(
+    invocation = InvocationDetail(
         **msgspec.structs.asdict(listed),
         completion_retention_ms=row.spec.completion_retention_ms,
         journal_retention_ms=row.spec.journal_retention_ms,
@@ -250,34 +253,34 @@ def detail(
         events=[],
     )
     if row.spec.run is not None:
-        found.run_number = row.spec.run.number + 1
+        invocation.run_number = row.spec.run.number + 1
     if isinstance(row, Completed) and row.rerun_as is not None:
-        found.rerun_as = format_invocation_id(row.rerun_as)
+        invocation.rerun_as = format_invocation_id(row.rerun_as)
     if isinstance(row, Suspended):
-        found.awaiting = _awaited(row.awaiting)
+        invocation.awaiting = _awaited(row.awaiting)
     if isinstance(row, Invoked) and row.is_pausing:
-        found.is_pausing = True
+        invocation.is_pausing = True
     if session is not None:
-        found.attempt_count = session.attempts
-        found.failures_since_last_command = session.failures_since_command
+        invocation.attempt_count = session.attempts
+        invocation.failures_since_last_command = session.failures_since_command
         if session.last_start_at_ms:
-            found.last_attempt_at = format_time(session.last_start_at_ms)
-        found.last_attempt_deployment = given(session.deployment_id)
-        found.last_attempt_server = given(session.server)
+            invocation.last_attempt_at = format_time(session.last_start_at_ms)
+        invocation.last_attempt_deployment = given(session.deployment_id)
+        invocation.last_attempt_server = given(session.server)
         if session.awaiting_on is not None:
-            found.awaiting = _awaited(session.awaiting_on)
+            invocation.awaiting = _awaited(session.awaiting_on)
         is_responsive = not session.is_worker_unresponsive
-        found.running_step = running_step(session.steps, is_responsive=is_responsive)
+        invocation.running_step = running_step(session.steps, is_responsive=is_responsive)
     if shows_progress and not isinstance(row, Scheduled | Inboxed | Completed):
         steps = session.steps if session is not None else row.progress.steps
-        found.step_progress = progress_of(report_of(steps)) or UNSET
-    return found
+        invocation.step_progress = progress_of(report_of(steps)) or UNSET
+    return invocation
 
 
 def entry_json(index: int, entry: Entry) -> JournalEntry:
     """Returns a journal entry without its payload."""
     child = entry.call.own_child if entry.call is not None else None
-    found = JournalEntry(
+    document = JournalEntry(
         index=index,
         type=type_name(entry.type),
         is_command=is_command(entry.type),
@@ -285,8 +288,8 @@ def entry_json(index: int, entry: Entry) -> JournalEntry:
         appended_at=format_time(entry.appended_at_ms),
         invocation_id=format_invocation_id(child) if child is not None else UNSET,
     )
-    _add_content(found, entry)
-    return found
+    _add_content(document, entry)
+    return document
 
 
 def event_json(event: Event) -> InvocationEvent:
@@ -314,23 +317,23 @@ def failure_json(failure: AttemptFailure) -> FailedAttempt:
     )
 
 
-def _add_progress(found: Invocation, progress: invocations.Progress) -> None:
-    found.started_at = format_time(progress.started_at_ms)
-    found.journal_length = progress.journal_length
-    found.command_count = progress.command_count
-    found.sticky_host = progress.host or UNSET
+def _add_progress(invocation: Invocation, progress: invocations.Progress) -> None:
+    invocation.started_at = format_time(progress.started_at_ms)
+    invocation.journal_length = progress.journal_length
+    invocation.command_count = progress.command_count
+    invocation.sticky_host = progress.host or UNSET
     if progress.pin is not None:
-        found.deployment = progress.pin.deployment_id
-        found.protocol_version = progress.pin.protocol_version
+        invocation.deployment = progress.pin.deployment_id
+        invocation.protocol_version = progress.pin.protocol_version
 
 
-def _add_session(found: Invocation, session: SessionStatistics) -> None:
-    found.retry_count = session.retries
-    found.failures_in_a_row = session.failures_since_command
+def _add_session(invocation: Invocation, session: SessionStatistics) -> None:
+    invocation.retry_count = session.retries
+    invocation.failures_in_a_row = session.failures_since_command
     if session.failure is not None:
-        found.last_failure = failure_json(session.failure)
+        invocation.last_failure = failure_json(session.failure)
     if session.is_backing_off:
-        found.next_retry_at = format_time(session.next_retry_at_ms)
+        invocation.next_retry_at = format_time(session.next_retry_at_ms)
 
 
 def _outcome(row: Completed, result: invocations.Result | None) -> Outcome:
@@ -351,47 +354,47 @@ def _awaited(future: futures.Future) -> Awaited:
     )
 
 
-def _add_content(found: JournalEntry, entry: Entry) -> None:
+def _add_content(document: JournalEntry, entry: Entry) -> None:
     message: Any = decode_entry(entry.type, entry.payload)
     if isinstance(message, pb.NotificationMessage):
-        _add_notification(found, message)
+        _add_notification(document, message)
     elif message is not None:
         command = COMMANDS[entry.type]
-        found.name = getattr(message, command.name_field) or UNSET
+        document.name = getattr(message, command.name_field) or UNSET
         ids = [getattr(message, name) for name in command.completion_fields]
-        found.completion_ids = [id for id in ids if id] or UNSET
-        _add_subject(found, message)
+        document.completion_ids = [id for id in ids if id] or UNSET
+        _add_subject(document, message)
 
 
-def _add_notification(found: JournalEntry, message: pb.NotificationMessage) -> None:
+def _add_notification(document: JournalEntry, message: pb.NotificationMessage) -> None:
     match message.WhichOneof("id"):
         case "completion_id":
-            found.completion_ids = [message.completion_id]
+            document.completion_ids = [message.completion_id]
         case "signal_idx":
-            found.signal_index = message.signal_idx
+            document.signal_index = message.signal_idx
         case "signal_name":
-            found.signal_name = message.signal_name
+            document.signal_name = message.signal_name
         case _:
             pass
     if message.WhichOneof("result") == "failure":
-        found.failure = TerminalFailure(message.failure.code, message.failure.message)
+        document.failure = TerminalFailure(message.failure.code, message.failure.message)
 
 
-def _add_subject(found: JournalEntry, message: Any) -> None:
+def _add_subject(document: JournalEntry, message: Any) -> None:
     """Adds what a command is about: a handler, a time, a key or a failure."""
     fields = message.DESCRIPTOR.fields_by_name
     if "service_name" in fields:
         key = f"/{message.key}" if message.key else ""
-        found.target = f"{message.service_name}{key}/{message.handler_name}"
+        document.target = f"{message.service_name}{key}/{message.handler_name}"
     elif "key" in fields:
         key = message.key
-        found.key = key.decode(errors="replace") if isinstance(key, bytes) else key
+        document.key = key.decode(errors="replace") if isinstance(key, bytes) else key
     elif "wake_up_time" in fields:
-        found.wake_up_at = format_time(message.wake_up_time)
+        document.wake_up_at = format_time(message.wake_up_time)
     elif isinstance(message, pb.SendSignalCommandMessage):
-        found.signal_name = message.name or UNSET
-        found.signal_index = message.idx or UNSET
+        document.signal_name = message.name or UNSET
+        document.signal_index = message.idx or UNSET
     for name in ("failure", "completion_failure"):
         if name in fields and message.HasField(name):
             failure = getattr(message, name)
-            found.failure = TerminalFailure(failure.code, failure.message)
+            document.failure = TerminalFailure(failure.code, failure.message)

@@ -136,19 +136,19 @@ class InvocationIds(msgspec.Struct):
 )
 async def list_invocations(context: Context, request: Request) -> Response:
     """List invocations, one page at a time. By default, they are unordered."""
-    wanted = filter_of(request, context.clock.now_ms())
+    criteria = filter_of(request, context.clock.now_ms())
     has_id_cursor = (request.get(CURSOR) or "").startswith(_ID_PREFIX)
-    has_status = wanted.statuses is not None or wanted.endings is not None
+    has_status = criteria.statuses is not None or criteria.endings is not None
     # A node of an older release that asks for one partition expects an id as the cursor.
-    prefers_index = (has_status or bool(wanted.labels)) and request.get(ONE_PARTITION) is None
+    prefers_index = (has_status or bool(criteria.labels)) and request.get(ONE_PARTITION) is None
     if (request.get(ORDER) == _NEWEST or prefers_index) and not has_id_cursor:
-        page = await _list_newest(context, request, wanted)
+        page = await _list_newest(context, request, criteria)
         if page is not None:
             return page
-    return await _list_unordered(context, request, wanted)
+    return await _list_unordered(context, request, criteria)
 
 
-async def _list_newest(context: Context, request: Request, wanted: Filter) -> Response | None:
+async def _list_newest(context: Context, request: Request, criteria: Filter) -> Response | None:
     """Makes a page of the newest invocations.
 
     Returns None if the leader of a partition has an older release, which ignores the order.
@@ -168,30 +168,30 @@ async def _list_newest(context: Context, request: Request, wanted: Filter) -> Re
 
     async def read(source: int, before: bytes, count: int) -> Run | None:
         if sources[source] is local:
-            found = EncodedRows(count, len(sources))
-            return await _read_run(context, wanted, (local, before), found, deadline, is_brief)
+            encoded = EncodedRows(count, len(sources))
+            return await _read_run(context, criteria, (local, before), encoded, deadline, is_brief)
         (partition,) = sources[source]
         asked = {**request.query, "order": _NEWEST, "cursor": before.hex(), "limit": str(count)}
         try:
             page = await context.forwarder.get_part(
-                partition, _LISTED_AT, asked, is_patient=not is_partial, viewer=wanted.viewer
+                partition, _LISTED_AT, asked, is_patient=not is_partial, viewer=criteria.viewer
             )
         except _NO_LEADER:
             if not is_partial:
                 raise
             missing.add(partition)
             return Run([], None)
-        return _run_of(page, wanted)
+        return _run_of(page, criteria)
 
-    found = await read_newest(read, range(len(sources)), before, limit)
-    if found is None:
+    newest = await read_newest(read, range(len(sources)), before, limit)
+    if newest is None:
         return None
-    reached = found.reached
-    is_short = reached is not None and len(found.rows) < limit
+    reached = newest.reached
+    is_short = reached is not None and len(newest.rows) < limit
     return json_response(
         200,
         Invocations(
-            invocations=cast("list[invocation_json.Invocation]", [row for _, row in found.rows]),
+            invocations=cast("list[invocation_json.Invocation]", [row for _, row in newest.rows]),
             cursor=UNSET if reached is None else reached.hex(),
             looked_until=format_time(time_of_place(reached)) if reached and is_short else UNSET,
             missing=sorted(missing) if is_partial else UNSET,
@@ -201,36 +201,36 @@ async def _list_newest(context: Context, request: Request, wanted: Filter) -> Re
 
 async def _read_run(
     context: Context,
-    wanted: Filter,
+    criteria: Filter,
     start: tuple[Sequence[int], bytes],
-    found: EncodedRows,
+    page: EncodedRows,
     deadline: float,
     is_brief: bool,
 ) -> Run:
-    """Reads the invocations of partitions that follow a place, until ``found`` is full."""
+    """Reads the invocations of partitions that follow a place, until ``page`` is full."""
     partitions, before = start
-    if wanted.created_before_ms is not None:
-        before = min(before, place_of_time(wanted.created_before_ms))
-    reader = InvocationReader(context, viewer=wanted.viewer)
-    read = reader.brief if is_brief and not wanted.needs_failure else reader.summary
+    if criteria.created_before_ms is not None:
+        before = min(before, place_of_time(criteria.created_before_ms))
+    reader = InvocationReader(context, viewer=criteria.viewer)
+    read = reader.brief if is_brief and not criteria.needs_failure else reader.summary
     loop = asyncio.get_running_loop()
     places: list[bytes] = []
 
     def run_to(reached: bytes | None) -> Run:
-        return Run(list(zip(places, found.rows, strict=True)), reached)
+        return Run(list(zip(places, page.rows, strict=True)), reached)
 
     for _ in range(INSPECTION_ROWS_MAX // INSPECTION_ROWS_PER_TURN):
-        indexes = [_places(context, wanted, partition, before) for partition in partitions]
+        indexes = [_places(context, criteria, partition, before) for partition in partitions]
         chunk = list(islice(merge(*indexes, reverse=True), INSPECTION_ROWS_PER_TURN))
         for place in chunk:
             invocation = invocation_at(place)
             row = context.gateway.store(partition_key_of(invocation)).invocations.get(invocation)
-            if row is not None and wanted.admits(row):
+            if row is not None and criteria.admits(row):
                 document = read(invocation, row)
-                if wanted.admits_shown(document):
-                    found.add(document)
+                if criteria.admits_shown(document):
+                    page.add(document)
                     places.append(place)
-            if found.is_full:
+            if page.is_full:
                 return run_to(place)
         if len(chunk) < INSPECTION_ROWS_PER_TURN:
             return run_to(None)
@@ -241,56 +241,56 @@ async def _read_run(
     return run_to(before)
 
 
-def _places(context: Context, wanted: Filter, partition: int, before: bytes) -> Iterator[bytes]:
+def _places(context: Context, criteria: Filter, partition: int, before: bytes) -> Iterator[bytes]:
     """Yields the places of a partition that can match, from an index that has them in order."""
     store = store_of(context, partition)
-    oldest = place_of_time(wanted.created_after_ms or 0)
-    names = STATUSES if wanted.statuses is None else wanted.statuses
-    if wanted.endings is not None or wanted.needs_completion:
+    oldest = place_of_time(criteria.created_after_ms or 0)
+    names = STATUSES if criteria.statuses is None else criteria.statuses
+    if criteria.endings is not None or criteria.needs_completion:
         names = ("completed",)
 
     def of_targets(before: bytes) -> Iterator[bytes]:
-        found = (places_of_target(store, group, before, oldest) for group in groups)
-        return merge(*found, reverse=True)
+        scans = (places_of_target(store, group, before, oldest) for group in groups)
+        return merge(*scans, reverse=True)
 
     indexes: list[Index] = [
-        partial(places_of_label, store, label, oldest=oldest) for label in sorted(wanted.labels)
+        partial(places_of_label, store, label, oldest=oldest) for label in sorted(criteria.labels)
     ]
     # Few invocations are unfinished, so their statuses are the shorter index.
-    if "completed" in names and (groups := _groups(store, wanted)):
+    if "completed" in names and (groups := _groups(store, criteria)):
         indexes.append(of_targets)
     elif "completed" not in names or not indexes:
         indexes.append(partial(places_after, store, stored_statuses(names), oldest=oldest))
     return places_in_all(indexes, before)
 
 
-def _groups(store: PartitionStore, wanted: Filter) -> list[bytes]:
+def _groups(store: PartitionStore, criteria: Filter) -> list[bytes]:
     """Returns the objects whose invocations can match, or none if there may be too many."""
-    if wanted.key is not None:
-        services = [wanted.service] if wanted.service is not None else _services(store)
-        return [object_group(service, wanted.key) for service in services]
-    if wanted.service is None:
+    if criteria.key is not None:
+        services = [criteria.service] if criteria.service is not None else _services(store)
+        return [object_group(service, criteria.key) for service in services]
+    if criteria.service is None:
         return []
-    alone = object_group(wanted.service, "")  # that of a service without keys
-    _, upper = key_range(wanted.service, "")
+    alone = object_group(criteria.service, "")  # that of a service without keys
+    _, upper = key_range(criteria.service, "")
     return [] if store.next_object(after_prefix(alone), upper) is not None else [alone]
 
 
 def _services(store: PartitionStore) -> list[str]:
     """Returns the names of all services in a partition, or none if there are too many."""
-    found: list[str] = []
+    services: list[str] = []
     lower = b""
     while (group := store.next_object(lower, _LAST)) is not None:
         names = store.names.get(group)
         name = (names.service, names.key) if names is not None else split_object_group(group)
-        if name is None or len(found) == _SERVICES_MAX:
+        if name is None or len(services) == _SERVICES_MAX:
             return []
-        found.append(name[0])
+        services.append(name[0])
         lower = after_prefix(service_prefix(name[0]))
-    return found
+    return services
 
 
-def _run_of(page: dict[str, object], wanted: Filter) -> Run | None:
+def _run_of(page: dict[str, object], criteria: Filter) -> Run | None:
     """Returns the matching rows of another node's page with their places.
 
     Returns None if they have no order.
@@ -299,12 +299,12 @@ def _run_of(page: dict[str, object], wanted: Filter) -> Run | None:
     if cursor is not None and str(cursor).startswith(_ID_PREFIX):
         return None
     rows = cast("list[dict[str, object]]", page["invocations"])
-    found: list[tuple[bytes, object]] = [
+    keyed_rows: list[tuple[bytes, object]] = [
         (place_of(str(row["created_at"]), str(row["id"])), row)
         for row in rows
-        if wanted.admits_document(row)
+        if criteria.admits_document(row)
     ]
-    return Run(found, _parse_place(str(cursor)) if cursor is not None else None)
+    return Run(keyed_rows, _parse_place(str(cursor)) if cursor is not None else None)
 
 
 def _parse_place(cursor: str) -> bytes:
@@ -323,7 +323,7 @@ def _partitions(context: Context, request: Request) -> range:
     return range(context.gateway.partition_count) if only is None else range(only, only + 1)
 
 
-async def _list_unordered(context: Context, request: Request, wanted: Filter) -> Response:
+async def _list_unordered(context: Context, request: Request, criteria: Filter) -> Response:
     """Makes a page of invocations in the order of the tables."""
     limit = request.get(LIMIT)
     cursor = request.get(CURSOR)
@@ -334,28 +334,28 @@ async def _list_unordered(context: Context, request: Request, wanted: Filter) ->
     if request.get(ONE_PARTITION) is None:
         parts = range(position.partition, end)
         if not all(context.forwarder.is_local(PartitionId(each)) for each in parts):
-            return await _list_parts(context, request, wanted, parts)
-    found = EncodedRows(limit)
-    reader = InvocationReader(context, viewer=wanted.viewer)
+            return await _list_parts(context, request, criteria, parts)
+    page = EncodedRows(limit)
+    reader = InvocationReader(context, viewer=criteria.viewer)
     looked_at = 0
     last: InvocationId | None = None
-    while not found.is_full and looked_at < INSPECTION_ROWS_MAX:
+    while not page.is_full and looked_at < INSPECTION_ROWS_MAX:
         chunk, following = scan(context, position, end)
         for invocation, row in chunk:
             last = invocation
             looked_at += 1
-            if wanted.admits(row):
+            if criteria.admits(row):
                 document = reader.summary(invocation, row)
-                if wanted.admits_shown(document):
-                    found.add(document)
-            if found.is_full:
+                if criteria.admits_shown(document):
+                    page.add(document)
+            if page.is_full:
                 break
         else:
             if following is None:
-                return _page(found.rows)
+                return _page(page.rows)
             position = following
         await asyncio.sleep(0)
-    return _page(found.rows, format_invocation_id(last) if last is not None else None)
+    return _page(page.rows, format_invocation_id(last) if last is not None else None)
 
 
 def _page(rows: Sequence[object], cursor: str | None = None) -> Response:
@@ -365,22 +365,24 @@ def _page(rows: Sequence[object], cursor: str | None = None) -> Response:
 
 
 async def _list_parts(
-    context: Context, request: Request, wanted: Filter, partitions: range
+    context: Context, request: Request, criteria: Filter, partitions: range
 ) -> Response:
     """Makes a page of partitions that several nodes lead, one after the other."""
     limit = request.get(LIMIT)
-    found: list[object] = []
+    matches: list[object] = []
     query = {name: text for name, text in request.query.items() if name not in ("limit", "order")}
     for partition in partitions:
-        asked = {**query, "limit": str(limit - len(found))}
-        page = await context.forwarder.get_part(partition, _LISTED_AT, asked, viewer=wanted.viewer)
+        asked = {**query, "limit": str(limit - len(matches))}
+        page = await context.forwarder.get_part(
+            partition, _LISTED_AT, asked, viewer=criteria.viewer
+        )
         rows = cast("list[dict[str, object]]", page["invocations"])
-        found += [row for row in rows if wanted.admits_document(row)]
+        matches += [row for row in rows if criteria.admits_document(row)]
         cursor = page.get("cursor")
         if cursor is not None:
-            return _page(found, str(cursor))
+            return _page(matches, str(cursor))
         query.pop("cursor", None)
-    return _page(found)
+    return _page(matches)
 
 
 @ROUTES.add(
@@ -434,8 +436,8 @@ async def read_by_id(
         except PerdureError:
             missing.append(partition)
             return
-        found = cast("list[dict[str, object]]", page["invocations"])
-        rows.update((str(each["id"]), each) for each in found)
+        documents = cast("list[dict[str, object]]", page["invocations"])
+        rows.update((str(each["id"]), each) for each in documents)
 
     await asyncio.gather(*(read(*each) for each in by_partition.items()))
     shown = {text: rows[text] for text in map(format_invocation_id, ids) if text in rows}

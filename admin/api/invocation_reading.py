@@ -95,16 +95,20 @@ class InvocationReader:
 
     def summary(self, id: InvocationId, row: Invocation) -> invocation_json.Invocation:
         """Returns an invocation as lists show it."""
-        found = self._read(id, row)
-        circle = self.circle_of(link_of(found)) if found.reason and found.reason.waits_for else []
-        if circle and found.reason:
-            found.reason.deadlock = objects_of(circle)
-            found.reason.name_deadlock()
+        invocation = self._read(id, row)
+        circle = (
+            self.circle_of(link_of(invocation))
+            if invocation.reason and invocation.reason.waits_for
+            else []
+        )
+        if circle and invocation.reason:
+            invocation.reason.deadlock = objects_of(circle)
+            invocation.reason.name_deadlock()
             if isinstance(row, Inboxed):
-                found.deadlocked_with = circle[1 % len(circle)].id
-        if found.reason and self._viewer is not None:
-            found.reason = visible_reason(found.reason, self._viewer)
-        return found
+                invocation.deadlocked_with = circle[1 % len(circle)].id
+        if invocation.reason and self._viewer is not None:
+            invocation.reason = visible_reason(invocation.reason, self._viewer)
+        return invocation
 
     def brief(self, id: InvocationId, row: Invocation) -> invocation_json.Invocation:
         """Returns an invocation without its reason and failure, which takes a third of the time."""
@@ -153,11 +157,11 @@ class InvocationReader:
         event = None
         if not isinstance(row, Scheduled | Inboxed | Completed) and row.progress.event_count:
             event = store.events.get(id, index_suffix(row.progress.event_count - 1))
-        found = invocation_json.summary(id, row, session, result, event)
+        invocation = invocation_json.summary(id, row, session, result, event)
         if not isinstance(row, Scheduled | Inboxed | Completed):
-            found.is_cancelling = cancelled_at(store, id) is not None or UNSET
+            invocation.is_cancelling = cancelled_at(store, id) is not None or UNSET
         now_ms = self._context.clock.now_ms()
-        found.reason = reason_of(
+        invocation.reason = reason_of(
             Facts(
                 row=row,
                 now_ms=now_ms,
@@ -181,7 +185,7 @@ class InvocationReader:
                 ),
             )
         )
-        return found
+        return invocation
 
     def _home_of(self, pool: str) -> PartitionStore | None:
         """Returns the tables of a shared pool, or None if another node leads its partition."""
@@ -191,9 +195,14 @@ class InvocationReader:
         return self._context.gateway.store(key) if is_local else None
 
 
-def link_of(found: invocation_json.Invocation) -> Link:
+def link_of(invocation: invocation_json.Invocation) -> Link:
     """Returns an invocation as a link of a chain."""
-    return Link(id=found.id, target=found.target, status=found.status, reason=found.reason)
+    return Link(
+        id=invocation.id,
+        target=invocation.target,
+        status=invocation.status,
+        reason=invocation.reason,
+    )
 
 
 def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:

@@ -499,13 +499,13 @@ def _repin(context: Context, target: Target, version: int | None, choice: str) -
     if route is None:
         raise BadRequest(f"deployment: {choice} doesn't serve {target.service}/{target.handler}")
     lower, upper = route.protocol_version_min, min(route.protocol_version_max, PROTOCOL_VERSION_MAX)
-    wanted = upper if version is None else version
-    if not lower <= wanted <= upper:
+    requested = upper if version is None else version
+    if not lower <= requested <= upper:
         raise BadRequest(
             f"deployment: {route.deployment_id} supports protocol versions {lower} to {upper}, "
-            f"but the journal was recorded with {wanted}"
+            f"but the journal was recorded with {requested}"
         )
-    return Pin(route.deployment_id, wanted)
+    return Pin(route.deployment_id, requested)
 
 
 def choose(text: str | None, default: str) -> str:

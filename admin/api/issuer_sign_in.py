@@ -98,13 +98,13 @@ async def begin_sign_in(context: Context, request: Request) -> Response:
 
     The response sets a cookie that the callback requires.
     """
-    wanted = request.json(SignInAttempt)
-    issuer = _find(context, wanted.issuer)
+    body = request.json(SignInAttempt)
+    issuer = _find(context, body.issuer)
     origin = next((value for name, value in request.headers if name == b"origin"), b"")
-    attempt = begin(wanted.issuer, wanted.page, origin.decode("latin-1"), context.entropy)
+    attempt = begin(body.issuer, body.page, origin.decode("latin-1"), context.entropy)
     await context.doors.store.renew_sessions(context.entropy, context.clock.now_ms())
     with IssuerClient(issuer, context.entropy) as client:
-        document = await _ask(wanted.issuer, client.discover())
+        document = await _ask(body.issuer, client.discover())
     url = authorization_url(str(document.get("authorization_endpoint")), issuer, attempt)
     value = sign(
         msgspec.json.encode(attempt),
@@ -183,10 +183,10 @@ def _issuers(context: Context) -> dict[str, Issuer]:
 
 
 def _find(context: Context, name: str) -> Issuer:
-    found = _issuers(context).get(name)
-    if found is None:
+    issuer = _issuers(context).get(name)
+    if issuer is None:
         raise NotFound(f"there is no issuer {name!r} with a client id")
-    return found
+    return issuer
 
 
 def _read_attempt(context: Context, request: Request) -> Attempt:

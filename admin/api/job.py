@@ -180,8 +180,8 @@ class Job:
         if known is not None:
             known.count += 1
         elif len(self._failures) < JOB_FAILURES_MAX:
-            self._failures[reason] = found = JobFailure(reason=reason, count=1, example=id)
-            self.status.failures.append(found)
+            self._failures[reason] = failure = JobFailure(reason=reason, count=1, example=id)
+            self.status.failures.append(failure)
 
     def _end(self, state: JobState) -> None:
         self.status.state = state

@@ -203,11 +203,13 @@ async def list_jobs(context: Context, request: Request) -> Jobs:
 
     Callers restricted to certain services see their own jobs and the jobs for those services.
     """
-    found = {id: job.status for id, job in context.jobs.jobs.items()}
+    statuses = {id: job.status for id, job in context.jobs.jobs.items()}
     if request.get(ONE_PARTITION) is None:
         remote = await query_other_nodes(context, _JOBS_AT, Jobs, {})
-        found.update((job.id, job) for listing in remote.results.values() for job in listing.jobs)
-    visible = [each for each in found.values() if _is_visible(request.caller, Right.LOOK, each)]
+        statuses.update(
+            (job.id, job) for listing in remote.results.values() for job in listing.jobs
+        )
+    visible = [each for each in statuses.values() if _is_visible(request.caller, Right.LOOK, each)]
     newest = sorted(visible, key=lambda each: each.started_at, reverse=True)
     return Jobs(newest)
 
@@ -276,12 +278,12 @@ def _query(context: Context, body: JobRequest) -> dict[str, str] | None:
     known = {parameter.name for parameter in FILTERS}
     if unknown := body.filter.keys() - known:
         raise BadRequest(f"filter: {min(unknown)!r} is not one of {', '.join(sorted(known))}")
-    wanted = filter_of(_list_request(body.filter), context.clock.now_ms())
-    statuses = set(FITTING[body.verb]) & (wanted.statuses or set(STATUSES))
+    criteria = filter_of(_list_request(body.filter), context.clock.now_ms())
+    statuses = set(FITTING[body.verb]) & (criteria.statuses or set(STATUSES))
     if body.ids or not statuses:
         return None
     now_ms = context.clock.now_ms() + 1
-    before_ms = min(now_ms, wanted.created_before_ms or now_ms)
+    before_ms = min(now_ms, criteria.created_before_ms or now_ms)
     return {
         **({RESULT.name: "failed"} if body.verb == "retry" else {}),
         **body.filter,
@@ -296,7 +298,7 @@ async def _preview(
     """Counts what a job would change, for a limited time."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + JOB_PREVIEW_MS_MAX / 1000
-    found: list[msgspec.Raw] = []
+    invocations: list[msgspec.Raw] = []
     left_out: Counter[str] = Counter()
     cursor: str | None = None
     if body.ids:
@@ -304,7 +306,7 @@ async def _preview(
         for row in rows.values():
             status = _decode_row(encoded := msgspec.Raw(msgspec.json.encode(row))).status
             if status in FITTING[body.verb]:
-                found.append(encoded)
+                invocations.append(encoded)
             else:
                 left_out[status] += 1
     elif body.filter.get(STATUS.name):
@@ -314,16 +316,16 @@ async def _preview(
         left_out.update(status for status in others if status not in FITTING[body.verb])
     while query is not None:
         page = await _read_page(context, query, viewer, cursor)
-        found += page.invocations
+        invocations += page.invocations
         cursor = page.cursor
         if cursor is None or loop.time() >= deadline:
             break
-    services = Counter(_decode_row(row).service for row in found)
+    services = Counter(_decode_row(row).service for row in invocations)
     return JobPreview(
-        count=len(found),
+        count=len(invocations),
         has_more=cursor is not None,
         services=[ServiceCount(*each) for each in services.most_common()],
-        sample=cast("list[Invocation]", found[:_SAMPLE_COUNT]),
+        sample=cast("list[Invocation]", invocations[:_SAMPLE_COUNT]),
         left_out=dict(left_out),
     )
 

@@ -123,8 +123,8 @@ class SubscriptionList(msgspec.Struct):
 async def list_kafka_clusters(context: Context, request: Request) -> ClusterList:
     """List Kafka clusters. The list is empty for callers restricted to certain services."""
     is_limited = not request.caller.may(Right.LOOK)
-    found = sorted(context.rule_store.ruleset.connections.items()) if not is_limited else []
-    clusters = [_cluster(address, row) for address, row in found if _is_kafka(address)]
+    connections = sorted(context.rule_store.ruleset.connections.items()) if not is_limited else []
+    clusters = [_cluster(address, row) for address, row in connections if _is_kafka(address)]
     return ClusterList(clusters)
 
 
@@ -157,15 +157,15 @@ async def get_kafka_cluster(context: Context, request: Request) -> ClusterWithSu
 )
 async def create_kafka_cluster(context: Context, request: Request) -> Response:
     """Add a Kafka cluster. Nothing is consumed until you create a subscription."""
-    wanted = request.json(NewCluster)
-    check_name(wanted.name)
-    _check_properties(wanted.properties)
+    body = request.json(NewCluster)
+    check_name(body.name)
+    _check_properties(body.properties)
     context.gateway.check_version(SOURCES, "subscriptions")
-    address = f"{KAFKA}/{wanted.name}"
-    row = Connection(properties=wanted.properties, created_at_ms=context.clock.now_ms())
+    address = f"{KAFKA}/{body.name}"
+    row = Connection(properties=body.properties, created_at_ms=context.clock.now_ms())
     await context.rule_store.change(lambda ruleset: edits.add_connection(ruleset, address, row))
-    log.info("admin.kafka_cluster.changed", cluster=wanted.name, verb="created")
-    location = (b"location", f"kafka-clusters/{wanted.name}".encode())
+    log.info("admin.kafka_cluster.changed", cluster=body.name, verb="created")
+    location = (b"location", f"kafka-clusters/{body.name}".encode())
     return json_response(201, _cluster(address, row), location)
 
 
@@ -235,14 +235,14 @@ def _cluster(address: str, row: Connection) -> KafkaCluster:
 async def list_subscriptions(context: Context, request: Request) -> SubscriptionList:
     """List subscriptions with their topics and target handlers."""
     sink, source = request.get(SINK), request.get(SOURCE)
-    found = [
+    subscriptions = [
         _subscription(id, row)
         for id, row in sorted(context.rule_store.ruleset.subscriptions.items())
         if sink in (None, row.sink)
         and source in (None, row.source)
         and request.caller.may(Right.LOOK, *split_sink(row.sink))
     ]
-    return SubscriptionList(found)
+    return SubscriptionList(subscriptions)
 
 
 @ROUTES.add("GET", "/subscriptions/{subscription}", right=Right.LOOK, errors=(400, 404))
@@ -262,14 +262,14 @@ async def get_subscription(context: Context, request: Request) -> KafkaSubscript
 )
 async def create_subscription(context: Context, request: Request) -> Response:
     """Create a subscription that calls a handler for each record in a topic."""
-    wanted = request.json(NewSubscription)
-    source, sink, options = clean_url(wanted.source), clean_url(wanted.sink), wanted.options or {}
+    body = request.json(NewSubscription)
+    source, sink, options = clean_url(body.source), clean_url(body.sink), body.options or {}
     check_scheme(source)
     check_sink(sink, context.registry.catalogue)
     check_options(options)
     if redirects(options):
         check_right(request.caller, Right.OWN)
-    id = wanted.id
+    id = body.id
     if id is None:
         id = format_subscription_id(ulid(context.clock.now_ms(), context.entropy))
     check_id(id)

@@ -212,18 +212,18 @@ class LeaderForwarder:
     async def _send_to(self, node: NodeId, request: ForwardRequest, seconds: float) -> Response:
         assert self._members is not None, "there are other nodes"
         partition = request.partition
-        found = await self._members.transport.request(node, request, seconds)
-        if _is_unknown_route(found):
+        response = await self._members.transport.request(node, request, seconds)
+        if _is_unknown_route(response):
             raise NotImplementedHere(
                 f"node {node} leads partition {partition}, but its release doesn't support this "
                 "request: retry when all nodes are upgraded"
             )
-        if request.caller is not None and not found.is_checked:
+        if request.caller is not None and not response.is_checked:
             raise NotImplementedHere(
                 f"node {node} leads partition {partition}, but its release doesn't support caller "
                 "permissions: retry when all nodes are upgraded"
             )
-        return Response(found.status, list(found.headers), found.body)
+        return Response(response.status, list(response.headers), response.body)
 
     async def get_from(
         self, other: OtherNode, path: str, query: dict[str, str], viewer: Caller | None = None

@@ -65,22 +65,22 @@ class PoolMember(msgspec.Struct, kw_only=True):
     disabled: bool = False
 
 
-def rule_from(wanted: LimitRule) -> Rule:
+def rule_from(body: LimitRule) -> Rule:
     """Returns the rule that a request describes. ``put_rules`` checks its numbers.
 
     Raises:
         Unprocessable: the rate or the time can't be read.
     """
     return Rule(
-        concurrency=_number(wanted.concurrency),
-        description=wanted.description or None,
-        disabled=wanted.disabled,
-        rate=parse_rate(wanted.rate) if wanted.rate else None,
-        burst=1 if wanted.burst is UNSET else wanted.burst,
-        queue=_number(wanted.queue),
-        weight=1 if wanted.weight is UNSET else wanted.weight,
-        rank=_number(wanted.rank),
-        idle_ms=_parse_idle(wanted.idle) if wanted.idle else None,
+        concurrency=_number(body.concurrency),
+        description=body.description or None,
+        disabled=body.disabled,
+        rate=parse_rate(body.rate) if body.rate else None,
+        burst=1 if body.burst is UNSET else body.burst,
+        queue=_number(body.queue),
+        weight=1 if body.weight is UNSET else body.weight,
+        rank=_number(body.rank),
+        idle_ms=_parse_idle(body.idle) if body.idle else None,
     )
 
 
@@ -105,25 +105,25 @@ def listed_rule(pattern: str, rule: Rule, declared: Rule | None = None) -> Liste
     )
 
 
-def member_from(wanted: PoolMember) -> Membership:
+def member_from(member: PoolMember) -> Membership:
     """Returns the membership that a request describes. ``put_membership`` checks it."""
     return Membership(
-        handlers=wanted.handlers,
-        pool=wanted.pool,
-        urgency=_number(wanted.urgency),
-        rank=_number(wanted.rank),
-        disabled=wanted.disabled,
+        handlers=member.handlers,
+        pool=member.pool,
+        urgency=_number(member.urgency),
+        rank=_number(member.rank),
+        disabled=member.disabled,
     )
 
 
-def pool_member(found: Membership) -> PoolMember:
+def pool_member(membership: Membership) -> PoolMember:
     """Returns a membership as the API has it."""
     return PoolMember(
-        handlers=found.handlers,
-        pool=found.pool,
-        urgency=given(found.urgency),
-        rank=given(found.rank),
-        disabled=found.disabled,
+        handlers=membership.handlers,
+        pool=membership.pool,
+        urgency=given(membership.urgency),
+        rank=given(membership.rank),
+        disabled=membership.disabled,
     )
 
 

@@ -86,15 +86,15 @@ class RuleToRemove(msgspec.Struct):
 )
 async def put_limit_rules(context: Context, request: Request) -> list[StoredRule]:
     """Create or replace several rules atomically."""
-    wanted = request.json(list[RuleToPut])
-    patterns = [parse_pattern(each.pattern) for each in wanted]
+    updates = request.json(list[RuleToPut])
+    patterns = [parse_pattern(each.pattern) for each in updates]
     version = max((version_of_rule(each, Rule()) for each in patterns), default=FLOW_CONTROL)
     context.gateway.check_version(version, FEATURE)
     now_ms = context.clock.now_ms()
 
     def changes(known: dict[str, Rule]) -> list[RuleChange]:
         return [
-            _change(pattern, each, known) for pattern, each in zip(patterns, wanted, strict=True)
+            _change(pattern, each, known) for pattern, each in zip(patterns, updates, strict=True)
         ]
 
     ruleset = await context.rule_store.change(
@@ -113,31 +113,31 @@ async def put_limit_rules(context: Context, request: Request) -> list[StoredRule
 )
 async def delete_rules(context: Context, request: Request) -> list[str]:
     """Remove several rules atomically, and return the patterns that existed."""
-    wanted = [
-        (parse_pattern(each.pattern), each.expected_version)
-        for each in request.json(list[RuleToRemove])
+    removals = [
+        (parse_pattern(removal.pattern), removal.expected_version)
+        for removal in request.json(list[RuleToRemove])
     ]
     removed: list[str] = []
 
     def edit(ruleset: Ruleset) -> Ruleset:
-        changed = remove_rules(ruleset, wanted)
-        removed[:] = [p for p in dict.fromkeys(p for p, _ in wanted) if p in ruleset.rules]
+        changed = remove_rules(ruleset, removals)
+        removed[:] = [p for p in dict.fromkeys(p for p, _ in removals) if p in ruleset.rules]
         return changed
 
     await context.rule_store.change(edit)
     return removed
 
 
-def _change(pattern: str, wanted: RuleToPut, known: dict[str, Rule]) -> RuleChange:
+def _change(pattern: str, update: RuleToPut, known: dict[str, Rule]) -> RuleChange:
     """Returns the change. Fields that these clients don't know stay as they are."""
     rule = msgspec.structs.replace(
         known.get(pattern, Rule()),
-        concurrency=wanted.limits.concurrency,
-        description=wanted.description,
-        disabled=wanted.disabled,
+        concurrency=update.limits.concurrency,
+        description=update.description,
+        disabled=update.disabled,
         declared_by=(),
     )
-    match wanted.precondition:
+    match update.precondition:
         case _IfNew():
             expected: int | None = 0
         case _IfVersion(version=version):

@@ -111,9 +111,9 @@ async def list_limits(context: Context, request: Request) -> LimitsInUse:
 @ROUTES.add("PUT", _LISTED_AT, right=Right.RUN, body=LimitRule, errors=(415, 422, 501, 503))
 async def put_limit(context: Context, request: Request) -> ListedRule:
     """Create or replace the rule for a pattern. Running invocations are not interrupted."""
-    wanted = request.json(LimitRule)
-    pattern = parse_pattern(wanted.pattern)
-    rule = rule_from(wanted)
+    body = request.json(LimitRule)
+    pattern = parse_pattern(body.pattern)
+    rule = rule_from(body)
     context.gateway.check_version(version_of_rule(pattern, rule), FEATURE)
     change = RuleChange(pattern=pattern, rule=rule)
     now_ms = context.clock.now_ms()
@@ -147,22 +147,22 @@ async def _read_uses(
     store: PartitionStore, rules: Mapping[str, Rule], scope: str | None, now_ms: int
 ) -> list[PoolUse]:
     """Returns the pools of a partition, or those of one scope, read in short turns."""
-    found: list[PoolUse] = []
-    wanted = scope.encode() if scope is not None else None
-    lower = wanted or b""
+    uses: list[PoolUse] = []
+    scope_key = scope.encode() if scope is not None else None
+    lower = scope_key or b""
     while rows := store.pools.scan(lower, _ROWS_PER_TURN):
         for key, row in rows:
-            if wanted is not None and root_of(key) != wanted:
-                if key > wanted + b"0":  # keys of the scope continue with a slash
-                    return found
+            if scope_key is not None and root_of(key) != scope_key:
+                if key > scope_key + b"0":  # keys of the scope continue with a slash
+                    return uses
                 continue
             # Skip idle pools: their rows only hold rate-limiter state.
             if is_pool(key) and (row.usage or row.waiting):
-                found.append(_use_of(store, rules, key.decode(), row, now_ms))
-        found = sorted(found, key=_rank_of)[:POOLS_SHOWN_MAX]
+                uses.append(_use_of(store, rules, key.decode(), row, now_ms))
+        uses = sorted(uses, key=_rank_of)[:POOLS_SHOWN_MAX]
         lower = rows[-1][0] + b"\0"
         await asyncio.sleep(0)
-    return found
+    return uses
 
 
 def _rank_of(pool: PoolUse) -> tuple[int, int, str]:

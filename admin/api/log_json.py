@@ -188,17 +188,17 @@ def log_detail(part: PartitionStatus, status: ClusterStatus) -> LogDetail:
     )
 
 
-def verification_json(found: Verification, status: ClusterStatus) -> LogVerification:
+def verification_json(verification: Verification, status: ClusterStatus) -> LogVerification:
     """Returns a comparison of replicas, finished or not."""
-    ended_at_ms, tables = found.ended_at_ms, found.tables
+    ended_at_ms, tables = verification.ended_at_ms, verification.tables
     return LogVerification(
-        partition=found.partition,
-        began_at=format_time(found.began_at_ms),
+        partition=verification.partition,
+        began_at=format_time(verification.began_at_ms),
         is_under_way=ended_at_ms is None,
-        is_sound=ended_at_ms is not None and found.is_sound,
-        segments=[_comparison(report, status) for report in found.reports],
+        is_sound=ended_at_ms is not None and verification.is_sound,
+        segments=[_comparison(report, status) for report in verification.reports],
         ended_at=format_time(ended_at_ms) if ended_at_ms is not None else UNSET,
-        failure=given(found.failure),
+        failure=given(verification.failure),
         tables=TablesDifference(
             tables.lsn,
             [status.name_of(node) for node in tables.right],
@@ -206,8 +206,8 @@ def verification_json(found: Verification, status: ClusterStatus) -> LogVerifica
         )
         if tables is not None
         else UNSET,
-        tables_failure=given(found.tables_failure),
-        is_passing=found.is_passing,
+        tables_failure=given(verification.tables_failure),
+        is_passing=verification.is_passing,
     )
 
 
@@ -223,30 +223,30 @@ def seal_json(part: PartitionStatus, done: SealResult, status: ClusterStatus) ->
 
 
 def unsafe_close_json(
-    part: PartitionStatus, found: Examination, status: ClusterStatus
+    part: PartitionStatus, examination: Examination, status: ClusterStatus
 ) -> LogUnsafeClose:
     """Returns what an examination found, and how the segment was closed if it was."""
-    segment = found.segment
+    segment = examination.segment
     done = unsafe_close_of(part.meta, segment.index)
     return LogUnsafeClose(
         partition=part.partition,
         segment=segment.index,
         base_lsn=segment.base_lsn,
         replication=segment.replication,
-        needed=found.needed,
+        needed=examination.needed,
         counted=[
             RemainingReplica(
                 status.name_of(replica.member.node), replica.committed_lsn - 1, replica.tail_lsn - 1
             )
-            for replica in found.counted
+            for replica in examination.counted
         ],
-        silent=_names(found.unreachable, status),
-        given_up=_names(found.lost, status),
-        tables=[RemainingTables(status.name_of(node), lsn) for node, lsn in found.tables],
-        committed_lsn=found.known_lsn - 1,
-        last_lsn=found.tail_lsn - 1,
-        begins_lsn=max(found.begins_lsn, part.meta.trim_lsn),
-        refusal=found.refusal,
+        silent=_names(examination.unreachable, status),
+        given_up=_names(examination.lost, status),
+        tables=[RemainingTables(status.name_of(node), lsn) for node, lsn in examination.tables],
+        committed_lsn=examination.known_lsn - 1,
+        last_lsn=examination.tail_lsn - 1,
+        begins_lsn=max(examination.begins_lsn, part.meta.trim_lsn),
+        refusal=examination.refusal,
         is_allowed=part.meta.allowed is not None and done is None,
         done=_close(done) if done is not None else UNSET,
     )
@@ -300,5 +300,5 @@ def _names(members: tuple[Member, ...], status: ClusterStatus) -> list[str]:
     return [status.name_of(member.node) for member in members]
 
 
-def _ranges(found: tuple[LsnRange, ...]) -> list[Range]:
-    return [Range(each.lower, each.upper) for each in found]
+def _ranges(ranges: tuple[LsnRange, ...]) -> list[Range]:
+    return [Range(each.lower, each.upper) for each in ranges]

@@ -64,8 +64,8 @@ async def get_log(context: Context, request: Request) -> LogDetail:
 async def verify_log(context: Context, request: Request) -> LogVerification:
     """Start verifying a log's replicas, unless a verification is already running."""
     logs, part = await _refreshed(context, request)
-    found = logs.verify(part.partition, part.meta)
-    return verification_json(found, context.cluster.status())
+    verification = logs.verify(part.partition, part.meta)
+    return verification_json(verification, context.cluster.status())
 
 
 @ROUTES.add(
@@ -75,13 +75,13 @@ async def get_log_verification(context: Context, request: Request) -> LogVerific
     """Get this node's latest verification, which may still be running."""
     seen = context.cluster.status()
     part = find_partition(seen, request)
-    found = _logs(context).verification(part.partition)
-    if found is None:
+    verification = _logs(context).verification(part.partition)
+    if verification is None:
         raise NotFound(
             f"this node has not verified the replicas of partition {part.partition} since it "
             f"started: run `perdure log verify {part.partition}`"
         )
-    return verification_json(found, seen)
+    return verification_json(verification, seen)
 
 
 @ROUTES.add("PATCH", "/perdure/logs/{partition}/seal", right=Right.RUN, errors=_CHANGED)
@@ -129,8 +129,8 @@ async def examine_unsafe_close(context: Context, request: Request) -> LogUnsafeC
     plane = plane_of(context)
     logs, part = await _refreshed(context, request)
     nodes = plane.membership.nodes
-    found = await logs.unsafe_closer.examine(part.partition, part.meta, nodes, _tables(part))
-    return unsafe_close_json(part, found, context.cluster.status())
+    examination = await logs.unsafe_closer.examine(part.partition, part.meta, nodes, _tables(part))
+    return unsafe_close_json(part, examination, context.cluster.status())
 
 
 @ROUTES.add(
@@ -154,15 +154,15 @@ async def close_log_unsafely(context: Context, request: Request) -> Response:
         index = opened.index if opened is not None else "none"
         raise BadRequest(f"query parameter 'segment' must be the open segment, which is {index}")
     nodes = plane.membership.nodes
-    found = await logs.unsafe_closer.examine(part.partition, part.meta, nodes, _tables(part))
+    examination = await logs.unsafe_closer.examine(part.partition, part.meta, nodes, _tables(part))
     by = (request.get(BY) or "an operator")[:_NAME_MAX]
-    await logs.unsafe_closer.allow(plane.membership, part.partition, found, by)
+    await logs.unsafe_closer.allow(plane.membership, part.partition, examination, by)
     deadline = context.clock.monotonic() + HAND_OVER_MS / 1000
     while True:
         part = find_partition(context.cluster.status(), request)
         is_done = unsafe_close_of(part.meta, segment) is not None
         if is_done or context.clock.monotonic() >= deadline:
-            row = unsafe_close_json(part, found, context.cluster.status())
+            row = unsafe_close_json(part, examination, context.cluster.status())
             return json_response(200 if is_done else 202, row)
         await asyncio.sleep(FD_TICK_MS / 1000)
         plane.membership.hint_partition(part.partition)

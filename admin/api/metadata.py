@@ -27,22 +27,22 @@ async def get_metadata(context: Context, request: Request) -> Metadata:
 
     The response is 200 even if the metadata can't be read.
     """
-    found = await _inspector(context).status()
-    return metadata_json(found, context.cluster.backend)
+    status = await _inspector(context).status()
+    return metadata_json(status, context.cluster.backend)
 
 
 @ROUTES.add("GET", "/perdure/metadata/registers", right=Right.OWN, query=(PREFIX,), errors=(503,))
 async def list_registers(context: Context, request: Request) -> Registers:
     """List registers with their versions and values, sorted by key."""
-    found = await _inspector(context).registers(request.get(PREFIX) or "")
-    return Registers([register_json(each) for each in found])
+    registers = await _inspector(context).registers(request.get(PREFIX) or "")
+    return Registers([register_json(each) for each in registers])
 
 
 @ROUTES.add("GET", "/perdure/metadata/registers/{register}", right=Right.OWN, errors=(404, 503))
 async def get_register(context: Context, request: Request) -> Register:
     """Get a register. Slashes in its key must be percent-encoded."""
-    found = await _inspector(context).get(request.parameters["register"])
-    return register_json(found)
+    register = await _inspector(context).get(request.parameters["register"])
+    return register_json(register)
 
 
 @ROUTES.add("GET", "/perdure/metadata/backup", right=Right.OWN, errors=(503,))

@@ -63,7 +63,7 @@ class Voters(msgspec.Struct, kw_only=True):
     following: Given[list[str]] = UNSET
 
 
-def metadata_json(found: metadata_inspection.MetadataStatus, backend: str) -> Metadata:
+def metadata_json(status: metadata_inspection.MetadataStatus, backend: str) -> Metadata:
     """Returns the status of the metadata."""
     return Metadata(
         backend=backend,
@@ -74,13 +74,13 @@ def metadata_json(found: metadata_inspection.MetadataStatus, backend: str) -> Me
                 term=place.term,
                 detail=place.failure or place.detail,
             )
-            for place in found.members
+            for place in status.members
         ],
-        registers=given(found.register_count),
-        failure=given(found.failure),
+        registers=given(status.register_count),
+        failure=given(status.failure),
     )
 
 
-def register_json(found: metadata_inspection.Register) -> Register:
+def register_json(register: metadata_inspection.Register) -> Register:
     """Returns a register with its value."""
-    return Register(found.key, found.version, found.value)
+    return Register(register.key, register.version, register.value)

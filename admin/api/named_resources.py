@@ -31,7 +31,7 @@ _LAST = b"\xff"  # after all keys that are UTF-8
 
 def _connections(context: Context, scheme: str) -> Iterator[str]:
     addresses = (each.split("/", 1) for each in context.rule_store.ruleset.connections)
-    return (name for found, name in addresses if found == scheme)
+    return (name for address_scheme, name in addresses if address_scheme == scheme)
 
 
 OF_CLUSTER: dict[Kind, Callable[[Context], Iterable[str]]] = {
@@ -60,8 +60,8 @@ async def find_streams(context: Context, text: str, caller: Caller) -> list[tupl
     """Returns streams that begin with a text: there may be millions."""
     if not caller.may(Right.LOOK):
         return []
-    found = await context.streams.access.list(text, "", FIND_KIND_MAX)
-    return [("stream", each.name) for each in found]
+    streams = await context.streams.access.list(text, "", FIND_KIND_MAX)
+    return [("stream", each.name) for each in streams]
 
 
 def find_in_partition(
@@ -84,9 +84,9 @@ def find_in_partition(
 def _best(names: Iterable[str], text: str) -> list[str]:
     """Returns some names with a text: first those that begin with it."""
     small = text.lower()
-    found = {name: name.lower() for name in names}
-    fitting = (name for name, lower in found.items() if small in lower)
-    begins = sorted(fitting, key=lambda name: (not found[name].startswith(small), found[name]))
+    lowered = {name: name.lower() for name in names}
+    fitting = (name for name, lower in lowered.items() if small in lower)
+    begins = sorted(fitting, key=lambda name: (not lowered[name].startswith(small), lowered[name]))
     return begins[:FIND_KIND_MAX]  # a name sorts before all that it begins
 
 

@@ -45,19 +45,19 @@ async def read_newest(
     There are fewer rows if a partition had to be read for long, or if they are large.
     """
     count = limit if len(partitions) == 1 else limit // len(partitions) + _EXTRA_ROWS
-    found: list[tuple[bytes, object]] = []
+    merged: list[tuple[bytes, object]] = []
     while True:
         started = [read(partition, before, count) for partition in partitions]
         runs = [run for run in await asyncio.gather(*started) if run is not None]
         if len(runs) < len(partitions):
             return None
         rows, reached = _merge_runs(runs)
-        found += rows
-        if len(found) > limit:
-            return Run(found[:limit], found[limit - 1][0])
+        merged += rows
+        if len(merged) > limit:
+            return Run(merged[:limit], merged[limit - 1][0])
         is_cut = any(run.reached is not None and len(run.rows) < count for run in runs)
-        if reached is None or len(found) == limit or is_cut:
-            return Run(found, reached)
+        if reached is None or len(merged) == limit or is_cut:
+            return Run(merged, reached)
         before = reached
         count *= 2
 

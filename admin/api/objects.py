@@ -140,12 +140,12 @@ async def list_objects(context: Context, request: Request) -> Objects:
     find = _find_keys if scope is None else _find_keys_of_scope
     keys = (find(context, request, each) for each in parts.local)
     # A partition of another node has up to ``limit`` keys, so the first ones of all are among them.
-    found = list(islice(merge(*keys, *remote), limit + 1))
-    has_more = len(found) > limit or any(len(part) == limit for part in remote)
-    shown = found[:limit]
+    merged = list(islice(merge(*keys, *remote), limit + 1))
+    has_more = len(merged) > limit or any(len(part) == limit for part in remote)
+    shown = merged[:limit]
     objects = [
-        each.row or _summary(store_of(context, each.partition), each.group, each.key)
-        for each in shown
+        entry.row or _summary(store_of(context, entry.partition), entry.group, entry.key)
+        for entry in shown
     ]
     return Objects(
         objects=cast("list[ObjectSummary]", objects),
@@ -237,11 +237,11 @@ async def get_object(context: Context, request: Request) -> ObjectDetail:
                 add(queue, waiting.id)
     # This index doesn't know scopes.
     calls = object_group(service, key)
-    found = store.targets.keys_back(calls, after_prefix(calls))
-    for each in [*islice(found, OBJECT_QUEUE_POSITIONS_MAX)]:
+    newest_keys = store.targets.keys_back(calls, after_prefix(calls))
+    for target_key in [*islice(newest_keys, OBJECT_QUEUE_POSITIONS_MAX)]:
         if newest.is_full:
             break
-        add(newest, split_target_key(each)[2])
+        add(newest, split_target_key(target_key)[2])
     has_payloads = request.caller.may(Right.READ, service, None, key)
     promises = [promise for _, promise in store.promises.scan(group)[:OBJECT_INVOCATIONS_SHOWN]]
     return ObjectDetail(

@@ -95,9 +95,9 @@ async def get_overview(context: Context, request: Request) -> Response:
     """Summarize in-flight invocations: totals by status and service, failures and long queues."""
     partition, viewer = request.get(ONE_PARTITION), limited_viewer(request.caller)
     if partition is not None:
-        found = await _count(context, partition, viewer)
-        found.processes = _processes(context, viewer)
-        return json_response(200, found)
+        overview = await _count(context, partition, viewer)
+        overview.processes = _processes(context, viewer)
+        return json_response(200, overview)
     return json_response(200, await _overview(context, OVERVIEW_SHARED_MS, viewer))
 
 
@@ -120,9 +120,9 @@ async def list_deployment_uses(context: Context, request: Request) -> Deployment
                 if use.id in all_ and may_see_deployment(request.caller, all_[use.id])
             ]
         return exact
-    found = await _overview(context, DEPLOYMENTS_SHARED_MS, limited_viewer(request.caller))
+    overview = await _overview(context, DEPLOYMENTS_SHARED_MS, limited_viewer(request.caller))
     registry = context.registry.registry
-    totals = {total.id: total for total in found.deployments}
+    totals = {total.id: total for total in overview.deployments}
     latest: dict[str, list[str]] = {
         id: []
         for id in (*registry.deployments, *totals)
@@ -142,12 +142,12 @@ async def list_deployment_uses(context: Context, request: Request) -> Deployment
         known = registry.deployments.get(use.id)
         if known is not None and is_program(known):
             use.program, use.version = known.metadata[PROGRAM], known.metadata[VERSION]
-            use.processes = [each for each in found.processes if each.deployment == use.id]
+            use.processes = [each for each in overview.processes if each.deployment == use.id]
     return DeploymentUses(
         deployments=uses,
-        at=found.at,
-        is_complete=found.is_complete and not found.missing,
-        missing=found.missing,
+        at=overview.at,
+        is_complete=overview.is_complete and not overview.missing,
+        missing=overview.missing,
     )
 
 
@@ -176,12 +176,12 @@ async def _collect(context: Context, viewer: Caller | None) -> Overview:
 
 def _processes(context: Context, viewer: Caller | None) -> list[ConnectedProcess]:
     """Returns the processes that are connected to this node, and that the caller may see."""
-    found = map(show_process, context.processes())
+    processes = map(show_process, context.processes())
     if viewer is None:
-        return list(found)
+        return list(processes)
     known = context.registry.registry.deployments
     visible = {id for id, deployment in known.items() if may_see_deployment(viewer, deployment)}
-    return [each for each in found if each.deployment in visible]
+    return [each for each in processes if each.deployment in visible]
 
 
 async def _count(context: Context, partition: int, viewer: Caller | None) -> Totals:
@@ -234,7 +234,7 @@ def _look_at_holders(context: Context, tally: Tally, viewer: Caller | None) -> l
 
     Returns objects that wait for each other: the holder of a key waits for such a key itself.
     """
-    found: dict[tuple[str, ...], Deadlock] = {}
+    deadlocks: dict[tuple[str, ...], Deadlock] = {}
     reader = InvocationReader(context)
     for queue in islice(tally.queues.values(), _HOLDERS_MAX):
         holder = reader.link(queue.holder)
@@ -249,10 +249,10 @@ def _look_at_holders(context: Context, tally: Tally, viewer: Caller | None) -> l
             objects = objects_of(circle)
             if viewer is not None:
                 objects = visible_objects(objects, viewer)
-            found[tuple(objects)] = Deadlock(
+            deadlocks[tuple(objects)] = Deadlock(
                 objects=objects, example=queue.holder, since=queue.held_since
             )
-    return list(found.values())
+    return list(deadlocks.values())
 
 
 async def _keys_back(store: PartitionStore, status: Status) -> AsyncIterator[list[bytes]]:

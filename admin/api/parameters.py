@@ -85,12 +85,12 @@ def parse_time(text: str) -> int:
         ValueError: the text is not a time, or has no offset.
     """
     try:
-        found = datetime.fromisoformat(text)
+        parsed = datetime.fromisoformat(text)
     except ValueError:
-        found = None
-    if found is None or found.tzinfo is None:
+        parsed = None
+    if parsed is None or parsed.tzinfo is None:
         raise ValueError(f"expected a time like 2026-01-31T12:00:00Z, not {text!r}")
-    return (found - _EPOCH) // timedelta(milliseconds=1)
+    return (parsed - _EPOCH) // timedelta(milliseconds=1)
 
 
 def choice(name: str, meaning: str, choices: Collection[str], default: str) -> Parameter[str]:

@@ -18,7 +18,7 @@ _RANGE = re.compile(r"\s*bytes\s*=\s*([0-9]{0,18})\s*-\s*([0-9]{0,18})\s*", re.A
 _UNSAFE = re.compile(r"[^0-9A-Za-z_.-]+", re.ASCII)
 
 
-def payload_response(value: bytes, name: str, wanted: str | None) -> Response:
+def payload_response(value: bytes, name: str, byte_range: str | None) -> Response:
     """Makes a response with a value, or with the range of it that is wanted.
 
     Raises:
@@ -30,26 +30,26 @@ def payload_response(value: bytes, name: str, wanted: str | None) -> Response:
         (b"content-security-policy", b"sandbox; default-src 'none'"),
         (b"accept-ranges", b"bytes"),
     ]
-    if wanted is None:
+    if byte_range is None:
         return Response(200, headers, value)
-    start, end = _parse_range(wanted, len(value))
+    start, end = _parse_range(byte_range, len(value))
     if not value:  # it has no bytes that a range could name
         return Response(200, headers)
     if start >= end:
         error = Error(
-            f"range {wanted!r}: the value is only {len(value)} bytes long", BadRequest.code
+            f"range {byte_range!r}: the value is only {len(value)} bytes long", BadRequest.code
         )
         return json_response(416, error, (b"content-range", f"bytes */{len(value)}".encode()))
     headers.append((b"content-range", f"bytes {start}-{end - 1}/{len(value)}".encode()))
     return Response(206, headers, value[start:end])
 
 
-def _parse_range(wanted: str, size: int) -> tuple[int, int]:
+def _parse_range(byte_range: str, size: int) -> tuple[int, int]:
     """Returns the first byte of a range, and the one after its last."""
-    found = _RANGE.fullmatch(wanted)
-    if found is None or not any(found.groups()):
-        raise BadRequest(f"range {wanted!r}: expected one range like bytes=0-65535")
-    first, last = found.groups()
+    match = _RANGE.fullmatch(byte_range)
+    if match is None or not any(match.groups()):
+        raise BadRequest(f"range {byte_range!r}: expected one range like bytes=0-65535")
+    first, last = match.groups()
     if not first:  # the last bytes
         return max(size - int(last), 0), size
     return int(first), min(int(last) + 1, size) if last else size

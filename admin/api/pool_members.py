@@ -23,17 +23,17 @@ ROUTES = Routes("limits")
 @ROUTES.add("PUT", _AT, right=Right.RUN, body=PoolMember, errors=(409, 415, 422, 501, 503))
 async def join_pool(context: Context, request: Request) -> PoolMember:
     """Add handlers to a shared pool. New calls to them count towards its limits."""
-    wanted = member_from(request.json(PoolMember))
+    membership = member_from(request.json(PoolMember))
     context.gateway.check_version(SHARED_POOLS, _FEATURE)
     now_ms = context.clock.now_ms()
 
     def join(ruleset: Ruleset) -> Ruleset:
-        ruleset = put_membership(ruleset, wanted, now_ms)
+        ruleset = put_membership(ruleset, membership, now_ms)
         catalogue = context.registry.catalogue
         return forward_events(ruleset, pools_in_effect(catalogue.registry, ruleset), catalogue)
 
     ruleset = await context.rule_store.change(join)
-    name = name_of(wanted.handlers.strip(), wanted.pool.strip())
+    name = name_of(membership.handlers.strip(), membership.pool.strip())
     return pool_member(ruleset.memberships[name])
 
 

@@ -89,19 +89,19 @@ async def ask_for_place(context: Context, id: InvocationId, pool: str) -> PoolPl
 async def find_pool_wait(context: Context, id: InvocationId, pool: str) -> PoolWait | None:
     """Returns what an invocation waits for in a pool of another leader. None without an answer."""
     try:
-        found = await ask_for_place(context, id, pool)
+        wait = await ask_for_place(context, id, pool)
     except PerdureError:
         return None
-    next_at_ms = parse_time(found.next_at) if found.next_at is not UNSET else 0
+    next_at_ms = parse_time(wait.next_at) if wait.next_at is not UNSET else 0
     return PoolWait(
-        found.place,
-        found.length,
-        found.pool,
-        found.rule,
-        found.running,
-        found.limit,
+        wait.place,
+        wait.length,
+        wait.pool,
+        wait.rule,
+        wait.running,
+        wait.limit,
         next_at_ms=next_at_ms,
-        is_held=found.is_held is True,
+        is_held=wait.is_held is True,
     )
 
 

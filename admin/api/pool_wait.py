@@ -72,10 +72,10 @@ def pool_wait_of(
     ticket = store.pool_tickets.get(id)
     if ticket is not None and (pool := ticket.pool_at_hand(flow)) is not None:
         home = home_of(pool)
-        found = shared_pool_wait(home, id, pool, now_ms) if home is not None else asked
-        if found is None:
-            found = _known_rule(store, pool)
-        return msgspec.structs.replace(found, since_ms=ticket.asked_at_ms)
+        shared_wait = shared_pool_wait(home, id, pool, now_ms) if home is not None else asked
+        if shared_wait is None:
+            shared_wait = _known_rule(store, pool)
+        return msgspec.structs.replace(shared_wait, since_ms=ticket.asked_at_ms)
     if not flow.scope:
         return None
     queue = queue_of(flow, target)
@@ -105,9 +105,9 @@ def shared_pool_wait(
 
 def _known_rule(store: PartitionStore, pool: str) -> PoolWait:
     """Returns what is known of a shared pool without its home: a rule that limits it."""
-    found = find_rule(store.ruleset.rules, pool)
-    limit = found[1].concurrency or 0 if found is not None else 0
-    return PoolWait(0, 0, pool, found[0] if found is not None else "", 0, limit)
+    matched = find_rule(store.ruleset.rules, pool)
+    limit = matched[1].concurrency or 0 if matched is not None else 0
+    return PoolWait(0, 0, pool, matched[0] if matched is not None else "", 0, limit)
 
 
 def _closed(store: PartitionStore, pool: str, now_ms: int) -> PoolWait:
@@ -133,11 +133,11 @@ def _closed(store: PartitionStore, pool: str, now_ms: int) -> PoolWait:
 
 def _place(store: PartitionStore, queue: bytes, number: int, position: int) -> tuple[int, int]:
     """Returns the place of an invocation in a queue, and the queue's length."""
-    found = store.pools.get(queue)
-    if found is None:
+    queue_row = store.pools.get(queue)
+    if queue_row is None:
         return 0, 0
     before = 0
-    for line in found.lines:
+    for line in queue_row.lines:
         if line.number < number:
             before += line.count
         elif line.number == number:
@@ -145,4 +145,4 @@ def _place(store: PartitionStore, queue: bytes, number: int, position: int) -> t
             keys = (turn_key(queue, number, each) for each in near)
             gone = sum(store.pool_turns.get(key) is None for key in keys)
             before += position - line.head - gone
-    return before + 1, found.waiting
+    return before + 1, queue_row.waiting

@@ -60,17 +60,17 @@ def check_fields(route: Route[Any], body: bytes) -> list[str]:
     shown = [_shape(each.body) for each in route.successes if route.method == "PUT"]
     read_only = {name for each in shown for name in _fields(each)}
     warnings = []
-    for each in _find_unread(Raw(body.removeprefix(_BYTE_ORDER_MARK)), shape, ""):
-        if not each.place and each.name in read_only:
-            warnings.append(f"the read-only field `{each.name}` is ignored")
-        elif is_strict and not each.place:
+    for unread in _find_unread(Raw(body.removeprefix(_BYTE_ORDER_MARK)), shape, ""):
+        if not unread.place and unread.name in read_only:
+            warnings.append(f"the read-only field `{unread.name}` is ignored")
+        elif is_strict and not unread.place:
             raise Unprocessable(
-                f"the body contains the unknown field `{each.name}`. Valid fields are "
-                f"{', '.join(sorted(each.known))}"
+                f"the body contains the unknown field `{unread.name}`. Valid fields are "
+                f"{', '.join(sorted(unread.known))}"
             )
-        elif each.value != b"null":  # some clients send this for a field that isn't set
-            _check_safeguards(route, each.name, each.value == b"false", each.known)
-            warnings.append(f"the unknown field `{each.place}{each.name}` is ignored")
+        elif unread.value != b"null":  # some clients send this for a field that isn't set
+            _check_safeguards(route, unread.name, unread.value == b"false", unread.known)
+            warnings.append(f"the unknown field `{unread.place}{unread.name}` is ignored")
     return warnings
 
 

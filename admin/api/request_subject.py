@@ -100,9 +100,9 @@ def subject_of(parameters: dict[str, str], query: dict[str, str], body: bytes) -
     return " ".join(words)
 
 
-def _fields(found: msgspec.Struct) -> Iterator[str]:
-    for name in found.__struct_fields__:
-        value = getattr(found, name)
+def _fields(struct: msgspec.Struct) -> Iterator[str]:
+    for name in struct.__struct_fields__:
+        value = getattr(struct, name)
         if isinstance(value, msgspec.Struct):
             yield from _fields(value)
         elif value not in (None, []):

@@ -12,27 +12,27 @@ from perdure.proto.frames import is_command
 _NAMES_SHOWN_MAX = 20
 
 
-def find_step(journal: Sequence[Entry], wanted: str) -> int:
+def find_step(journal: Sequence[Entry], selector: str) -> int:
     """Returns the index of a step or call. ``name#2`` and ``name#last`` choose among several.
 
     Raises:
         BadRequest: there is no such step, or the name is ambiguous.
     """
     names = [_names_of(entry) for entry in journal]
-    name, occurrence = wanted, ""
-    if "#" in wanted and not any(wanted in each for each in names):
-        name, _, occurrence = wanted.rpartition("#")
-    found = [index for index, each in enumerate(names) if name in each]
-    if not found:
+    name, occurrence = selector, ""
+    if "#" in selector and not any(selector in each for each in names):
+        name, _, occurrence = selector.rpartition("#")
+    indexes = [index for index, each in enumerate(names) if name in each]
+    if not indexes:
         known = [*dict.fromkeys(each[0] for each in names if each and each[0])]
         shown = ", ".join(known[:_NAMES_SHOWN_MAX]) or "none"
         raise BadRequest(f"the journal has no step or call named {name!r}. It contains: {shown}")
-    if occurrence == "last" or (not occurrence and len(found) == 1):
-        return found[-1]
-    if occurrence in map(str, range(1, len(found) + 1)):
-        return found[int(occurrence) - 1]
+    if occurrence == "last" or (not occurrence and len(indexes) == 1):
+        return indexes[-1]
+    if occurrence in map(str, range(1, len(indexes) + 1)):
+        return indexes[int(occurrence) - 1]
     raise BadRequest(
-        f"the journal has {len(found)} steps or calls named {name!r}: choose one, from "
+        f"the journal has {len(indexes)} steps or calls named {name!r}: choose one, from "
         f"'{name}#1' to '{name}#last'"
     )
 
@@ -68,8 +68,8 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
 def _select(journal: Sequence[Entry], index: int) -> str:
     """Returns the text with which ``find_step`` finds the step or call that begins at an index."""
     name = _names_of(journal[index])[0].removesuffix(" begins")
-    found = [at for at, entry in enumerate(journal) if name in _names_of(entry)]
-    return f"{name}#{sum(at < index for at in found) + 1}" if len(found) > 1 else name
+    indexes = [at for at, entry in enumerate(journal) if name in _names_of(entry)]
+    return f"{name}#{sum(at < index for at in indexes) + 1}" if len(indexes) > 1 else name
 
 
 def _names_of(entry: Entry) -> tuple[str, ...]:

@@ -44,10 +44,14 @@ async def _has_failed_caller(context: Context, row: Completed) -> bool:
         rows, unread = await read_by_id(context, [caller], None)
         if unread:
             raise PartitionUnavailable("the partition of its caller can't be read at the moment")
-        found = rows.get(format_invocation_id(caller))
-        if found is None:
+        caller_row = rows.get(format_invocation_id(caller))
+        if caller_row is None:
             return False
-        shown = found if isinstance(found, Invocation) else msgspec.convert(found, Invocation)
+        shown = (
+            caller_row
+            if isinstance(caller_row, Invocation)
+            else msgspec.convert(caller_row, Invocation)
+        )
         if isinstance(shown.result, Outcome) and shown.result.kind != "success":
             return True
         if shown.invoked_by == "restart_as_new":

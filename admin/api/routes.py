@@ -173,15 +173,15 @@ class Router(Generic[E_co]):
             segments = segments[1:] or [""]
         elif segments and segments[0] == "v1":
             raise BadRequest(f"admin API v1 is not served: use v{VERSION_MIN} to v{VERSION_MAX}")
-        wanted = "GET" if method == "HEAD" else method
-        found = self._find(segments)
+        route_method = "GET" if method == "HEAD" else method
+        matches = self._find(segments)
         # A fixed name is never a parameter: `/deployments/bulk-delete` is not a deployment.
-        fewest = min((len(parameters) for _, parameters in found), default=0)
+        fewest = min((len(parameters) for _, parameters in matches), default=0)
         allowed: set[str] = set()
-        for route, parameters in found:
+        for route, parameters in matches:
             if len(parameters) > fewest:
                 continue
-            if route.method == wanted:
+            if route.method == route_method:
                 values = _parse_query(query)
                 # Browsers remove the segments `.` and `..` from paths, even if they are encoded.
                 if parameters.get("key") == "" and "key" in values:
@@ -211,15 +211,15 @@ def _first_line(documented: object) -> str:
 
 def _bind(pattern: list[str], segments: list[str]) -> dict[str, str] | None:
     parameters: dict[str, str] = {}
-    for expected, found in zip(pattern, segments, strict=True):
+    for expected, actual in zip(pattern, segments, strict=True):
         if expected.startswith("{"):
-            if not found and expected != _EMPTY_ALLOWED:
+            if not actual and expected != _EMPTY_ALLOWED:
                 return None
             try:
-                parameters[expected[1:-1]] = unquote(found, errors="strict")
+                parameters[expected[1:-1]] = unquote(actual, errors="strict")
             except UnicodeDecodeError as error:
-                raise BadRequest(f"path segment {found!r} is not UTF-8") from error
-        elif expected != found:
+                raise BadRequest(f"path segment {actual!r} is not UTF-8") from error
+        elif expected != actual:
             return None
     return parameters
 
@@ -229,9 +229,9 @@ def _parse_query(query: str) -> dict[str, str]:
         pairs = parse_qsl(query, keep_blank_values=True, errors="strict", max_num_fields=100)
     except ValueError as error:
         raise BadRequest(f"the query string is not valid: {error}") from error
-    found: dict[str, str] = {}
+    parameters: dict[str, str] = {}
     for name, value in pairs:
-        if name == "label" and name in found:  # ignoring one would widen the selection
-            found[name] += f",{value}"
-        found.setdefault(name, value)
-    return found
+        if name == "label" and name in parameters:  # ignoring one would widen the selection
+            parameters[name] += f",{value}"
+        parameters.setdefault(name, value)
+    return parameters

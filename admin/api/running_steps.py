@@ -50,25 +50,25 @@ def running_step(steps: RunningSteps | None, *, is_responsive: bool) -> Given[Ru
     report = report_of(steps)
     if steps is None or steps.worker is None or not report.step:
         return UNSET
-    found = RunningStep(
+    step = RunningStep(
         name=report.step, started_at=format_time(report.since_ms), is_stopping=report.is_stopping
     )
-    found.is_waiting_for_slot = bool(report.awaited_limit) or UNSET
+    step.is_waiting_for_slot = bool(report.awaited_limit) or UNSET
     if (worker := steps.worker).id:
-        found.worker = StepWorker(
+        step.worker = StepWorker(
             id=worker.id,
             machine=worker.machine or UNSET,
             pid=worker.pid or UNSET,
             is_responsive=is_responsive,
         )
-    return found
+    return step
 
 
 def progress_of(report: StepReport) -> list[ReportedProgress]:
     """Returns the progress of each unfinished step that has reported any."""
     return [
-        ReportedProgress(step=each.name, value=each.value.decode(errors="replace"))
-        for each in report.progress
+        ReportedProgress(step=progress.name, value=progress.value.decode(errors="replace"))
+        for progress in report.progress
     ]
 
 

@@ -101,8 +101,8 @@ def latest_runs(store: PartitionStore, name: str, count: int) -> list[Run]:
     """Returns the latest runs, newest first."""
     if not count:
         return []
-    found = store.schedule_runs.scan(schedule_key(name))[-count:]
-    return [run_json(int.from_bytes(suffix), run) for suffix, run in reversed(found)]
+    rows = store.schedule_runs.scan(schedule_key(name))[-count:]
+    return [run_json(int.from_bytes(suffix), run) for suffix, run in reversed(rows)]
 
 
 def run_json(planned_ms: int, run: ScheduleRun) -> Run:

@@ -150,18 +150,18 @@ async def list_schedules(context: Context, request: Request) -> Schedules:
     limit, viewer = request.get(LIMIT), limited_viewer(request.caller)
     parts = await query_partitions(context, _AT, Json, request.query, viewer)
     remote = [part["schedules"] for part in parts.results.values()]
-    found: list[dict[str, Any] | ScheduleSummary] = [row for part in remote for row in part]
+    schedules: list[dict[str, Any] | ScheduleSummary] = [row for part in remote for row in part]
     has_more = any(len(part) == limit for part in remote)
     for partition in parts.local:
         rows = list(islice(_read(context, partition, request), limit + 1))
         has_more |= len(rows) > limit
-        found += rows[:limit]
+        schedules += rows[:limit]
         await asyncio.sleep(0)  # reading runs takes a while
-    found.sort(key=_name_of)
-    shown = found[:limit]
+    schedules.sort(key=_name_of)
+    shown = schedules[:limit]
     return Schedules(
         schedules=cast("list[ScheduleSummary]", shown),
-        next_after=_name_of(shown[-1]) if has_more or len(found) > limit else UNSET,
+        next_after=_name_of(shown[-1]) if has_more or len(schedules) > limit else UNSET,
         missing=parts.missing if request.get(ONE_PARTITION) is None else UNSET,
     )
 
@@ -334,8 +334,8 @@ async def trigger_schedule(context: Context, request: Request) -> Runs:
     """Run a schedule immediately, regardless of its timing."""
     name, row = _find(context, request, Right.ACT)
     _check(request, Right.CALL, row.definition)
-    wanted = request.json(TriggerRequest) if request.body else TriggerRequest()
-    overlap = OVERLAPS[wanted.overlap] if wanted.overlap else row.definition.overlap
+    body = request.json(TriggerRequest) if request.body else TriggerRequest()
+    overlap = OVERLAPS[body.overlap] if body.overlap else row.definition.overlap
     runs = context.gateway.store(key_partition_key(name)).schedule_runs
     planned_ms = context.clock.now_ms()
     while runs.get(schedule_key(name), run_suffix(planned_ms)) is not None:
@@ -356,25 +356,25 @@ async def backfill_schedule(context: Context, request: Request) -> Runs:
     """Backfill past runs that didn't take place, up to 1,000 per request."""
     name, row = _find(context, request, Right.ACT)
     _check(request, Right.CALL, row.definition)
-    wanted, times = request.json(BackfillRequest), row.definition.times
+    body, times = request.json(BackfillRequest), row.definition.times
     planned: list[int] = []
     try:
         zone, timetable = find_zone(times.zone), read_times(times)
-        first, last = read_time(wanted.start, zone), read_time(wanted.to, zone)
-        found = timetable.after(first - 1)
-        while found is not None and found <= min(last, context.clock.now_ms()):
-            planned.append(found)
-            found = timetable.after(found)
+        first, last = read_time(body.start, zone), read_time(body.to, zone)
+        due_ms = timetable.after(first - 1)
+        while due_ms is not None and due_ms <= min(last, context.clock.now_ms()):
+            planned.append(due_ms)
+            due_ms = timetable.after(due_ms)
             if len(planned) > SCHEDULE_BACKFILL_MAX:
                 raise BadRequest(
                     f"{name} has more than {SCHEDULE_BACKFILL_MAX} scheduled times from "
-                    f"{wanted.start} to {wanted.to}: request a shorter range"
+                    f"{body.start} to {body.to}: request a shorter range"
                 )
     except ValueError as error:
         raise BadRequest(str(error)) from error
     own = Overlap(row.definition.overlap)
     overlap = Overlap.ALLOW if own is Overlap.ALLOW else Overlap.QUEUE_ALL
-    overlap = OVERLAPS[wanted.overlap] if wanted.overlap else overlap
+    overlap = OVERLAPS[body.overlap] if body.overlap else overlap
     return await _start(context, name, row, planned, (RunCause.BACKFILL, overlap))
 
 
@@ -392,8 +392,8 @@ async def _start(
         )
         await _propose(context, name, StartRuns(name, row.created_lsn, runs, *how))
     key = schedule_key(name)
-    found = ((each, store.schedule_runs.get(key, run_suffix(each))) for each in planned)
-    shown = [run_json(each, run) for each, run in found if run is not None]
+    stored_runs = ((each, store.schedule_runs.get(key, run_suffix(each))) for each in planned)
+    shown = [run_json(each, run) for each, run in stored_runs if run is not None]
     log.info("admin.schedule.changed", schedule=name, verb=how[0].name.lower())
     return Runs(shown)
 

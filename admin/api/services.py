@@ -45,12 +45,12 @@ class ServiceSettings(msgspec.Struct):
 async def list_services(context: Context, request: Request) -> Services:
     """List the latest revision of every service, sorted by name."""
     registry = context.registry.registry
-    found = [
+    services = [
         _latest(context, registry, name)
         for name in sorted(registry.latest)
         if request.caller.may(Right.LOOK, name)
     ]
-    return Services(found)
+    return Services(services)
 
 
 @ROUTES.add("GET", "/services/{service}", right=Right.LOOK, errors=(404,))

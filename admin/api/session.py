@@ -116,9 +116,9 @@ async def get_session(context: Context, request: Request) -> Session:
 
 def _critical_problem(context: Context) -> Problem | None:
     """Returns the worst problem if it is critical."""
-    for found in problems(context.cluster.status())[:1]:
-        if found.severity is Severity.CRITICAL:
-            return Problem(found.severity.name.lower(), found.what, found.advice)
+    for problem in problems(context.cluster.status())[:1]:
+        if problem.severity is Severity.CRITICAL:
+            return Problem(problem.severity.name.lower(), problem.what, problem.advice)
     return None
 
 

@@ -22,16 +22,16 @@ async def get_snapshots(context: Context, request: Request) -> Snapshots:
     scheduler = context.snapshotter
     if scheduler is None:
         return Snapshots(destination=None, sets=[])
-    found = scheduler.statistics()
+    statistics = scheduler.statistics()
     return Snapshots(
-        destination=found.destination,
-        is_sound=found.is_sound,
-        is_taking=found.is_taking,
-        failures=found.failures,
-        stored_bytes=found.stored_bytes,
+        destination=statistics.destination,
+        is_sound=statistics.is_sound,
+        is_taking=statistics.is_taking,
+        failures=statistics.failures,
+        stored_bytes=statistics.stored_bytes,
         sets=[set_json(document) for document in scheduler.sets],
-        fault=given(found.fault),
-        last_failure=given(found.last_failure),
+        fault=given(statistics.fault),
+        last_failure=given(statistics.last_failure),
         writable_nodes=_writable_nodes(context),
     )
 

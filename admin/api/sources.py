@@ -78,7 +78,7 @@ class Sources(msgspec.Struct, kw_only=True):
 )
 async def list_sources(context: Context, request: Request) -> Sources:
     """List Kafka and outbox subscriptions with their progress and lag."""
-    found = {
+    progress = {
         id: SourceProgress(
             id=id,
             source=row.source,
@@ -94,11 +94,11 @@ async def list_sources(context: Context, request: Request) -> Sources:
     parts = await query_partitions(context, _AT, Sources, request.query, viewer)
     rows = [row for page in parts.results.values() for row in page.subscriptions]
     for partition in parts.local:
-        rows += await _read(context, partition, found)
+        rows += await _read(context, partition, progress)
     for row in rows:
-        if row.id in found:
-            found[row.id].add(row)
-    return Sources(subscriptions=[*found.values()], missing=parts.missing)
+        if row.id in progress:
+            progress[row.id].add(row)
+    return Sources(subscriptions=[*progress.values()], missing=parts.missing)
 
 
 async def _read(
@@ -109,7 +109,7 @@ async def _read(
     rows = context.rule_store.ruleset.subscriptions
     read_here = context.runtime.statistics().sources.parts
     statuses = {(each.subscription, each.part): each for each in read_here}
-    found = [
+    progress = [
         replace(known[id], problem=status.waits_for)  # without a part: nothing is read
         for (id, part), status in statuses.items()
         if id in known and not part
@@ -119,10 +119,10 @@ async def _read(
             id, name = split_part_key(key)
             if id in known and id in rows:
                 shown = part_json(name, part, rows[id], statuses.get((id, name)))
-                found.append(_progress(known[id], shown))
+                progress.append(_progress(known[id], shown))
         lower = table.after(parts[-1][0])
         await asyncio.sleep(0)
-    return found
+    return progress
 
 
 def _progress(known: SourceProgress, part: PartOfSource) -> SourceProgress:

@@ -139,10 +139,12 @@ async def get_state(context: Context, request: Request) -> State:
 
 
 def _value(entry: StateEntry, is_shown: bool) -> StateValue:
-    found = StateValue(name=entry.key.decode(errors="backslashreplace"), size=len(entry.value))
+    state_value = StateValue(
+        name=entry.key.decode(errors="backslashreplace"), size=len(entry.value)
+    )
     if is_shown:
         try:
-            found.value = entry.value.decode()
+            state_value.value = entry.value.decode()
         except UnicodeDecodeError:
-            found.value_base64 = base64.b64encode(entry.value).decode()
-    return found
+            state_value.value_base64 = base64.b64encode(entry.value).decode()
+    return state_value

@@ -178,9 +178,9 @@ async def list_stream_subscriptions(context: Context, request: Request) -> Strea
     ]
     here = (_read(context, each, request) for each in parts.local)
     # A partition of another node has up to ``limit`` rows, so the first ones of all are among them.
-    found = list(islice(merge(*here, *remote, key=lambda each: each.group), limit + 1))
-    has_more = len(found) > limit or any(len(part) == limit for part in remote)
-    rows = [_visible(each.row, request) for each in found[:limit]]
+    merged = list(islice(merge(*here, *remote, key=lambda each: each.group), limit + 1))
+    has_more = len(merged) > limit or any(len(part) == limit for part in remote)
+    rows = [_visible(each.row, request) for each in merged[:limit]]
     return StreamSubscriptions(
         subscriptions=rows,
         next_after=rows[-1].name if rows and has_more else UNSET,
@@ -250,7 +250,7 @@ def _find(context: Context, name: str) -> SubscriptionState:
 async def _detail(context: Context, request: Request) -> StreamSubscriptionDetail:
     name = request.parameters["subscription"]
     access, state = context.streams.access, _find(context, name)
-    found, root = state.subscription, root_of(name)
+    subscription, root = state.subscription, root_of(name)
     links = sorted(state.links(), key=lambda each: not each.has_pending)[:_STREAMS_SHOWN]
 
     async def follow(link: StreamLink) -> FollowedStream:
@@ -265,23 +265,23 @@ async def _detail(context: Context, request: Request) -> StreamSubscriptionDetai
         shown.lag = end - acked.position if end >= acked.position else end
         return shown
 
-    wake = found.wake
+    wake = subscription.wake
     detail = StreamSubscriptionDetail(
-        **_summary(name, found, context.clock.now_ms()),
-        lease_ttl_ms=found.spec.lease_ttl_ms,
-        wake_count=found.generation,
+        **_summary(name, subscription, context.clock.now_ms()),
+        lease_ttl_ms=subscription.spec.lease_ttl_ms,
+        wake_count=subscription.generation,
         worker=(wake and wake.worker) or UNSET,
         lease_ends_at=_time(wake.ends_at_ms if wake else 0),
-        retry_at=_time(found.retry_at_ms),
+        retry_at=_time(subscription.retry_at_ms),
         streams=[*await asyncio.gather(*map(follow, links))],
     )
     return _visible(detail, request)
 
 
-def _summary(name: str, found: Subscription, now_ms: int) -> dict[str, Any]:
+def _summary(name: str, subscription: Subscription, now_ms: int) -> dict[str, Any]:
     """Returns the fields that lists show, too."""
-    spec = found.spec
-    status = _status(found, now_ms)
+    spec = subscription.spec
+    status = _status(subscription, now_ms)
     return {
         "name": name,
         "type": spec.type,
@@ -290,35 +290,37 @@ def _summary(name: str, found: Subscription, now_ms: int) -> dict[str, Any]:
         "wake_stream": spec.root + spec.wake_stream if spec.wake_stream else UNSET,
         "description": spec.description or UNSET,
         "status": status,
-        "problem": found.problem or UNSET,
-        "advice": _advice(name, found, status) or UNSET,
-        "stream_count": found.stream_count,
-        "behind_count": found.behind_count,
-        "behind_since": _time(found.behind_since_ms),
-        "created_at": format_time(found.created_at_ms),
+        "problem": subscription.problem or UNSET,
+        "advice": _advice(name, subscription, status) or UNSET,
+        "stream_count": subscription.stream_count,
+        "behind_count": subscription.behind_count,
+        "behind_since": _time(subscription.behind_since_ms),
+        "created_at": format_time(subscription.created_at_ms),
     }
 
 
-def _status(found: Subscription, now_ms: int) -> Status:
-    if found.failures:  # also while it is called once more
+def _status(subscription: Subscription, now_ms: int) -> Status:
+    if subscription.failures:  # also while it is called once more
         return "failing"
-    if found.wake is None:
-        return "waiting" if found.behind_count else "idle"
-    if found.wake.ends_at_ms == 0:
+    if subscription.wake is None:
+        return "waiting" if subscription.behind_count else "idle"
+    if subscription.wake.ends_at_ms == 0:
         return "unclaimed"
-    return "working" if found.wake.ends_at_ms > now_ms else "waiting"
+    return "working" if subscription.wake.ends_at_ms > now_ms else "waiting"
 
 
-def _advice(name: str, found: Subscription, status: Status) -> str:
+def _advice(name: str, subscription: Subscription, status: Status) -> str:
     if status == "failing":
         command = f"to retry now, run `perdure streams subscriptions retry {name}`"
-        next_call = f" at {format_time(found.retry_at_ms)}" if found.retry_at_ms else ""
+        next_call = (
+            f" at {format_time(subscription.retry_at_ms)}" if subscription.retry_at_ms else ""
+        )
         return f"Fix the consumer. The call will be retried{next_call}; {command}."
     if status == "unclaimed":
-        wake_stream = found.spec.root + found.spec.wake_stream
+        wake_stream = subscription.spec.root + subscription.spec.wake_stream
         return f"Start a consumer that reads {wake_stream} and claims the lease."
-    if found.problem:
-        lease_s = found.spec.lease_ttl_ms / 1000
+    if subscription.problem:
+        lease_s = subscription.spec.lease_ttl_ms / 1000
         return (
             'Check the consumer\'s log. It must respond with `{"done": true}`, or acknowledge '
             f"what it has read, within {lease_s:g} seconds."
@@ -354,7 +356,7 @@ async def put_stream_subscription(context: Context, request: Request) -> Respons
 
     The body follows the Durable Streams protocol.
     """
-    name, wanted = request.parameters["subscription"], request.json(SubscriptionBody)
+    name, body = request.parameters["subscription"], request.json(SubscriptionBody)
     if "__ds" in name.split("/") or name.strip("/") != name or "//" in name or "\0" in name:
         raise BadRequest(f"{name!r}: expected a name such as archive, or chat/archive")
     context.gateway.check_version(STREAM_SUBSCRIPTIONS, "stream subscriptions")
@@ -366,13 +368,13 @@ async def put_stream_subscription(context: Context, request: Request) -> Respons
         return service.guard.find_problem(url)
 
     try:
-        spec = read_spec(wanted, root_of(name), find_problem, lambda verb, stream: None)
+        spec = read_spec(body, root_of(name), find_problem, lambda verb, stream: None)
     except Refusal as error:
         raise BadRequest(str(error)) from error
     request.ignore(
-        f"the type {wanted.type} doesn't use it",
-        webhook=wanted.webhook and not spec.url,
-        wake_stream=wanted.wake_stream and not spec.wake_stream,
+        f"the type {body.type} doesn't use it",
+        webhook=body.webhook and not spec.url,
+        wake_stream=body.wake_stream and not spec.wake_stream,
     )
     address = f"{context.ingress_url.rstrip('/')}{PREFIX}{quote(key)}"
     answer = await service.call(key, "put", Creation(spec, address))

@@ -63,18 +63,18 @@ async def list_streams(context: Context, request: Request) -> StreamList:
     """List streams that don't belong to an invocation."""
     limit = request.get(LIMIT)
     prefix, after = request.get(PREFIX) or "", request.get(AFTER) or ""
-    found = await context.streams.access.list(prefix, after, limit)
-    following = found[-1].name if len(found) == limit else None
-    return StreamList(streams=[*map(_item, found)], next=following)
+    streams = await context.streams.access.list(prefix, after, limit)
+    following = streams[-1].name if len(streams) == limit else None
+    return StreamList(streams=[*map(_item, streams)], next=following)
 
 
 @ROUTES.add("GET", "/perdure/invocations/{id}/streams", right=Right.LOOK, routing=by_invocation)
 async def list_invocation_streams(context: Context, request: Request) -> StreamList:
     """List the streams that an invocation has published."""
-    found = await context.streams.access.list(
+    streams = await context.streams.access.list(
         request.parameters["id"], "", limits.STREAMS_PER_INVOCATION_MAX
     )
-    return StreamList(streams=[*map(_item, found)])
+    return StreamList(streams=[*map(_item, streams)])
 
 
 @ROUTES.add(
@@ -92,10 +92,10 @@ async def read_stream(context: Context, request: Request) -> Response:
     answer = await context.streams.access.request(
         Read(request.parameters["name"], at, limits.STREAM_READ_BYTES_MAX)
     )
-    found = stream_responses.read(
+    response = stream_responses.read(
         answer, request.parameters["name"], b"", is_public=False, is_tail=True
     )
-    return Response(found.status, [*found.headers, _SANDBOX], found.body)
+    return Response(response.status, [*response.headers, _SANDBOX], response.body)
 
 
 @ROUTES.add(
@@ -115,18 +115,18 @@ async def follow_stream(context: Context, request: Request) -> Response:
     The events are `data`, `control` (offset and end) and `rewind`. A browser's `EventSource`
     reconnects automatically.
     """
-    wanted = parse_read(request.target, [*request.headers, (b"accept", b"text/event-stream")])
+    read = parse_read(request.target, [*request.headers, (b"accept", b"text/event-stream")])
     access, name = context.streams.access, request.parameters["name"]
     rewinds = request.get(REWIND)
-    first = Read(name, wanted.at, limits.STREAM_READ_BYTES_MAX, 0, rewinds)
+    first = Read(name, read.at, limits.STREAM_READ_BYTES_MAX, 0, rewinds)
     answer = await access.request(first)
     if not answer.is_done:
         refused = stream_responses.refused(answer)
         return Response(refused.status, refused.headers, refused.body)
-    if wanted.is_browser and answer.is_closed and not answer.payload:
+    if read.is_browser and answer.is_closed and not answer.payload:
         return Response(204, [])  # ends an EventSource
     headers = stream_responses.event_headers(is_text=is_text(answer.content_type))
-    cursor = next_cursor(context.clock.now_ms(), wanted.cursor, context.entropy)
+    cursor = next_cursor(context.clock.now_ms(), read.cursor, context.entropy)
     return Response(200, headers, to_events(answer, cursor), _events(access, first, answer, cursor))
 
 
@@ -155,19 +155,19 @@ async def _events(
 async def delete_stream(context: Context, request: Request) -> Response:
     """Delete a stream. Its forks retain the data that they inherited."""
     answer = await context.streams.access.request(Delete(request.parameters["name"]))
-    found = stream_responses.deleted(answer)
-    return Response(found.status, found.headers, found.body)
+    response = stream_responses.deleted(answer)
+    return Response(response.status, response.headers, response.body)
 
 
-def _item(found: StreamSummary) -> StreamItem:
+def _item(summary: StreamSummary) -> StreamItem:
     return StreamItem(
-        name=found.name,
-        content_type=found.content_type,
-        length=found.length,
-        bytes=found.size,
-        is_closed=found.is_closed,
-        created_at=format_time(found.created_at_ms),
-        written_at=format_time(found.written_at_ms),
-        expires_at=format_time(found.expires_at_ms) if found.expires_at_ms else None,
-        status=found.outcome or None,
+        name=summary.name,
+        content_type=summary.content_type,
+        length=summary.length,
+        bytes=summary.size,
+        is_closed=summary.is_closed,
+        created_at=format_time(summary.created_at_ms),
+        written_at=format_time(summary.written_at_ms),
+        expires_at=format_time(summary.expires_at_ms) if summary.expires_at_ms else None,
+        status=summary.outcome or None,
     )

@@ -177,13 +177,13 @@ def _parts(context: Context, partition: int, id: str, row: Subscription) -> list
     read_here = context.runtime.statistics().sources.parts
     statuses = {each.part: each for each in read_here if each.subscription == id}
     table, prefix = store_of(context, partition).sources, subscription_prefix(id)
-    found: list[PartOfSource] = []
+    parts: list[PartOfSource] = []
     for key, part in table.scan(prefix, _SCAN_COUNT):
         if not key.startswith(prefix):
             break
         name = split_part_key(key)[1]
-        found.append(part_json(name, part, row, statuses.get(name)))
-    return found
+        parts.append(part_json(name, part, row, statuses.get(name)))
+    return parts
 
 
 def part_json(
@@ -219,10 +219,10 @@ def _read_parked(
     """Yields parked records from a number on, one by one, because each may be large."""
     size = 0
     for _ in range(PARKED_SHOWN_MAX):
-        found = table.scan_from(key, parked_suffix(after), 1)
-        if not found or size > PARKED_READ_BYTES:
+        rows = table.scan_from(key, parked_suffix(after), 1)
+        if not rows or size > PARKED_READ_BYTES:
             return
-        ((suffix, record),) = found
+        ((suffix, record),) = rows
         size += len(record.value or b"")
         after = int.from_bytes(suffix) + 1
         yield after - 1, record
@@ -272,13 +272,13 @@ async def resume_subscription(context: Context, request: Request) -> None:
 )
 async def seek_subscription(context: Context, request: Request) -> None:
     """Move a subscription's position. Records that are read again call the handler again."""
-    id, wanted = subscription_id(request), request.json(SeekRequest).to.strip()
+    id, position = subscription_id(request), request.json(SeekRequest).to.strip()
     if edits.find_subscription(context.rule_store.ruleset, id).source.startswith(f"{POSTGRES}://"):
         raise BadRequest("an outbox doesn't support seeking: insert its rows again instead")
-    to = wanted.lower()
+    to = position.lower()
     if to not in (BEGINNING, END):
         try:
-            to = str(parameters.parse_time(wanted))
+            to = str(parameters.parse_time(position))
         except ValueError as error:
             raise BadRequest(f"to: {error}, nor {BEGINNING} or {END}") from error
     await context.rule_store.change(lambda ruleset: edits.seek(ruleset, id, to))

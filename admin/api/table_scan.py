@@ -27,12 +27,12 @@ def scan(
     lower = position.lower
     for partition in range(position.partition, end):
         table = store_of(context, partition).invocations
-        found = table.scan(lower, INSPECTION_ROWS_PER_TURN)
+        batch = table.scan(lower, INSPECTION_ROWS_PER_TURN)
         following = Position(partition + 1, b"")
-        if len(found) == INSPECTION_ROWS_PER_TURN:
-            following = Position(partition, table.after(found[-1][0]))
-        if found:
-            rows = [(InvocationId(key), row) for key, row in found]
+        if len(batch) == INSPECTION_ROWS_PER_TURN:
+            following = Position(partition, table.after(batch[-1][0]))
+        if batch:
+            rows = [(InvocationId(key), row) for key, row in batch]
             return rows, following if following.partition < end else None
         lower = b""
     return [], None

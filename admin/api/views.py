@@ -97,7 +97,7 @@ async def _change(context: Context, name: str, view: View | None) -> None:
 
 
 async def _read(store: MetadataStore) -> tuple[int | None, dict[str, View]]:
-    found = await store.get(_REGISTER)
-    if found is None:
+    register = await store.get(_REGISTER)
+    if register is None:
         return None, {}
-    return found.version, msgspec.json.decode(found.value, type=dict[str, View])
+    return register.version, msgspec.json.decode(register.value, type=dict[str, View])

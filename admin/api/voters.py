@@ -39,8 +39,8 @@ ROUTES = Routes("metadata")
 async def get_voters(context: Context, request: Request) -> Voters:
     """List the metadata voters, and the nodes that the metadata is moving to."""
     store = plane_of(context).membership.store
-    found = await read_quorum_register(store)
-    return _voters(context, found, is_auto=await is_automatic(store, found))
+    quorums = await read_quorum_register(store)
+    return _voters(context, quorums, is_auto=await is_automatic(store, quorums))
 
 
 @ROUTES.add(
@@ -73,29 +73,29 @@ async def set_voters(context: Context, request: Request) -> Response:
     if not chosen:
         await set_policy(store, VoterPolicy(is_automatic=True))
         return json_response(200, _voters(context, known, is_auto=True))
-    wanted = _plan(context, chosen)
-    has_disks = known.current is None or known.current.disks == wanted.disks
-    is_move = set(wanted.members) != _voting(context) or not has_disks
+    target = _plan(context, chosen)
+    has_disks = known.current is None or known.current.disks == target.disks
+    is_move = set(target.members) != _voting(context) or not has_disks
     if is_move:
-        begin_move(known, wanted)  # a request that is refused must not change the policy
+        begin_move(known, target)  # a request that is refused must not change the policy
         if known.following is None:
             await check_voters(store, [node.value for node in chosen])
     await set_policy(store, VoterPolicy(is_auto))
     if is_move:
-        await edit_register(store, QUORUM_KEY, Quorums, lambda known: begin_move(known, wanted))
-    return await _wait(context, store, set(wanted.members), is_auto=is_auto)
+        await edit_register(store, QUORUM_KEY, Quorums, lambda known: begin_move(known, target))
+    return await _wait(context, store, set(target.members), is_auto=is_auto)
 
 
 async def move_voters(context: Context, chosen: list[NodeStatus]) -> bool:
     """Moves the metadata to these nodes, and keeps the policy. False: the move is under way."""
-    store, wanted = plane_of(context).membership.store, _plan(context, chosen)
+    store, target = plane_of(context).membership.store, _plan(context, chosen)
     known = await read_quorum_register(store)
     if known.following is None:
         await check_voters(store, [node.value for node in chosen])
     is_auto = await is_automatic(store, known)
     await set_policy(store, VoterPolicy(is_auto))
-    await edit_register(store, QUORUM_KEY, Quorums, lambda known: begin_move(known, wanted))
-    return (await _wait(context, store, set(wanted.members), is_auto=is_auto)).status == 200
+    await edit_register(store, QUORUM_KEY, Quorums, lambda known: begin_move(known, target))
+    return (await _wait(context, store, set(target.members), is_auto=is_auto)).status == 200
 
 
 def _plan(context: Context, chosen: list[NodeStatus]) -> Quorum:
@@ -119,17 +119,17 @@ async def _wait(
 ) -> Response:
     """Waits for the move: a second or two in which the metadata does not respond."""
     deadline = context.clock.monotonic() + QUORUM_MOVE_MS / 1000
-    found = Quorums()
+    quorums = Quorums()
     while context.clock.monotonic() < deadline:
         try:
-            found = await read_quorum_register(store)
+            quorums = await read_quorum_register(store)
         except MetadataUnavailable:
             continue  # reading it took its time
         plane_of(context).membership.hint_nodes()
-        if found.following is None and _voting(context) == names:
-            return json_response(200, _voters(context, found, is_auto=is_auto))
+        if quorums.following is None and _voting(context) == names:
+            return json_response(200, _voters(context, quorums, is_auto=is_auto))
         await asyncio.sleep(FD_TICK_MS / 1000)
-    return json_response(202, _voters(context, found, is_auto=is_auto))
+    return json_response(202, _voters(context, quorums, is_auto=is_auto))
 
 
 def _voting(context: Context) -> set[str]:

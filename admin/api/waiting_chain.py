@@ -62,9 +62,9 @@ def follow_here(start: Link, read: Callable[[str], Link | None]) -> Chain:
     """Runs a search with invocations that can be read at once."""
     search = follow(start)
     try:
-        wanted = next(search)
+        next_id = next(search)
         while True:
-            wanted = search.send(read(wanted))
+            next_id = search.send(read(next_id))
     except StopIteration as end:
         chain: Chain = end.value
         return chain
@@ -129,11 +129,11 @@ class _Search:
                 continue
             if id not in self.links:
                 self._reads += 1
-                found = yield id
-                if found is None or found.status == "completed":
+                link = yield id
+                if link is None or link.status == "completed":
                     self._left.add(id)
                     continue
-                self.links[id] = found
+                self.links[id] = link
             circle = yield from self.visit([*path, id])
             if circle and _must_end(last):
                 return circle

@@ -40,8 +40,8 @@ class WebhookList(msgspec.Struct):
 @ROUTES.add("GET", _AT, right=Right.LOOK)
 async def list_webhooks(context: Context, request: Request) -> WebhookList:
     """List webhooks and their target handlers."""
-    found = sorted(context.rule_store.ruleset.webhooks.items())
-    return WebhookList([_summary(context, *each) for each in found])
+    webhooks = sorted(context.rule_store.ruleset.webhooks.items())
+    return WebhookList([_summary(context, *each) for each in webhooks])
 
 
 @ROUTES.add("GET", f"{_AT}/{{name}}", right=Right.LOOK, errors=(404,))

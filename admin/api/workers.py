@@ -97,13 +97,13 @@ async def list_workers(context: Context, request: Request) -> WorkerList:
             context, _AT, WorkerList, {}, viewer, nodes=nodes, timeout_s=_ANSWER_SECONDS + 1
         ),
     )
-    found: dict[str, ListedWorker] = {}
+    workers: dict[str, ListedWorker] = {}
     for worker in chain(local, *(listing.workers for listing in remote.results.values())):
-        if worker.id not in found or worker.is_responsive > found[worker.id].is_responsive:
-            found[worker.id] = worker
+        if worker.id not in workers or worker.is_responsive > workers[worker.id].is_responsive:
+            workers[worker.id] = worker
         if viewer is not None:
             worker.oldest_step = worker.services = UNSET
-    return WorkerList(sorted(found.values(), key=lambda each: each.connected_at))
+    return WorkerList(sorted(workers.values(), key=lambda each: each.connected_at))
 
 
 async def _describe(
@@ -133,8 +133,10 @@ async def _describe(
         worker.running_steps, worker.waiting_steps = status.running_steps, status.waiting_steps
         worker.concurrency = given(status.concurrency)
         worker.services = [
-            ServiceLimit(name=name, running_steps=each.running_steps, concurrency=each.concurrency)
-            for name, each in sorted(status.services.items())
+            ServiceLimit(
+                name=name, running_steps=service.running_steps, concurrency=service.concurrency
+            )
+            for name, service in sorted(status.services.items())
         ]
         if status.oldest_step:
             worker.oldest_step = OldestStep(

@@ -84,9 +84,9 @@ def read_deciding(file: CertificateFile) -> "x509.Certificate":
     """
     from cryptography import x509
 
-    found = x509.load_pem_x509_certificates(read_utf8(file.path))
+    certificates = x509.load_pem_x509_certificates(read_utf8(file.path))
     choose = max if file.is_authority else min
-    return choose(found, key=lambda each: each.not_valid_after_utc)
+    return choose(certificates, key=lambda each: each.not_valid_after_utc)
 
 
 class CertificateReader:
@@ -116,8 +116,10 @@ class CertificateReader:
 
     def faults(self) -> tuple[CertificateFault, ...]:
         """Returns the certificates that can't be used with their keys."""
-        found = ((file.setting, self._find_fault(file)) for file in self._files)
-        return tuple(CertificateFault(name, reason) for name, reason in found if reason is not None)
+        faults = ((file.setting, self._find_fault(file)) for file in self._files)
+        return tuple(
+            CertificateFault(name, reason) for name, reason in faults if reason is not None
+        )
 
     def _find_fault(self, file: CertificateFile) -> str | None:
         if file.key is None:

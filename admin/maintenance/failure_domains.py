@@ -118,13 +118,13 @@ def risks_of(status: ClusterStatus, domain: Domain, up: frozenset[NodeId]) -> Ri
     Whatever has stopped already is left out, and so is a cluster without replication.
     """
     loss = _Loss(status.cluster, {node.node: node.value for node in status.nodes}, domain.nodes, up)
-    found: Risks = {}
+    risks: Risks = {}
     for part in status.partitions:
         for impact in {*loss.of_tables(part), *loss.of_log(part)}:
-            found.setdefault(impact, []).append(part.partition)
+            risks.setdefault(impact, []).append(part.partition)
     if _has_majority(status, up) and not _has_majority(status, up - domain.nodes):
-        found[Impact.METADATA_STOPS] = []
-    return {impact: found[impact] for impact in Impact if impact in found}
+        risks[Impact.METADATA_STOPS] = []
+    return {impact: risks[impact] for impact in Impact if impact in risks}
 
 
 class _Loss(msgspec.Struct, frozen=True):

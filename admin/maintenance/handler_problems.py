@@ -56,8 +56,13 @@ def find_misfits(sessions: Iterable[InvocationSession]) -> tuple[Misfit, ...]:
             message = session.last_failure.failure.message
             groups[session.handler, mask_numbers(message)].append(session)
     return tuple(
-        Misfit(handler, _message(found[0]), format_invocation_id(found[0].id), len(found))
-        for (handler, _), found in groups.items()
+        Misfit(
+            handler,
+            _message(invocations[0]),
+            format_invocation_id(invocations[0].id),
+            len(invocations),
+        )
+        for (handler, _), invocations in groups.items()
     )
 
 
@@ -68,14 +73,14 @@ def find_missing_hosts(sessions: Iterable[InvocationSession]) -> tuple[MissingHo
         if session.missing_host and not session.lacks_handler:
             groups[session.missing_host].append(session)
     return tuple(
-        MissingHost(host, format_invocation_id(found[0].id), len(found))
-        for host, found in sorted(groups.items())
+        MissingHost(host, format_invocation_id(invocations[0].id), len(invocations))
+        for host, invocations in sorted(groups.items())
     )
 
 
-def handler_problems(found: HandlerFindings, name: str) -> Iterator[Problem]:
+def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
     """Yields the problems that a node knows of. ``name`` is that of the node."""
-    absent = sorted(service for service, count in found.processes.items() if not count)
+    absent = sorted(service for service, count in findings.processes.items() if not count)
     if absent:
         yield Problem(
             Severity.WARNING,
@@ -83,7 +88,7 @@ def handler_problems(found: HandlerFindings, name: str) -> Iterator[Problem]:
             "start the program, or check its log to see why it can't start or connect. If you no "
             "longer need it, remove it with `perdure deployments remove`",
         )
-    for host, example, count in map(msgspec.structs.astuple, found.missing_hosts):
+    for host, example, count in map(msgspec.structs.astuple, findings.missing_hosts):
         waiting = "1 sticky invocation is" if count == 1 else f"{count} sticky invocations are"
         yield Problem(
             Severity.WARNING,
@@ -91,7 +96,7 @@ def handler_problems(found: HandlerFindings, name: str) -> Iterator[Problem]:
             "start a worker on that host. If the host will not return, run: perdure invocations "
             f"move --from {shlex.quote(host)}",
         )
-    for misfit in found.misfits:
+    for misfit in findings.misfits:
         waits = (
             "1 invocation is waiting"
             if misfit.count == 1

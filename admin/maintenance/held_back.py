@@ -50,14 +50,14 @@ def held_back_problems(
     ``starting``: nodes of this release that are up. They only have to report what they know, which
     takes a moment.
     """
-    for each in held_back:
-        if starting.issuperset(each.nodes):
+    for hold in held_back:
+        if starting.issuperset(hold.nodes):
             continue
-        release = VERSIONS[each.version]
-        features = FEATURES.get(each.version) or (f"the new features of release {release}",)
+        release = VERSIONS[hold.version]
+        features = FEATURES.get(hold.version) or (f"the new features of release {release}",)
         yield Problem(
             Severity.NOTE,
             f"{list_names(features)} can't be used until all nodes run release {release} or later. "
-            f"Not upgraded yet: {list_names(each.nodes)}",
-            f"upgrade {list_names(each.nodes)}; a node that is down must be started at least once",
+            f"Not upgraded yet: {list_names(hold.nodes)}",
+            f"upgrade {list_names(hold.nodes)}; a node that is down must be started at least once",
         )

@@ -57,15 +57,17 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
     def count(self, kind: str) -> int:
         """Counts the records of a kind: ``missing``, ``under_replicated`` or ``diverging``."""
         return sum(
-            found.upper - found.lower for report in self.reports for found in getattr(report, kind)
+            finding.upper - finding.lower
+            for report in self.reports
+            for finding in getattr(report, kind)
         )
 
     def lacks_only(self, below_lsn: int) -> bool:
         """True if nothing is wrong but that replicas lack some records below an LSN."""
         lacking = [
-            found.upper
+            finding.upper
             for report in self.reports
-            for found in (*report.missing, *report.under_replicated)
+            for finding in (*report.missing, *report.under_replicated)
         ]
         others = [replace(each, missing=(), under_replicated=()) for each in self.reports]
         rest = replace(self, reports=tuple(others))
@@ -136,9 +138,9 @@ class LogMaintenance:
     def verifications(self) -> tuple[Verification, ...]:
         """Returns the latest comparison of each partition that has ended and isn't passing."""
         return tuple(
-            each
-            for each in self._results.values()
-            if each.ended_at_ms is not None and not each.is_passing
+            verification
+            for verification in self._results.values()
+            if verification.ended_at_ms is not None and not verification.is_passing
         )
 
     async def seal(self, partition: int, meta: PartitionMeta) -> SealResult:
@@ -200,7 +202,7 @@ class LogMaintenance:
         if meta is None or partition in self._under_way:
             return False
         try:
-            found = await self._background_verifier.verify(partition, meta)
+            raw_reports = await self._background_verifier.verify(partition, meta)
         except PerdureError as failure:
             log.warning("log.verify.failed", partition=partition, reason=failure)
             return False
@@ -208,7 +210,9 @@ class LogMaintenance:
         if meta is None or partition in self._under_way:
             return False
         reports = tuple(
-            each for report in found if (each := restrict_to_log(report, meta)) is not None
+            restricted
+            for report in raw_reports
+            if (restricted := restrict_to_log(report, meta)) is not None
         )
         if any(report.absent for report in reports) and not any(r.diverging for r in reports):
             return False
@@ -230,42 +234,46 @@ class LogMaintenance:
         async with self._one_at_a_time:
             try:
                 reports = await self._verifier.verify(partition, meta)
-                found = replace(self._results[partition], reports=tuple(reports))
+                verification = replace(self._results[partition], reports=tuple(reports))
             except PerdureError as failure:
-                found = replace(self._results[partition], failure=str(failure))
+                verification = replace(self._results[partition], failure=str(failure))
             if self._compare_tables is not None:
                 try:
-                    found = replace(found, tables=await self._compare_tables(partition))
+                    verification = replace(
+                        verification, tables=await self._compare_tables(partition)
+                    )
                 except PerdureError as failure:
-                    found = replace(found, tables_failure=failure.message)
-        self._record(replace(found, ended_at_ms=self._clock.now_ms()))
+                    verification = replace(verification, tables_failure=failure.message)
+        self._record(replace(verification, ended_at_ms=self._clock.now_ms()))
 
-    def _record(self, found: Verification) -> None:
-        partition = found.partition
-        if found.lacks_only(self._durable_lsn(partition) + 1):
-            since = self._lacking_since.setdefault(partition, found.began_at_ms)
+    def _record(self, verification: Verification) -> None:
+        partition = verification.partition
+        if verification.lacks_only(self._durable_lsn(partition) + 1):
+            since = self._lacking_since.setdefault(partition, verification.began_at_ms)
             is_passing = self._clock.now_ms() - since < VERIFY_PASSING_MS
-            found = replace(found, is_passing=is_passing)
+            verification = replace(verification, is_passing=is_passing)
         else:
             self._lacking_since.pop(partition, None)
-        self._results[partition] = found
-        if found.is_sound:
+        self._results[partition] = verification
+        if verification.is_sound:
             log.info("log.verified", partition=partition)
             return
-        if found.is_passing:
-            log.info("log.lacking", partition=partition, missing=found.count("missing"))
+        if verification.is_passing:
+            log.info("log.lacking", partition=partition, missing=verification.count("missing"))
             return
         log.error(
             "log.unsound",
             partition=partition,
-            missing=found.count("missing"),
-            under_replicated=found.count("under_replicated"),
-            diverging=found.count("diverging"),
-            wrong_tables=list(found.tables.wrong) if found.tables is not None else [],
-            failure=found.failure,
+            missing=verification.count("missing"),
+            under_replicated=verification.count("under_replicated"),
+            diverging=verification.count("diverging"),
+            wrong_tables=list(verification.tables.wrong) if verification.tables is not None else [],
+            failure=verification.failure,
         )
 
     async def _seal(self, params: SegmentParams, member: Member, epoch: int) -> bool:
         request = SealSegment(params.ref, epoch)
-        found = await ask_replica(self._server, self._transport, member, request)
-        return found is not None and found.reply is not None and found.reply.member == member
+        response = await ask_replica(self._server, self._transport, member, request)
+        return (
+            response is not None and response.reply is not None and response.reply.member == member
+        )

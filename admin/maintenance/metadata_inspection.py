@@ -100,8 +100,8 @@ class MetadataInspector:
         Raises:
             MetadataUnavailable: the metadata can't be read now.
         """
-        found = await self._store.scan(prefix)
-        return [_register(key, at) for key, at in sorted(found.items())]
+        stored = await self._store.scan(prefix)
+        return [_register(key, at) for key, at in sorted(stored.items())]
 
     async def get(self, key: str) -> Register:
         """Returns the register with this key.
@@ -110,10 +110,10 @@ class MetadataInspector:
             NotFound: it doesn't exist.
             MetadataUnavailable: the metadata can't be read now.
         """
-        found = await self._store.get(key)
-        if found is None:
+        stored = await self._store.get(key)
+        if stored is None:
             raise NotFound(f"there is no register {key!r}: see `perdure metadata list`")
-        return _register(key, found)
+        return _register(key, stored)
 
     async def backup(self) -> bytes:
         """Returns the content of a backup file with all registers, as of one moment.
@@ -121,23 +121,23 @@ class MetadataInspector:
         Raises:
             MetadataUnavailable: the metadata can't be read now.
         """
-        found = await self._store.scan("")
-        found.pop(sessions.KEY, None)  # with them, a stolen backup would let its reader sign in
-        return encode_backup(self._fingerprint, found)
+        registers = await self._store.scan("")
+        registers.pop(sessions.KEY, None)  # with them, a stolen backup would let its reader sign in
+        return encode_backup(self._fingerprint, registers)
 
 
-def _register(key: str, found: Versioned) -> Register:
+def _register(key: str, stored: Versioned) -> Register:
     if key == sessions.KEY:
-        return Register(key, found.version, "***")
+        return Register(key, stored.version, "***")
     kind = next((kind for prefix, kind in _TYPES if key.startswith(prefix)), None)
     try:
         if kind is not None:
-            value = readable(msgspec.msgpack.decode(found.value, type=kind))
+            value = readable(msgspec.msgpack.decode(stored.value, type=kind))
         else:
-            value = readable(cast(object, msgspec.msgpack.decode(found.value)))
+            value = readable(cast(object, msgspec.msgpack.decode(stored.value)))
     except msgspec.MsgspecError:
-        value = found.value.hex()
-    return Register(key, found.version, value)
+        value = stored.value.hex()
+    return Register(key, stored.version, value)
 
 
 def readable(value: object) -> object:

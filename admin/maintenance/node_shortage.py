@@ -7,14 +7,16 @@ from perdure.cluster.protocol.membership import WorkerState
 
 def can_replace_tables(status: ClusterStatus) -> bool:
     """True if the running nodes can hold all copies of tables, in enough zones and hosts."""
-    wanted = status.cluster.partition_replicas
+    replica_count = status.cluster.partition_replicas
     working = [node for node in status.nodes if node.value.worker is WorkerState.ACTIVE]
     up = [node.value for node in working if status.is_up(node)]
     kept = up + [node.value for node in working if not node.value.is_disk_lost]
     zones, all_zones = ({value.zone for value in each} for each in (up, kept))
     hosts, all_hosts = ({value.host_name for value in each} for each in (up, kept))
-    has_zones = len(zones) >= min(2, wanted, len(all_zones))
-    return len(up) >= wanted and has_zones and len(hosts) >= min(wanted, len(all_hosts))
+    has_zones = len(zones) >= min(2, replica_count, len(all_zones))
+    return (
+        len(up) >= replica_count and has_zones and len(hosts) >= min(replica_count, len(all_hosts))
+    )
 
 
 def regain_nodes(status: ClusterStatus) -> str:

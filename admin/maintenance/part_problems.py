@@ -49,24 +49,24 @@ class Part(NamedTuple):
 def find_failing(node: StartedNode) -> dict[str, Failing]:
     """Returns what doesn't work in each part that has a problem."""
     running = node.runtime.statistics()  # they read a row for each part of a source
-    found = {name: part.find(node, running) for name, part in PARTS.items()}
-    return {name: failing for name, failing in found.items() if failing}
+    by_part = {name: part.find(node, running) for name, part in PARTS.items()}
+    return {name: failing for name, failing in by_part.items() if failing}
 
 
-def part_problems(found: Mapping[str, Failing]) -> Iterator[Problem]:
+def part_problems(by_part: Mapping[str, Failing]) -> Iterator[Problem]:
     """Yields a problem for each part and cause."""
-    for name, failing in found.items():
+    for name, failing in by_part.items():
         part, by_reason = PARTS[name], defaultdict[str, list[str]](list)
-        for each, reason in failing.items():
-            by_reason[reason].append(each)
+        for subject, reason in failing.items():
+            by_reason[reason].append(subject)
         for reason, names in by_reason.items():
             what = f"{part.what.format(list_names(sorted(names)))}: {reason}"
             yield Problem(part.severity, what, part.advice)
 
 
-def count_worker_problems(found: Mapping[str, Failing]) -> dict[str, int]:
+def count_worker_problems(by_part: Mapping[str, Failing]) -> dict[str, int]:
     """Returns the number of workers with each kind of problem, by its label in the metrics."""
-    return {label: len(found.get(part, ())) for part, label in _WORKER_LABELS.items()}
+    return {label: len(by_part.get(part, ())) for part, label in _WORKER_LABELS.items()}
 
 
 def _sources(node: StartedNode, running: RuntimeStatistics) -> Failing:
@@ -85,8 +85,8 @@ def _sources(node: StartedNode, running: RuntimeStatistics) -> Failing:
 
 def _parked(_: StartedNode, running: RuntimeStatistics) -> Failing:
     counts = Counter[str]()
-    for each in running.sources.parts:
-        counts[_name(each.source, each.subscription)] += each.parked_count
+    for part in running.sources.parts:
+        counts[_name(part.source, part.subscription)] += part.parked_count
     return {name: f"{count} so far" for name, count in counts.items() if count}
 
 
@@ -182,8 +182,8 @@ def _worker_name(worker: Process) -> str:
 
 def _issuers(node: StartedNode, _: RuntimeStatistics) -> Failing:
     issuers = node.doors.issuers
-    found = issuers.status() if issuers is not None else []
-    return {each.name: each.failure for each in found if each.failure is not None}
+    statuses = issuers.status() if issuers is not None else []
+    return {each.name: each.failure for each in statuses if each.failure is not None}
 
 
 def _access_file(node: StartedNode, _: RuntimeStatistics) -> Failing:

@@ -60,12 +60,14 @@ def partition_problems(status: ClusterStatus) -> Iterator[Problem]:
         yield from _of_copies(status)
 
 
-def _of_tables(status: ClusterStatus, partition: int, found: TablesComparison) -> Problem:
-    wrong, right = (list_names(map(status.name_of, nodes)) for nodes in (found.wrong, found.right))
+def _of_tables(status: ClusterStatus, partition: int, comparison: TablesComparison) -> Problem:
+    wrong, right = (
+        list_names(map(status.name_of, nodes)) for nodes in (comparison.wrong, comparison.right)
+    )
     return Problem(
         Severity.WARNING,
         f"partition {partition}: the tables of {wrong} differ from those of {right}, as of record "
-        f"{found.lsn}",
+        f"{comparison.lsn}",
         "wait until they are replaced by a copy, and report this with the nodes' logs: either a "
         "disk or memory is faulty, or perdure has a bug",
     )
@@ -161,12 +163,12 @@ def _of_copies(status: ClusterStatus) -> Iterator[Problem]:
             "wait until the log uses more nodes before you stop or replace a node. A node that is "
             f"down is replaced after {format_duration(REPLICA_REPAIR_MS)}",
         )
-    wanted = status.cluster.partition_replicas
-    few = [part.partition for part in status.partitions if _usable_replicas(part) < wanted]
+    replica_count = status.cluster.partition_replicas
+    few = [part.partition for part in status.partitions if _usable_replicas(part) < replica_count]
     if few:
         yield Problem(
             Severity.WARNING,
-            f"{list_partitions(few)}: fewer than {wanted} nodes have usable tables",
+            f"{list_partitions(few)}: fewer than {replica_count} nodes have usable tables",
             (
                 "wait for the tables to be copied. A node that has been dead for "
                 f"{format_duration(REPLICA_REPAIR_MS)} is replaced automatically"

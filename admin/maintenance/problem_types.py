@@ -40,6 +40,6 @@ def list_partitions(numbers: list[int]) -> str:
 
 def list_names(names: Iterable[str]) -> str:
     """Joins names with commas. Of a long list, it only counts the last ones."""
-    found = list(names)
-    more = len(found) - _LISTED_MAX
-    return ", ".join(found[:_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")
+    listed = list(names)
+    more = len(listed) - _LISTED_MAX
+    return ", ".join(listed[:_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")

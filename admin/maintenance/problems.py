@@ -44,17 +44,17 @@ def problems(status: ClusterStatus) -> list[Problem]:
     own = [*certificate_problems(status), *_of_snapshots(status)]
     own += handler_problems(status.findings.handlers, status.name_of(status.seen_by))
     own += part_problems(status.findings.failing)
-    found = [*_of_this_node(status), *outage_problems(status), *connection_problems(status)]
-    found += [replace(each, is_of_node=True) for each in own]
+    detected = [*_of_this_node(status), *outage_problems(status), *connection_problems(status)]
+    detected += [replace(each, is_of_node=True) for each in own]
     covered = nodes_without_own_advice(status)
     for node in status.nodes:  # a dead node comes before the problems that it causes
         if node.node not in covered:
-            found += _of_node(status, node)
+            detected += _of_node(status, node)
     if not status.is_single_node:
-        found += [*_of_quorums(status), *zone_problems(status), *_of_idle_nodes(status)]
-    found += [*partition_problems(status), *_of_metadata(status), *_of_comparisons(status)]
-    found += held_back_problems(status.held_back, _of_this_release(status))
-    return sorted(found, key=lambda problem: problem.severity)
+        detected += [*_of_quorums(status), *zone_problems(status), *_of_idle_nodes(status)]
+    detected += [*partition_problems(status), *_of_metadata(status), *_of_comparisons(status)]
+    detected += held_back_problems(status.held_back, _of_this_release(status))
+    return sorted(detected, key=lambda problem: problem.severity)
 
 
 def _of_this_release(status: ClusterStatus) -> frozenset[str]:
@@ -148,9 +148,9 @@ def _with_other_access_files(status: ClusterStatus, name: str) -> list[str]:
     if name not in files:
         return []
     return [
-        each.value.name
-        for each in status.nodes
-        if status.is_up(each) and files.get(each.value.name) != files[name]
+        node.value.name
+        for node in status.nodes
+        if status.is_up(node) and files.get(node.value.name) != files[name]
     ]
 
 
@@ -273,26 +273,26 @@ def _of_snapshots(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _of_comparisons(status: ClusterStatus) -> Iterator[Problem]:
-    for found in status.findings.verified:
-        log = f"the log of partition {found.partition}"
-        verify = f"perdure log verify {found.partition}"
-        if found.count("diverging"):
+    for check in status.findings.verified:
+        log = f"the log of partition {check.partition}"
+        verify = f"perdure log verify {check.partition}"
+        if check.count("diverging"):
             yield Problem(
                 Severity.CRITICAL,
-                f"{log} has {found.count('diverging')} records that differ between replicas",
+                f"{log} has {check.count('diverging')} records that differ between replicas",
                 "a disk is damaged, or perdure has a bug: keep all data directories, and report "
                 f"the output of `{verify}`",
             )
-        if found.count("missing"):
+        if check.count("missing"):
             yield Problem(
                 Severity.CRITICAL,
-                f"{log} is missing {found.count('missing')} records on all replicas that responded",
+                f"{log} is missing {check.count('missing')} records on all replicas that responded",
                 f"start all nodes, then verify again: {verify}",
             )
-        elif found.count("under_replicated"):
+        elif check.count("under_replicated"):
             yield Problem(
                 Severity.WARNING,
-                f"{log} has {found.count('under_replicated')} records on too few replicas",
+                f"{log} has {check.count('under_replicated')} records on too few replicas",
                 "keep all nodes up until the next trim has removed these records, then verify "
                 f"again: {verify}",
             )
@@ -314,14 +314,14 @@ def _fit_to_vote(status: ClusterStatus) -> list[NodeId]:
     ]
 
 
-def _move_metadata(status: ClusterStatus, wanted: int | None = None) -> str:
+def _move_metadata(status: ClusterStatus, voter_count: int | None = None) -> str:
     """Returns the command that moves the metadata to nodes that are up.
 
-    Without ``wanted`` they are as many as now, or else fewer for the time being.
+    Without ``voter_count`` they are as many as now, or else fewer for the time being.
     """
     fit = _fit_to_vote(status)
-    wanted = len(_voters(status)) if wanted is None else wanted
-    count = max((size for size in (1, 3, 5) if size <= min(len(fit), wanted)), default=0)
+    voter_count = len(_voters(status)) if voter_count is None else voter_count
+    count = max((size for size in (1, 3, 5) if size <= min(len(fit), voter_count)), default=0)
     chosen = choose_voters({node.node: node.value for node in status.nodes}, fit, count)
     names = " ".join(sorted(map(status.name_of, chosen))) or "NODE"
     return f"perdure cluster voters {'--auto ' * (count > 1)}{names}"

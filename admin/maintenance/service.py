@@ -86,8 +86,8 @@ class MaintenanceService:
 
     def _durable_lsn(self, partition: int) -> int:
         """Returns up to which LSN all replicas have a partition's records in their tables."""
-        found = next(each for each in self.status().partitions if each.partition == partition)
-        return min((replica.durable_lsn for replica in found.replicas), default=0)
+        status = next(each for each in self.status().partitions if each.partition == partition)
+        return min((replica.durable_lsn for replica in status.replicas), default=0)
 
     def status(self) -> ClusterStatus:
         """Returns the status of the cluster as this node sees it."""

@@ -60,7 +60,7 @@ class UnsafeCloser:
         return examine(opened, states, given_up, tables, holes)
 
     async def allow(
-        self, membership: Membership, partition: int, found: Examination, by: str
+        self, membership: Membership, partition: int, examined: Examination, by: str
     ) -> PartitionMeta:
         """Allows the next leader to close the segment as examined. Returns the changed register.
 
@@ -68,11 +68,11 @@ class UnsafeCloser:
             UnsafeCloseRefused: the examination forbids it, or the segment isn't open any longer.
             MetadataConflict, MetadataUnavailable: the register can't be written now.
         """
-        if found.refusal is not None:
+        if examined.refusal is not None:
             raise UnsafeCloseRefused(
-                f"segment {found.segment.index} of partition {partition}: {found.refusal}"
+                f"segment {examined.segment.index} of partition {partition}: {examined.refusal}"
             )
-        close = found.close(by, self._clock.now_ms())
+        close = examined.close(by, self._clock.now_ms())
         meta = await membership.edit_partition(
             partition,
             lambda known: segment_chain.allow_unsafe_close(known, close) if known else None,
@@ -86,8 +86,8 @@ class UnsafeCloser:
             "log.segment.unsafe_close_allowed",
             partition=partition,
             segment=close.segment,
-            tail_lsn=found.tail_lsn,
-            begins_lsn=found.begins_lsn,
+            tail_lsn=examined.tail_lsn,
+            begins_lsn=examined.begins_lsn,
             nodes=[member.node for member in close.counted],
             by=by,
         )
@@ -96,12 +96,12 @@ class UnsafeCloser:
     async def _request_states(
         self, partition: int, segment: SegmentMeta
     ) -> dict[Member, SegmentState | None]:
-        found = await asyncio.gather(
+        states = await asyncio.gather(
             *(self._request_state(partition, segment, member) for member in segment.nodeset)
         )
         return {
             member: response[0]
-            for member, response in zip(segment.nodeset, found, strict=True)
+            for member, response in zip(segment.nodeset, states, strict=True)
             if response is not None
         }
 

@@ -62,19 +62,19 @@ class WorkerWatch:
     def workers(self) -> list[Process]:
         """Returns all workers. Services in the node's own process are one with an empty id."""
         deployments = self._registry.registry.deployments
-        found = [each for each in self._connected() if each.deployment in deployments]
-        for each in deployments.values():
-            if self._client.is_in_process(_origin_of(each)):
+        processes = [each for each in self._connected() if each.deployment in deployments]
+        for deployment in deployments.values():
+            if self._client.is_in_process(_origin_of(deployment)):
                 own = Process(
                     id="",
                     machine=socket.gethostname(),
                     pid=os.getpid(),
-                    deployment=each.id,
+                    deployment=deployment.id,
                     caller="",
                     since_ms=self._started_at_ms,
                 )
-                return [own, *found]
-        return found
+                return [own, *processes]
+        return processes
 
     def statuses(self) -> list[tuple[Process, WorkerStatus]]:
         """Returns the workers that have reported a status, each with its last one."""
@@ -100,11 +100,11 @@ class WorkerWatch:
                     self._requests.pop(gone).cancel()
                     self.answers.pop(gone, None)
                 frozen = {each.id for each in self._unresponsive()}
-                for each in workers:
-                    if each.id not in frozen:
-                        self.ask(each)
-                    elif each.id in self._requests:
-                        self._requests[each.id].cancel()
+                for worker in workers:
+                    if worker.id not in frozen:
+                        self.ask(worker)
+                    elif worker.id in self._requests:
+                        self._requests[worker.id].cancel()
         finally:
             for request in self._requests.values():
                 request.cancel()

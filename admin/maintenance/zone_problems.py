@@ -209,17 +209,17 @@ def _of_unknown_zones(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _of_leader_zones(status: ClusterStatus) -> Iterator[Problem]:
-    wanted = leader_zones({node.node: node.value for node in status.nodes})
+    zones = leader_zones({node.node: node.value for node in status.nodes})
     nodes = [node.value for node in nodes_in_use(status)]
-    if differing := [value.name for value in nodes if value.leader_zones != wanted]:
+    if differing := [value.name for value in nodes if value.leader_zones != zones]:
         yield Problem(
             Severity.WARNING,
-            f"the nodes disagree on cluster.leader-zones: '{', '.join(wanted)}' is in effect, but "
+            f"the nodes disagree on cluster.leader-zones: '{', '.join(zones)}' is in effect, but "
             f"a different value is set on {list_names(differing)}",
             "set the same list on all nodes, and restart the ones that change one at a time",
         )
     known = sorted({value.zone for value in nodes if value.zone})
-    if unknown := [zone for zone in wanted if zone not in known]:
+    if unknown := [zone for zone in zones if zone not in known]:
         yield Problem(
             Severity.WARNING,
             "cluster.leader-zones lists zones without nodes, which are skipped: "

@@ -342,7 +342,7 @@ def collect_domains(status: ClusterStatus) -> Iterator[Sample]:
 
 def count_node_states(cluster: ClusterStatistics) -> dict[NodeState, int]:
     """Returns the number of nodes in each state."""
-    found = dict.fromkeys(NodeState, 0)
+    counts = dict.fromkeys(NodeState, 0)
     for node in cluster.status.nodes:
-        found[node.state] += 1
-    return found
+        counts[node.state] += 1
+    return counts

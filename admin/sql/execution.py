@@ -66,9 +66,9 @@ class Planned:
         self.tables = [tables[name] for name in {scan.table for scan in scans}]
         self.partitions = sorted(
             {
-                each.partition
+                key_range.partition
                 for table in self.tables
-                for each in table.source.ranges(table.need, table.partition_count)
+                for key_range in table.source.ranges(table.need, table.partition_count)
             }
         )
         partitions = (table.partitions() for table in self.tables if table.source.needs_sessions)
@@ -95,22 +95,22 @@ def plan(
     context = _session(tables, memory_bytes_max)
     try:
         text = json_operators.rewrite(statement)
-        frame, found = _optimize(context, text, tables)
-        if empty := {scan.table for scan in found if scan.is_contradictory}:
-            empty -= {scan.table for scan in found if not scan.is_contradictory}
+        frame, table_scans = _optimize(context, text, tables)
+        if empty := {scan.table for scan in table_scans if scan.is_contradictory}:
+            empty -= {scan.table for scan in table_scans if not scan.is_contradictory}
             # The bindings fail on filters that no row can match, so such a table is planned empty.
             for name in empty:
                 _empty(context, name, tables.pop(name))
-            frame, found = _optimize(context, text, tables)
-        if any(scan.begins_with_literal for scan in found):
+            frame, table_scans = _optimize(context, text, tables)
+        if any(scan.begins_with_literal for scan in table_scans):
             # They also fail on a literal before a filter. Without this rule scans get no filters.
             context.remove_optimizer_rule("push_down_filter")
-            frame, found = _optimize(context, text, tables)
+            frame, table_scans = _optimize(context, text, tables)
     except Exception as error:  # bulkhead: the engine has no classes for what users get wrong
         raise QueryRefused(_message(error)) from error
-    for scan in found:
+    for scan in table_scans:
         table = tables[scan.table]
-        same = [other for other in found if other.table == scan.table]
+        same = [other for other in table_scans if other.table == scan.table]
         order = same[0].order
         if len(same) > 1 or not table.source.can_order(same[0].restriction):
             order = None  # other scans of the table may need more rows
@@ -124,7 +124,7 @@ def plan(
         if grants is not None:
             table.filter_columns |= row_limits.limited_columns(scan.table)
             table.limits = row_limits.limit_rows(scan.table, grants)
-    return Planned(frame, tables, found)
+    return Planned(frame, tables, table_scans)
 
 
 def _optimize(context: Any, text: str, tables: dict[str, Table]) -> tuple[Any, list[Scan]]:
@@ -136,8 +136,8 @@ def _optimize(context: Any, text: str, tables: dict[str, Table]) -> tuple[Any, l
         .with_allow_statements(False)
     )
     frame = context.sql_with_options(text, read_only)
-    found = [scan for scan in scans(frame.optimized_logical_plan()) if scan.table in tables]
-    return frame, found
+    table_scans = [scan for scan in scans(frame.optimized_logical_plan()) if scan.table in tables]
+    return frame, table_scans
 
 
 class Execution:

@@ -159,9 +159,9 @@ def stored_row(view: ReadView, partition: int, id: InvocationId, value: bytes) -
     """Decodes a row of the table of invocations."""
     row: Invocation = _DECODE_INVOCATION(value)
     spec = row.spec
-    found = InvocationRow(view, partition, STATUS_OF[type(row)], spec.created_at_ms, id)
-    found.row, found.service, found.key = row, spec.target.service, spec.target.key
-    return found
+    invocation = InvocationRow(view, partition, STATUS_OF[type(row)], spec.created_at_ms, id)
+    invocation.row, invocation.service, invocation.key = row, spec.target.service, spec.target.key
+    return invocation
 
 
 # --- Columns --------------------------------------------------------------------------------------

@@ -159,13 +159,13 @@ def _signal_id(message: Any, index: str, name: str) -> Document:
 def _attach_target(message: Any) -> Document:
     match message.WhichOneof("target"):
         case "idempotent_request_target":
-            wanted = message.idempotent_request_target
+            target = message.idempotent_request_target
             return {
                 "IdempotentRequest": {
-                    "service_name": wanted.service_name,
-                    "service_key": wanted.service_key or None,
-                    "service_handler": wanted.handler_name,
-                    "idempotency_key": wanted.idempotency_key,
+                    "service_name": target.service_name,
+                    "service_key": target.service_key or None,
+                    "service_handler": target.handler_name,
+                    "idempotency_key": target.idempotency_key,
                 }
             }
         case "workflow_target":
@@ -195,16 +195,16 @@ def _value(entry: Entry, message: Any, source: str) -> object:
         return special(message, entry.call)
     if source in message.DESCRIPTOR.oneofs_by_name:
         return _outcome(message, source)
-    found = getattr(message, source)
-    match found:
+    field = getattr(message, source)
+    match field:
         case bytes():
-            return _text(found)
+            return _text(field)
         case pb.Value():
-            return _octets(found.content)
+            return _octets(field.content)
         case pb.StateKeys():
-            return [_text(key) for key in found.keys]
+            return [_text(key) for key in field.keys]
         case _:
-            return found
+            return field
 
 
 _SPECIAL: dict[str, Callable[[Any, CallInfo | None], object]] = {
@@ -225,8 +225,8 @@ def _lite_fields(entry: Entry, message: Any) -> Document:
     fields = _fields(entry, message, columns.items())
     for name in ("payload", "headers", "value", "state_keys"):
         fields.pop(name, None)
-    if isinstance(found := fields.get("result"), dict):
-        fields["result"] = next(iter(cast(Document, found)))
+    if isinstance(outcome := fields.get("result"), dict):
+        fields["result"] = next(iter(cast(Document, outcome)))
     return fields
 
 

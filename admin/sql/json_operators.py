@@ -65,16 +65,16 @@ def rewrite(statement: str) -> str:
 
 def get(text: str | None, key: str | None) -> str | None:
     """Returns a member or an element as JSON text; None if it doesn't exist."""
-    found = _find(text, key)
-    return None if found is _NOTHING else msgspec.json.encode(found).decode()
+    element = _find(text, key)
+    return None if element is _NOTHING else msgspec.json.encode(element).decode()
 
 
 def as_text(text: str | None, key: str | None) -> str | None:
     """Returns a member or an element as plain text; None if it doesn't exist or is null."""
-    found = _find(text, key)
-    if found is _NOTHING or found is None:
+    element = _find(text, key)
+    if element is _NOTHING or element is None:
         return None
-    return found if isinstance(found, str) else msgspec.json.encode(found).decode()
+    return element if isinstance(element, str) else msgspec.json.encode(element).decode()
 
 
 def contains(text: str | None, key: str | None) -> bool | None:

@@ -99,17 +99,17 @@ def invocation_ranges(
 
     ``key_column``: the column with the object's key. Its hash determines the partition.
     """
-    found: list[Range] = []
+    ranges: list[Range] = []
     for scan in need.scans:
         if "id" in scan.equal:
             for invocation in ids_in(scan.equal["id"]):
-                found += _ranges_of_invocation(table, invocation, scan.equal, count)
+                ranges += _ranges_of_invocation(table, invocation, scan.equal, count)
             continue
         partitions = partitions_of(scan, count, key_column)
         if partitions is None:
             return whole_tables(table, range(count))
-        found += whole_tables(table, partitions)
-    return merged(found)
+        ranges += whole_tables(table, partitions)
+    return merged(ranges)
 
 
 def partitions_of(scan: Restriction, count: int, key_column: str | None = None) -> set[int] | None:
@@ -136,21 +136,21 @@ def object_ranges(table: TableId, need: Need, count: int) -> list[Range]:
 
     Objects in scopes are filed under other names, in the partition of their scope.
     """
-    found: list[Range] = []
+    ranges: list[Range] = []
     for scan in need.scans:
         services = _texts_of_column(scan.equal, "service_name")
         keys = _texts_of_column(scan.equal, "service_key")
         scopes = scan.equal.get(SCOPE_COLUMN)
         if scopes is None or None in scopes:
-            found += _unscoped_ranges(table, services, keys, count)
+            ranges += _unscoped_ranges(table, services, keys, count)
         if scopes is None:
-            found += _ranges_of_prefixes(table, services, scoped_prefix, range(count))
+            ranges += _ranges_of_prefixes(table, services, scoped_prefix, range(count))
         else:
             for scope in texts_in(scopes):
                 prefix = partial(_prefix_in_scope, scope)
                 partition = partition_of(key_partition_key(scope), count)
-                found += _ranges_of_prefixes(table, services, prefix, [partition])
-    return merged(found)
+                ranges += _ranges_of_prefixes(table, services, prefix, [partition])
+    return merged(ranges)
 
 
 def _unscoped_ranges(
@@ -190,12 +190,12 @@ def _prefix_in_scope(scope: str, service: str) -> bytes:
 
 def requested_ids(need: Need, column: str = "id") -> list[InvocationId] | None:
     """Returns the invocation ids that a statement names; None if it doesn't filter by id."""
-    found: list[InvocationId] = []
+    ids: list[InvocationId] = []
     for scan in need.scans:
         if column not in scan.equal:
             return None
-        found += ids_in(scan.equal[column])
-    return sorted(set(found))
+        ids += ids_in(scan.equal[column])
+    return sorted(set(ids))
 
 
 def _ranges_of_invocation(
@@ -222,12 +222,12 @@ def whole_tables(table: TableId, partitions: Iterable[int]) -> list[Range]:
 def merged(ranges: list[Range]) -> list[Range]:
     """Returns the ranges sorted, with overlapping and adjacent ones joined."""
     merged: list[Range] = []
-    for found in sorted(ranges):
+    for key_range in sorted(ranges):
         last = merged[-1] if merged else None
-        if last is None or last.partition != found.partition or last.upper < found.lower:
-            merged.append(found)
-        elif found.upper > last.upper:
-            merged[-1] = last._replace(upper=found.upper)
+        if last is None or last.partition != key_range.partition or last.upper < key_range.lower:
+            merged.append(key_range)
+        elif key_range.upper > last.upper:
+            merged[-1] = last._replace(upper=key_range.upper)
     return merged
 
 
@@ -246,10 +246,10 @@ def _numbers(values: Iterable[object], end: int) -> list[int]:
 
 def ids_in(values: Iterable[object]) -> list[InvocationId]:
     """Returns the valid invocation ids among values; no row has an invalid one."""
-    found: list[InvocationId] = []
+    ids: list[InvocationId] = []
     for text in texts_in(values):
         try:
-            found.append(parse_invocation_id(text))
+            ids.append(parse_invocation_id(text))
         except IdError:
             continue
-    return found
+    return ids

@@ -37,21 +37,21 @@ def groups_of_keys(
     ``ranges`` are of one table whose keys begin with a group. A group begins with the number of the
     table. Returns None if there are too many services.
     """
-    found: list[tuple[int, bytes]] = []
+    groups: list[tuple[int, bytes]] = []
     for partition, start, upper in ranges:
         lower = start
         while (first := view.first_key(partition, lower, upper)) is not None:
-            if len(found) >= _GROUPS_MAX:
+            if len(groups) >= _GROUPS_MAX:
                 return None
             table, service = first[:1], service_of_group(first[1:])
             if service is None:  # its name is too long for a group, so each object is looked at
                 group = table + first[1 : 1 + group_length(first[1:])]
-                found.append((partition, group))
+                groups.append((partition, group))
                 lower = after_prefix(group)
                 continue
-            found += ((partition, table + object_group(service, key)) for key in keys)
+            groups += ((partition, table + object_group(service, key)) for key in keys)
             lower = after_prefix(table + service_prefix(service))
-    return found
+    return groups
 
 
 def narrowed(view: ReadView, ranges: list[Range], keys: Iterable[str]) -> list[Range]:

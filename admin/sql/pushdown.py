@@ -99,11 +99,11 @@ def _sort_with_limit(node: Any) -> _SortWithLimit | None:
 def _below_projection(node: Any, sort: _SortWithLimit) -> _SortWithLimit | None:
     """Returns the same sort for the projection's input, where the column may have another name."""
     for expression in node.projections():
-        found = _variant(expression)
-        if isinstance(found, ast.Column) and found.name() == sort.column:
+        variant = _variant(expression)
+        if isinstance(variant, ast.Column) and variant.name() == sort.column:
             return sort
-        if isinstance(found, ast.Alias) and found.alias() == sort.column:
-            column = _column(found.expr())
+        if isinstance(variant, ast.Alias) and variant.alias() == sort.column:
+            column = _column(variant.expr())
             return _SortWithLimit(column, sort.order) if column is not None else None
     return None
 
@@ -115,12 +115,12 @@ def _scan(node: Any, conditions: list[Any], sort: _SortWithLimit | None) -> Scan
     filters = node.filters()
     for condition in [*filters, *conditions]:
         for part in _conjuncts(condition):
-            if (found := _allowed_values(part)) is not None:
-                column, values = found
+            if (constraint := _allowed_values(part)) is not None:
+                column, values = constraint
                 known = equal.get(column)
                 equal[column] = values if known is None else known & values
-            elif (found := _excluded_values(part)) is not None:
-                column, values = found
+            elif (constraint := _excluded_values(part)) is not None:
+                column, values = constraint
                 unequal[column] = unequal.get(column, frozenset()) | values
             elif (spanned := _span(part)) is not None:
                 column, span = spanned
@@ -141,12 +141,12 @@ def _scan(node: Any, conditions: list[Any], sort: _SortWithLimit | None) -> Scan
 def _conjuncts(condition: Any) -> Iterator[Any]:
     pending = [condition]
     while pending:
-        each = pending.pop()
-        node = _variant(each)
+        expression = pending.pop()
+        node = _variant(expression)
         if isinstance(node, ast.BinaryExpr) and node.op() == "AND":
             pending += (node.left(), node.right())
         else:
-            yield each
+            yield expression
 
 
 def _allowed_values(condition: Any) -> tuple[str, frozenset[object]] | None:
@@ -271,8 +271,8 @@ def _columns(filters: list[Any]) -> frozenset[str] | None:
     columns: set[str] = set()
     pending = list(filters)
     while pending:
-        each = pending.pop()
-        match _variant(each):
+        node = pending.pop()
+        match _variant(node):
             case ast.Column() as column:
                 columns.add(column.name())
             case ast.Literal():
@@ -280,7 +280,7 @@ def _columns(filters: list[Any]) -> frozenset[str] | None:
             case None:
                 return None
             case _:
-                pending.extend(each.rex_call_operands())
+                pending.extend(node.rex_call_operands())
     return frozenset(columns)
 
 

@@ -86,25 +86,25 @@ def entry_ranges(need: Need, count: int) -> list[Range]:
     statuses = [_statuses_of(scan) for scan in need.scans]
     if any(Status.COMPLETED in each for each in statuses):
         scans = tuple(Restriction(_with_id(scan)) for scan in need.scans)
-        found = invocation_ranges(TableId.INVOCATIONS, Need(scans), count)
+        ranges = invocation_ranges(TableId.INVOCATIONS, Need(scans), count)
     else:
-        found = []
-        for scan, each in zip(need.scans, statuses, strict=True):
-            found += ranges_of_statuses(each, ALWAYS, _partitions(scan, count))
+        ranges = []
+        for scan, scan_statuses in zip(need.scans, statuses, strict=True):
+            ranges += ranges_of_statuses(scan_statuses, ALWAYS, _partitions(scan, count))
     for scan in need.scans:
         if _can_be_edit(scan):
-            found += whole_tables(TableId.INBOX, _partitions(scan, count))
-    return merged(found)
+            ranges += whole_tables(TableId.INBOX, _partitions(scan, count))
+    return merged(ranges)
 
 
 def entry_rows(
     view: ReadView, need: Need, ranges: list[Range]
 ) -> Iterator[list[InvocationRow | StateEdit]]:
     """Yields the entries in ranges."""
-    for each in ranges:
-        for batch in view.scan([each]):
-            found = (_entry(view, each.lower[0], raw) for raw in batch)
-            yield [entry for entry in found if entry is not None]
+    for key_range in ranges:
+        for batch in view.scan([key_range]):
+            entries = (_entry(view, key_range.lower[0], raw) for raw in batch)
+            yield [entry for entry in entries if entry is not None]
 
 
 def _entry(view: ReadView, table: int, raw: RawRow) -> InvocationRow | StateEdit | None:
@@ -138,8 +138,8 @@ def _with_id(scan: Restriction) -> dict[str, frozenset[object]]:
 
 
 def _partitions(scan: Restriction, count: int) -> set[int]:
-    found = partitions_of(scan, count)
-    return set(range(count)) if found is None else found
+    partitions = partitions_of(scan, count)
+    return set(range(count)) if partitions is None else partitions
 
 
 def _can_be_edit(scan: Restriction) -> bool:

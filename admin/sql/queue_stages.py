@@ -44,14 +44,14 @@ def staged_ranges(need: Need, count: int) -> list[Range]:
 def staged_queues(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[StagedQueue]]:
     """Yields the queues in which something waits."""
     waiting = [each for each in ranges if each.lower[0] != TableId.STATUSES]
-    found = list(chain.from_iterable(queues(view, need, waiting)))
-    counts = {queue.id: Counter[Status]() for queue in found}
+    all_queues = list(chain.from_iterable(queues(view, need, waiting)))
+    counts = {queue.id: Counter[Status]() for queue in all_queues}
     counted = [each for each in ranges if each.lower[0] == TableId.STATUSES]
-    for batch in view.scan(counted if found else []):
+    for batch in view.scan(counted if all_queues else []):
         for row in (read_by_status(view, raw) for raw in batch):
             if row is not None and (of_queue := counts.get(_ID_OF_QUEUE(row))) is not None:
                 of_queue[row.status] += 1
-    yield [StagedQueue(queue, counts[queue.id]) for queue in found]
+    yield [StagedQueue(queue, counts[queue.id]) for queue in all_queues]
 
 
 def _of_queue(column: Callable[[Any], Any]) -> Callable[[Any], Any]:

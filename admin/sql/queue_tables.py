@@ -91,14 +91,14 @@ def pool_ranges(need: Need, count: int) -> list[Range]:
 
 def limits(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[Limit]]:
     """Yields the scopes and limit keys that are in use."""
-    for each in ranges:
-        pools = _pools(view, each)
+    for key_range in ranges:
+        pools = _pools(view, key_range)
         queues: Counter[str] = Counter()
         for key, row in pools.items():
             if is_queue(key) and not row.is_parked:
                 closed = _closed(view, pools, pool_of_queue(key).decode())
                 queues.update([] if closed is None else [closed.pool])
-        found = [
+        limit_rows = [
             Limit(
                 key.decode().split("/"),
                 row.usage,
@@ -108,7 +108,7 @@ def limits(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[Lim
             for key, row in pools.items()
             if is_pool(key) and (row.usage or row.waiting)  # others remember a rate
         ]
-        yield from _batches(found)
+        yield from _batches(limit_rows)
 
 
 # --- Queues ---------------------------------------------------------------------------------------
@@ -121,14 +121,14 @@ def queue_ranges(need: Need, count: int) -> list[Range]:
 
 def queues(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[Queue]]:
     """Yields the queues in which something waits."""
-    for each in ranges:
-        if each.lower[0] == TableId.POOLS:
-            pools = _pools(view, each)
-            rows = (_queue(view, each.partition, pools, key) for key in pools if is_queue(key))
+    for key_range in ranges:
+        if key_range.lower[0] == TableId.POOLS:
+            pools = _pools(view, key_range)
+            rows = (_queue(view, key_range.partition, pools, key) for key in pools if is_queue(key))
             yield from _batches(list(rows))
             continue
-        for batch in view.scan([each]):
-            rows_of_locks = (_inbox(view, each.partition, raw.key, raw.value) for raw in batch)
+        for batch in view.scan([key_range]):
+            rows_of_locks = (_inbox(view, key_range.partition, raw.key, raw.value) for raw in batch)
             yield [row for row in rows_of_locks if row is not None]
 
 
@@ -178,8 +178,8 @@ def names_of(view: ReadView, partition: int, group: bytes) -> tuple[str, str]:
     raw = view.get(partition, TableId.NAMES, group)
     if raw is None:
         return "", ""
-    found = _NAMES(raw)
-    return found.service, found.key
+    decoded = _NAMES(raw)
+    return decoded.service, decoded.key
 
 
 def _pools(view: ReadView, range_: Range) -> dict[bytes, Pool]:
@@ -194,17 +194,17 @@ def _batches(rows: list[T]) -> Iterator[list[T]]:
 # --- Columns --------------------------------------------------------------------------------------
 
 
-def _limit(found: Limit) -> int | None:
-    return found.rule[1].concurrency if found.rule is not None else None
+def _limit(row: Limit) -> int | None:
+    return row.rule[1].concurrency if row.rule is not None else None
 
 
-def _available(found: Limit) -> int | None:
-    limit = _limit(found)
-    return None if limit is None else max(limit - found.usage, 0)
+def _available(row: Limit) -> int | None:
+    limit = _limit(row)
+    return None if limit is None else max(limit - row.usage, 0)
 
 
 def _part(number: int) -> Column:
-    return lambda found: found.parts[number] if number < len(found.parts) else None
+    return lambda row: row.parts[number] if number < len(row.parts) else None
 
 
 def _blocked_on(queue: Queue) -> str:
@@ -236,24 +236,24 @@ def _lock_name(queue: Queue) -> str | None:
 
 
 RULES: dict[str, Column] = {
-    "pattern": lambda found: found[0],
-    "concurrency": lambda found: found[1].concurrency,
-    "description": lambda found: found[1].description,
-    "disabled": lambda found: found[1].disabled,
-    "version": lambda found: found[1].version,
-    "last_modified": lambda found: found[1].modified_at_ms,
+    "pattern": lambda row: row[0],
+    "concurrency": lambda row: row[1].concurrency,
+    "description": lambda row: row[1].description,
+    "disabled": lambda row: row[1].disabled,
+    "version": lambda row: row[1].version,
+    "last_modified": lambda row: row[1].modified_at_ms,
 }
 LIMITS: dict[str, Column] = {
-    "partition_key": lambda found: key_partition_key(found.parts[0]),
+    "partition_key": lambda row: key_partition_key(row.parts[0]),
     "scope": _part(0),
     "l1": _part(1),
     "l2": _part(2),
-    "level": lambda found: _LEVELS[len(found.parts) - 1],
-    "usage": lambda found: found.usage,
+    "level": lambda row: _LEVELS[len(row.parts) - 1],
+    "usage": lambda row: row.usage,
     "concurrency_limit": _limit,
-    "rule_pattern": lambda found: found.rule[0] if found.rule is not None else None,
+    "rule_pattern": lambda row: row.rule[0] if row.rule is not None else None,
     "available": _available,
-    "num_waiters": lambda found: found.queues,
+    "num_waiters": lambda row: row.queues,
 }
 SCHEDULER: dict[str, Column] = {
     "partition_key": lambda queue: queue.partition_key,

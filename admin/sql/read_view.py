@@ -122,21 +122,21 @@ class ReadView:
             lower = start
             while True:
                 self.pause()
-                found = self._snapshots[partition].scan(
+                rows = self._snapshots[partition].scan(
                     lower, upper, QUERY_SCAN_ROWS, QUERY_SCAN_BYTES
                 )
-                if not found:
+                if not rows:
                     break
-                self.rows_read += len(found)
-                yield [RawRow(partition, key[1:], value) for key, value in found]
-                lower = found[-1][0] + b"\x00"
+                self.rows_read += len(rows)
+                yield [RawRow(partition, key[1:], value) for key, value in rows]
+                lower = rows[-1][0] + b"\x00"
 
     def first_key(self, partition: int, lower: bytes, upper: bytes) -> bytes | None:
         """Returns the first key in ``[lower, upper)``, with the number of the table, or None."""
         self.pause()
-        found = self._snapshots[partition].scan(lower, upper, 1, QUERY_SCAN_BYTES)
-        self.rows_read += len(found)
-        return found[0][0] if found else None
+        rows = self._snapshots[partition].scan(lower, upper, 1, QUERY_SCAN_BYTES)
+        self.rows_read += len(rows)
+        return rows[0][0] if rows else None
 
     def distinct_prefixes(
         self, ranges: Sequence[Range], suffix_bytes: int, limit: int
@@ -146,7 +146,7 @@ class ReadView:
 
         None: there are more than ``limit``.
         """
-        found: list[tuple[int, bytes]] = []
+        prefixes: list[tuple[int, bytes]] = []
         for partition, start, upper in ranges:
             lower = start
             while lower < upper:
@@ -155,12 +155,12 @@ class ReadView:
                 if not first:
                     break
                 self.rows_read += 1
-                if len(found) == limit:
+                if len(prefixes) == limit:
                     return None
                 prefix = first[0][0][:-suffix_bytes]
-                found.append((partition, prefix))
+                prefixes.append((partition, prefix))
                 lower = after_prefix(prefix)
-        return found
+        return prefixes
 
     def merge(
         self, ranges: Sequence[Range], suffix_bytes: int, order: Order
@@ -175,8 +175,8 @@ class ReadView:
         rows = merge(*runs, key=lambda raw: raw.key[-suffix_bytes:], reverse=order.is_descending)
         # One more row shows whether the next one has the same time as the last.
         count = min(max(order.limit + 1, _MERGE_ROWS_MIN), QUERY_SCAN_ROWS)
-        while found := list(islice(rows, count)):
-            yield found
+        while batch := list(islice(rows, count)):
+            yield batch
             count = min(2 * count, QUERY_SCAN_ROWS)
 
     def _run(self, range_: Range, is_descending: bool, count: int) -> Iterator[RawRow]:
@@ -187,16 +187,16 @@ class ReadView:
         while True:
             self.pause()
             count = min(count, QUERY_SCAN_ROWS)
-            found = scan(lower, upper, count, QUERY_SCAN_BYTES)
-            self.rows_read += len(found)
-            for key, value in found:
+            rows = scan(lower, upper, count, QUERY_SCAN_BYTES)
+            self.rows_read += len(rows)
+            for key, value in rows:
                 yield RawRow(partition, key[1:], value)
-            if len(found) < count:
+            if len(rows) < count:
                 return  # values of these keys are too small to reach the limit in bytes
             if is_descending:
-                upper = found[-1][0]
+                upper = rows[-1][0]
             else:
-                lower = found[-1][0] + b"\x00"
+                lower = rows[-1][0] + b"\x00"
             count *= 2
 
     def pause(self) -> None:

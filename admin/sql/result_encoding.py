@@ -121,16 +121,16 @@ class ArrowEncoder:
 def _distinct(names: list[str]) -> list[str]:
     """Appends numbers to names that several columns have, such as ``id`` and ``id_1`` of a join."""
     taken = set(names)
-    found: list[str] = []
+    unique: list[str] = []
     for name in names:
         distinct = name
-        if name in found:
+        if name in unique:
             distinct = next(
-                each for number in count(1) if (each := f"{name}_{number}") not in taken
+                candidate for number in count(1) if (candidate := f"{name}_{number}") not in taken
             )
             taken.add(distinct)
-        found.append(distinct)
-    return found
+        unique.append(distinct)
+    return unique
 
 
 def _renderer(kind: Any) -> Callable[[Any], list[Any]]:
@@ -151,8 +151,8 @@ def _renderer(kind: Any) -> Callable[[Any], list[Any]]:
 
 
 def _plain(column: Any) -> list[Any]:
-    found: list[Any] = column.to_pylist()
-    return found
+    values: list[Any] = column.to_pylist()
+    return values
 
 
 def _times_of_day(column: Any) -> list[Any]:

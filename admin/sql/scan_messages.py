@@ -107,14 +107,14 @@ def unpack_need(request: OpenScan) -> Need:
     """Returns the need of a request. Its columns are those of the scan."""
     scans = tuple(
         Restriction(
-            _unpack_values(each.equal),
-            _unpack_values(each.unequal),
+            _unpack_values(scan.equal),
+            _unpack_values(scan.unequal),
             {
                 column: Span(lower, ALWAYS.upper if upper is None else upper)
-                for column, (lower, upper) in each.spans.items()
+                for column, (lower, upper) in scan.spans.items()
             },
         )
-        for each in request.scans
+        for scan in request.scans
     )
     return Need(scans, order=Order(*request.order) if request.order is not None else None)
 
@@ -122,9 +122,9 @@ def unpack_need(request: OpenScan) -> Need:
 def _pack_values(values: Values) -> _Values:
     return {
         column: tuple(
-            msgspec.json.encode(each).decode()
-            for each in allowed
-            if isinstance(each, bool | int | str)
+            msgspec.json.encode(literal).decode()
+            for literal in allowed
+            if isinstance(literal, bool | int | str)
         )
         for column, allowed in values.items()
     }

@@ -46,64 +46,64 @@ class RunRow(NamedTuple):
 
 def schedule_ranges(table: TableId, need: Need, count: int) -> list[Range]:
     """Returns the ranges to read of a table that is sorted by schedule."""
-    found: list[Range] = []
+    ranges: list[Range] = []
     for scan in need.scans:
         if "name" not in scan.equal:
             return whole_tables(table, range(count))
         for name in texts_in(scan.equal["name"]):
             lower = bytes([table]) + schedule_key(name)
             partition = partition_of(key_partition_key(name), count)
-            found.append(Range(partition, lower, after_prefix(lower)))
-    return merged(found)
+            ranges.append(Range(partition, lower, after_prefix(lower)))
+    return merged(ranges)
 
 
 def schedule_rows(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[ScheduleRow]]:
     """Yields schedules in batches."""
-    for found in view.scan(ranges):
-        yield [ScheduleRow(split_schedule_key(raw.key), _SCHEDULE(raw.value)) for raw in found]
+    for batch in view.scan(ranges):
+        yield [ScheduleRow(split_schedule_key(raw.key), _SCHEDULE(raw.value)) for raw in batch]
 
 
 def run_rows(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[RunRow]]:
     """Yields runs in batches."""
-    for found in view.scan(ranges):
+    for batch in view.scan(ranges):
         yield [
             RunRow(
                 split_schedule_key(raw.key[:-_SUFFIX_BYTES]),
                 int.from_bytes(raw.key[-_SUFFIX_BYTES:]),
                 _RUN(raw.value),
             )
-            for raw in found
+            for raw in batch
         ]
 
 
 SCHEDULE: dict[str, Callable[[Any], Any]] = {
-    "partition_key": lambda found: key_partition_key(found.name),
-    "name": lambda found: found.name,
-    "status": lambda found: status_of(found.row),
-    "target": lambda found: found.row.definition.call,
-    "target_service_name": lambda found: target_of(found.row)[0],
-    "target_service_key": lambda found: target_of(found.row)[2],
-    "target_handler_name": lambda found: target_of(found.row)[1],
-    "plan": lambda found: plan_text(found.row),
-    "next_at": lambda found: next_time(found.row) or None,
-    "overlap": lambda found: OVERLAP_NAMES[Overlap(found.row.definition.overlap)],
-    "running": lambda found: len(found.row.running),
-    "queued": lambda found: len(found.row.queued),
-    "failures": lambda found: found.row.failures,
-    "is_from_code": lambda found: found.row.definition.is_from_code,
-    "paused_at": lambda found: found.row.paused_at_ms or None,
-    "pause_reason": lambda found: found.row.pause_reason or None,
-    "created_at": lambda found: found.row.created_at_ms,
-    "changed_at": lambda found: found.row.changed_at_ms,
+    "partition_key": lambda record: key_partition_key(record.name),
+    "name": lambda record: record.name,
+    "status": lambda record: status_of(record.row),
+    "target": lambda record: record.row.definition.call,
+    "target_service_name": lambda record: target_of(record.row)[0],
+    "target_service_key": lambda record: target_of(record.row)[2],
+    "target_handler_name": lambda record: target_of(record.row)[1],
+    "plan": lambda record: plan_text(record.row),
+    "next_at": lambda record: next_time(record.row) or None,
+    "overlap": lambda record: OVERLAP_NAMES[Overlap(record.row.definition.overlap)],
+    "running": lambda record: len(record.row.running),
+    "queued": lambda record: len(record.row.queued),
+    "failures": lambda record: record.row.failures,
+    "is_from_code": lambda record: record.row.definition.is_from_code,
+    "paused_at": lambda record: record.row.paused_at_ms or None,
+    "pause_reason": lambda record: record.row.pause_reason or None,
+    "created_at": lambda record: record.row.created_at_ms,
+    "changed_at": lambda record: record.row.changed_at_ms,
 }
 RUN: dict[str, Callable[[Any], Any]] = {
-    "partition_key": lambda found: key_partition_key(found.name),
-    "name": lambda found: found.name,
-    "planned_at": lambda found: found.planned_ms,
-    "status": lambda found: RUN_STATUSES[found.run.status],
-    "cause": lambda found: CAUSES[found.run.cause],
-    "invocation_id": lambda found: format_invocation_id(found.run.id) if found.run.id else None,
-    "started_at": lambda found: found.run.started_at_ms or None,
-    "ended_at": lambda found: found.run.ended_at_ms or None,
-    "reason": lambda found: found.run.reason or None,
+    "partition_key": lambda record: key_partition_key(record.name),
+    "name": lambda record: record.name,
+    "planned_at": lambda record: record.planned_ms,
+    "status": lambda record: RUN_STATUSES[record.run.status],
+    "cause": lambda record: CAUSES[record.run.cause],
+    "invocation_id": lambda record: format_invocation_id(record.run.id) if record.run.id else None,
+    "started_at": lambda record: record.run.started_at_ms or None,
+    "ended_at": lambda record: record.run.ended_at_ms or None,
+    "reason": lambda record: record.run.reason or None,
 }

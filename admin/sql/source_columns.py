@@ -34,20 +34,20 @@ class ParkedRow(NamedTuple):
 
 def part_rows(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[PartRow]]:
     """Yields parts in batches."""
-    for found in view.scan(ranges):
-        yield [PartRow(*split_part_key(raw.key), _PART(raw.value)) for raw in found]
+    for batch in view.scan(ranges):
+        yield [PartRow(*split_part_key(raw.key), _PART(raw.value)) for raw in batch]
 
 
 def parked_rows(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[ParkedRow]]:
     """Yields parked records in batches."""
-    for found in view.scan(ranges):
+    for batch in view.scan(ranges):
         yield [
             ParkedRow(
                 *split_part_key(raw.key[:-_SUFFIX_BYTES]),
                 int.from_bytes(raw.key[-_SUFFIX_BYTES:]),
                 _PARKED(raw.value),
             )
-            for raw in found
+            for raw in batch
         ]
 
 
@@ -56,22 +56,22 @@ def _text(content: bytes | None) -> str | None:
 
 
 PART: dict[str, Callable[[Any], Any]] = {
-    "partition_key": lambda found: part_partition_key(found.subscription, found.part),
-    "subscription_id": lambda found: found.subscription,
-    "part": lambda found: found.part,
-    "position": lambda found: _text(found.row.position),
-    "records": lambda found: found.row.record_count,
-    "parked": lambda found: found.row.parked_count,
-    "stop_reason": lambda found: found.row.stop_reason or None,
-    "changed_at": lambda found: found.row.changed_at_ms,
+    "partition_key": lambda record: part_partition_key(record.subscription, record.part),
+    "subscription_id": lambda record: record.subscription,
+    "part": lambda record: record.part,
+    "position": lambda record: _text(record.row.position),
+    "records": lambda record: record.row.record_count,
+    "parked": lambda record: record.row.parked_count,
+    "stop_reason": lambda record: record.row.stop_reason or None,
+    "changed_at": lambda record: record.row.changed_at_ms,
 }
 PARKED: dict[str, Callable[[Any], Any]] = {
-    "partition_key": lambda found: part_partition_key(found.subscription, found.part),
-    "subscription_id": lambda found: found.subscription,
-    "part": lambda found: found.part,
-    "number": lambda found: found.number,
-    "record_id": lambda found: found.row.id,
-    "key": lambda found: _text(found.row.key),
-    "reason": lambda found: found.row.reason,
-    "parked_at": lambda found: found.row.parked_at_ms,
+    "partition_key": lambda record: part_partition_key(record.subscription, record.part),
+    "subscription_id": lambda record: record.subscription,
+    "part": lambda record: record.part,
+    "number": lambda record: record.number,
+    "record_id": lambda record: record.row.id,
+    "key": lambda record: _text(record.row.key),
+    "reason": lambda record: record.row.reason,
+    "parked_at": lambda record: record.row.parked_at_ms,
 }

@@ -48,23 +48,23 @@ _CREATION_COLUMNS = ("created_at", "scheduled_at")
 
 def status_ranges(names: StatusNames, need: Need, count: int) -> list[Range]:
     """Returns the ranges of the index that contain the rows for all scans."""
-    found: list[Range] = []
+    ranges: list[Range] = []
     for scan in need.scans:
         partitions = partitions_of(scan, count, KEY_COLUMN)
-        found += ranges_of_statuses(
+        ranges += ranges_of_statuses(
             statuses_of(names, scan),
             creation_span(scan),
             range(count) if partitions is None else partitions,
         )
     # With an order, adjacent ranges stay separate, because only the rows within each are sorted.
-    return found if need.order is not None else merged(found)
+    return ranges if need.order is not None else merged(ranges)
 
 
 def stored_statuses(shown: Iterable[str], names: StatusNames = PUBLIC_STATUS_NAMES) -> set[Status]:
     """Returns the stored statuses that some names stand for."""
     shown = set(shown)
-    found = {names[name] for name in shown}
-    return found if shown.isdisjoint(_QUEUED_NAMES) else found | {Status.QUEUED}
+    statuses = {names[name] for name in shown}
+    return statuses if shown.isdisjoint(_QUEUED_NAMES) else statuses | {Status.QUEUED}
 
 
 def ranges_of_statuses(statuses: set[Status], span: Span, partitions: Iterable[int]) -> list[Range]:
@@ -81,15 +81,15 @@ def ranges_of_statuses(statuses: set[Status], span: Span, partitions: Iterable[i
 def statuses_of(names: StatusNames, scan: Restriction) -> set[Status]:
     """Returns the statuses that an invocation can have if it passes a scan's filters."""
     allowed, excluded = scan.equal.get("status"), scan.unequal.get("status", frozenset())
-    found = stored_statuses(
+    statuses = stored_statuses(
         (name for name in names if name not in excluded and (allowed is None or name in allowed)),
         names,
     )
     if "completed_at" in scan.spans or "completion_result" in scan.equal:
-        found &= {Status.COMPLETED}
+        statuses &= {Status.COMPLETED}
     if "inboxed_at" in scan.spans:
-        found &= {Status.INBOXED}
-    return found
+        statuses &= {Status.INBOXED}
+    return statuses
 
 
 def creation_span(scan: Restriction) -> Span:

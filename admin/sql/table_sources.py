@@ -155,10 +155,10 @@ _EVENT = msgspec.msgpack.Decoder(Event).decode
 
 
 def _journal(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[_JournalRow]]:
-    for found in view.scan(ranges):
+    for batch in view.scan(ranges):
         rows: list[_JournalRow] = []
         size = 0
-        for raw in found:
+        for raw in batch:
             if size >= QUERY_SCAN_BYTES:  # payloads in chunks didn't count towards the scan's limit
                 yield rows
                 rows, size = [], 0
@@ -176,8 +176,8 @@ def _chunk(view: ReadView, partition: int, key: bytes) -> bytes | None:
 
 
 def _events(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[_EventRow]]:
-    for found in view.scan(ranges):
-        yield [_EventRow(split_invocation_key(raw.key), _EVENT(raw.value)) for raw in found]
+    for batch in view.scan(ranges):
+        yield [_EventRow(split_invocation_key(raw.key), _EVENT(raw.value)) for raw in batch]
 
 
 def _json(render: Callable[[Entry], str | None]) -> Column:
@@ -202,12 +202,12 @@ _JOURNAL: dict[str, Column] = {
     "appended_at": lambda row: row.entry.appended_at_ms,
 }
 _EVENTS: dict[str, Column] = {
-    "partition_key": lambda found: int.from_bytes(found.id[:8]),
-    "id": lambda found: format_invocation_id(found.id),
-    "after_journal_entry_index": lambda found: found.event.after_index,
-    "appended_at": lambda found: found.event.appended_at_ms,
-    "event_type": lambda found: value_formatting.event_type(found.event),
-    "event_json": lambda found: value_formatting.event_json(found.event),
+    "partition_key": lambda row: int.from_bytes(row.id[:8]),
+    "id": lambda row: format_invocation_id(row.id),
+    "after_journal_entry_index": lambda row: row.event.after_index,
+    "appended_at": lambda row: row.event.appended_at_ms,
+    "event_type": lambda row: value_formatting.event_type(row.event),
+    "event_json": lambda row: value_formatting.event_json(row.event),
 }
 
 # --- Objects --------------------------------------------------------------------------------------
@@ -231,8 +231,8 @@ def _objects(decoder: Any) -> Callable[[ReadView, Need, list[Range]], Iterator[l
 
     def rows(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[_ObjectRow]]:
         keys = searched_keys(need, "service_name", "service_key")
-        for found in view.scan(ranges if keys is None else narrowed(view, ranges, keys)):
-            rows = (_object_row(view, raw, decode) for raw in found)
+        for batch in view.scan(ranges if keys is None else narrowed(view, ranges, keys)):
+            rows = (_object_row(view, raw, decode) for raw in batch)
             yield [row for row in rows if row is not None]
 
     return rows
@@ -245,8 +245,8 @@ def _object_row(view: ReadView, raw: RawRow, decode: Callable[[bytes], Any]) -> 
         names = view.get(raw.partition, TableId.NAMES, group)
         if names is None:
             return None
-        found = _NAMES(names)
-        service, key = found.service, found.key
+        decoded = _NAMES(names)
+        service, key = decoded.service, decoded.key
     else:
         split = split_object_group(group)
         if split is None:
@@ -354,20 +354,20 @@ def _deployments(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[li
 
 
 _SERVICES: dict[str, Column] = {
-    "name": lambda found: found[0].name,
-    "revision": lambda found: found[0].revision,
-    "public": lambda found: found[0].public,
-    "ty": lambda found: _TYPES[found[0].type],
-    "deployment_id": lambda found: found[1],
+    "name": lambda row: row[0].name,
+    "revision": lambda row: row[0].revision,
+    "public": lambda row: row[0].public,
+    "ty": lambda row: _TYPES[row[0].type],
+    "deployment_id": lambda row: row[1],
 }
 _DEPLOYMENTS: dict[str, Column] = {
-    "id": lambda found: found.id,
-    "ty": lambda found: "http" if found.function is None else "lambda",
-    "endpoint": lambda found: found.address,
-    "created_at": lambda found: found.created_at_ms,
-    "min_service_protocol_version": lambda found: found.protocol_version_min,
-    "max_service_protocol_version": lambda found: found.protocol_version_max,
-    "services": lambda found: list(found.services),
+    "id": lambda row: row.id,
+    "ty": lambda row: "http" if row.function is None else "lambda",
+    "endpoint": lambda row: row.address,
+    "created_at": lambda row: row.created_at_ms,
+    "min_service_protocol_version": lambda row: row.protocol_version_min,
+    "max_service_protocol_version": lambda row: row.protocol_version_max,
+    "services": lambda row: list(row.services),
 }
 
 
@@ -379,8 +379,8 @@ _SHOWN_STATES = (StreamState.OPEN, StreamState.CLOSED)
 
 def _streams(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[Stream]]:
     """Yields the streams, without forks that are being made and streams that were deleted."""
-    for found in view.scan(ranges):
-        streams = (_STREAM(raw.value) for raw in found)
+    for batch in view.scan(ranges):
+        streams = (_STREAM(raw.value) for raw in batch)
         yield [stream for stream in streams if stream.state in _SHOWN_STATES]
 
 
@@ -434,16 +434,16 @@ def _subscriptions(
     view: ReadView, need: Need, ranges: list[Range]
 ) -> Iterator[list[_SubscriptionRow]]:
     for rows in _objects(msgspec.msgpack.Decoder(StateEntry))(view, need, ranges):
-        found = (_subscription_row(row.key, row.stored) for row in rows)
-        yield [each for each in found if each is not None]
+        decoded = (_subscription_row(row.key, row.stored) for row in rows)
+        yield [each for each in decoded if each is not None]
 
 
 def _with_root(name: str) -> Callable[[_SubscriptionRow], str | None]:
     """Returns a column with a stream name or pattern, prefixed with the subscription's root."""
 
     def read(row: _SubscriptionRow) -> str | None:
-        found: str = getattr(row.found.spec, name)
-        return row.found.spec.root + found if found else None
+        attribute: str = getattr(row.found.spec, name)
+        return row.found.spec.root + attribute if attribute else None
 
     return read
 
@@ -479,19 +479,19 @@ _RULE_ROW = msgspec.msgpack.Decoder(RuleRow).decode
 
 def _hooks(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[tuple[str, Hook]]]:
     """Yields all hooks with their names."""
-    for found in view.scan(ranges):
-        yield list(hooks_in({raw.key.decode(): _RULE_ROW(raw.value) for raw in found}).items())
+    for batch in view.scan(ranges):
+        yield list(hooks_in({raw.key.decode(): _RULE_ROW(raw.value) for raw in batch}).items())
 
 
 _HOOKS: dict[str, Column] = {
-    "name": lambda found: found[0],
-    "events": lambda found: list(found[1].events),
-    "handlers": lambda found: list(found[1].handlers),
-    "target_service_name": lambda found: found[1].target.service,
-    "target_service_key": lambda found: found[1].target.key,
-    "target_handler_name": lambda found: found[1].target.handler,
-    "disabled": lambda found: found[1].disabled,
-    "modified_at": lambda found: found[1].modified_at_ms,
+    "name": lambda row: row[0],
+    "events": lambda row: list(row[1].events),
+    "handlers": lambda row: list(row[1].handlers),
+    "target_service_name": lambda row: row[1].target.service,
+    "target_service_key": lambda row: row[1].target.key,
+    "target_handler_name": lambda row: row[1].target.handler,
+    "disabled": lambda row: row[1].disabled,
+    "modified_at": lambda row: row[1].modified_at_ms,
 }
 
 

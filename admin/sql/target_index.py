@@ -29,17 +29,17 @@ _TABLE = bytes((TableId.TARGETS,))
 def target_ranges(need: Need, count: int) -> list[Range]:
     """Returns the ranges of the index that contain the rows for all scans; each scan names
     services."""
-    found: list[Range] = []
+    ranges: list[Range] = []
     for scan in need.scans:
         span = creation_span(scan)
         if span.lower >= span.upper:
             continue
         if KEY_COLUMN in scan.equal:
-            found += _ranges_of_objects(scan, span, count)
+            ranges += _ranges_of_objects(scan, span, count)
         else:
-            found += _ranges_of_services(scan, count)
+            ranges += _ranges_of_services(scan, count)
     # No group is a prefix of another, so ranges of two objects are never joined. Each stays sorted.
-    return merged(found)
+    return merged(ranges)
 
 
 def object_range(partition: int, group: bytes, span: Span) -> Range:
@@ -54,25 +54,25 @@ def object_range(partition: int, group: bytes, span: Span) -> Range:
 
 
 def _ranges_of_objects(scan: Restriction, span: Span, count: int) -> list[Range]:
-    found: list[Range] = []
+    ranges: list[Range] = []
     services = texts_in(scan.equal[SERVICE_COLUMN])
     for key in texts_in(scan.equal[KEY_COLUMN]):
         known = partitions_of(scan, count, KEY_COLUMN)
         partitions = range(count) if known is None else sorted(known)
         for service in services:
             group = _TABLE + object_group(service, key)
-            found += (object_range(partition, group, span) for partition in partitions)
-    return found
+            ranges += (object_range(partition, group, span) for partition in partitions)
+    return ranges
 
 
 def _ranges_of_services(scan: Restriction, count: int) -> list[Range]:
-    found: list[Range] = []
+    ranges: list[Range] = []
     partitions = partitions_of(scan, count)
     for service in texts_in(scan.equal[SERVICE_COLUMN]):
         prefix = _TABLE + service_prefix(service)
         upper = after_prefix(prefix)
-        found += (
+        ranges += (
             Range(partition, prefix, upper)
             for partition in (range(count) if partitions is None else sorted(partitions))
         )
-    return found
+    return ranges

@@ -64,11 +64,11 @@ def _files(imports: dict[str, list[str]], later: list[str]) -> dict[str, str]:
 
 def _with_imports(imports: dict[str, list[str]], path: str) -> list[str]:
     """Returns a module after all that it imports, except the libraries."""
-    found: dict[str, None] = {}
+    modules: dict[str, None] = {}
     for imported in imports[path]:
-        if imported != LIBRARIES and imported not in found:
-            found |= dict.fromkeys(_with_imports(imports, imported))
-    return [*found, path]
+        if imported != LIBRARIES and imported not in modules:
+            modules |= dict.fromkeys(_with_imports(imports, imported))
+    return [*modules, path]
 
 
 def _libraries(source: str) -> str:
@@ -81,11 +81,11 @@ def _libraries(source: str) -> str:
 def _function(path: str, source: str, files: dict[str, str]) -> str:
     """Returns the statement that runs a module within its file."""
 
-    def take(found: re.Match[str]) -> str:
-        return f'const {{ {found[1].replace(" as ", ": ")} }} = $["{_resolve(found[2], path)}"];\n'
+    def take(match: re.Match[str]) -> str:
+        return f'const {{ {match[1].replace(" as ", ": ")} }} = $["{_resolve(match[2], path)}"];\n'
 
-    def load(found: re.Match[str]) -> str:
-        module = _resolve(found[1], path)
+    def load(match: re.Match[str]) -> str:
+        module = _resolve(match[1], path)
         return f'import("{_relative(files[module], files[path])}").then(() => $["{module}"])'
 
     exports = (
@@ -102,8 +102,8 @@ def _relative(path: str, file: str) -> str:
 
 @cache
 def _way(path: str, folder: str) -> str:
-    found = posixpath.relpath(path, folder or ".")
-    return found if found.startswith(".") else f"./{found}"
+    relative = posixpath.relpath(path, folder or ".")
+    return relative if relative.startswith(".") else f"./{relative}"
 
 
 def _resolve(name: str, path: str) -> str:

@@ -188,13 +188,13 @@ def _changed_at(folder: str | Path) -> int:
 
 def _with_imports(contents: dict[str, bytes], files: list[str]) -> list[str]:
     """Returns files with all that they import."""
-    wanted = list(dict.fromkeys(files))
-    for path in wanted:  # grows meanwhile
+    paths = list(dict.fromkeys(files))
+    for path in paths:  # grows meanwhile
         for imported in _IMPORTED.findall(contents[path].decode()):
-            found = posixpath.normpath(posixpath.join(posixpath.dirname(path), imported))
-            if found not in wanted:
-                wanted.append(found)
-    return wanted
+            resolved = posixpath.normpath(posixpath.join(posixpath.dirname(path), imported))
+            if resolved not in paths:
+                paths.append(resolved)
+    return paths
 
 
 def _shown_module(

@@ -13,10 +13,10 @@ async def read_cluster(store: MetadataStore) -> ClusterMeta | None:
     Raises:
         DataDirectoryTooNew: a later release created it.
     """
-    found = await store.get(CLUSTER_KEY)
-    if found is None:
+    register = await store.get(CLUSTER_KEY)
+    if register is None:
         return None
-    cluster = msgspec.msgpack.decode(found.value, type=ClusterMeta)
+    cluster = msgspec.msgpack.decode(register.value, type=ClusterMeta)
     if cluster.format > CLUSTER_FORMAT_VERSION_MAX:
         raise DataDirectoryTooNew(
             f"the cluster has format {cluster.format}, but this release only reads formats up to "

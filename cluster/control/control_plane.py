@@ -137,8 +137,8 @@ class ControlPlane:
         candidates = log_candidates(self.membership.nodes, lambda n: not state(n).is_gone, load)
         meta = partitions.get(partition) or segment_chain.empty()
         request = nodeset_request(cluster, partition, meta, self.detector.me.node)
-        found = choose_nodeset(request, candidates)
-        if found is None:
+        rule = choose_nodeset(request, candidates)
+        if rule is None:
             usable = [candidate for candidate in candidates if candidate.is_alive]
             if len(usable) < cluster.replication:
                 lack = f"{cluster.replication} log servers, but only {len(usable)} can be used"
@@ -149,7 +149,7 @@ class ControlPlane:
             raise PartitionUnavailable(
                 f"partition {partition} needs {lack}: start the missing nodes"
             )
-        return found
+        return rule
 
     def common_apply_version(self) -> int:
         """Returns the latest apply version that all members know, as far as they have reported."""

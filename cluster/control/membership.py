@@ -65,10 +65,10 @@ def make_running_check(transport: Transport) -> IsRunning:
 
     async def is_running(node: NodeId, known: NodeMeta) -> bool:
         try:
-            found = await transport.request_at(known.addresses.fabric, Identify(), _PROBE_S)
+            identity = await transport.request_at(known.addresses.fabric, Identify(), _PROBE_S)
         except PerdureError:
             return False
-        return found.writer == known.writer(node)
+        return identity.writer == known.writer(node)
 
     return is_running
 
@@ -86,10 +86,10 @@ class Joined(msgspec.Struct, frozen=True):
         return self.value.peer(self.node)
 
 
-async def provision(store: Registers, wanted: ClusterMeta) -> ClusterMeta:
+async def provision(store: Registers, proposed: ClusterMeta) -> ClusterMeta:
     """Creates the cluster's register. If it exists already, it is returned unchanged."""
     created = await edit_register(
-        store, CLUSTER_KEY, ClusterMeta, lambda known: wanted if known is None else None
+        store, CLUSTER_KEY, ClusterMeta, lambda known: proposed if known is None else None
     )
     assert created is not None
     return created.value
@@ -215,13 +215,13 @@ def _log_joined(plan: StartPlan) -> None:
         )
 
 
-def decode_nodes(found: dict[str, Versioned]) -> dict[NodeId, NodeMeta]:
+def decode_nodes(registers: dict[str, Versioned]) -> dict[NodeId, NodeMeta]:
     """Decodes the registers below ``nodes/``."""
     return {
         NodeId(int(key.removeprefix(NODES_PREFIX))): msgspec.msgpack.decode(
             value.value, type=NodeMeta
         )
-        for key, value in sorted(found.items())
+        for key, value in sorted(registers.items())
     }
 
 
@@ -269,9 +269,9 @@ class Membership(RegisterCache):
         """Schedules a read of the partition's register, which may have changed."""
         self.hint(f"{PARTITIONS_PREFIX}{partition}")
 
-    def record_partition(self, partition: int, found: Versioned) -> None:
+    def record_partition(self, partition: int, register: Versioned) -> None:
         """Records a value that this process has read or written itself."""
-        self.record(f"{PARTITIONS_PREFIX}{partition}", found)
+        self.record(f"{PARTITIONS_PREFIX}{partition}", register)
 
     def partition_register(self, partition: int) -> Versioned | None:
         """Returns the last known value of the partition's register. It may be outdated."""
@@ -279,8 +279,8 @@ class Membership(RegisterCache):
 
     def partition_version(self, partition: int) -> int:
         """Returns the last known version of the partition's register, or 0 if there is none."""
-        found = self.partition_register(partition)
-        return found.version if found is not None else 0
+        register = self.partition_register(partition)
+        return register.version if register is not None else 0
 
     async def edit_cluster(self, change: Callable[[ClusterMeta], ClusterMeta]) -> ClusterMeta:
         """Changes the cluster's register with one of the edits of ``protocol/zone_quorum.py``.
@@ -343,17 +343,17 @@ class Membership(RegisterCache):
         self.record(key, edited.register)
         return edited.value
 
-    def on_register(self, key: str, found: Versioned) -> None:
+    def on_register(self, key: str, register: Versioned) -> None:
         if key == CLUSTER_KEY:
-            self.cluster = msgspec.msgpack.decode(found.value, type=ClusterMeta)
+            self.cluster = msgspec.msgpack.decode(register.value, type=ClusterMeta)
         elif key.startswith(NODES_PREFIX):
             node = NodeId(int(key.removeprefix(NODES_PREFIX)))
-            self.nodes[node] = msgspec.msgpack.decode(found.value, type=NodeMeta)
+            self.nodes[node] = msgspec.msgpack.decode(register.value, type=NodeMeta)
             for callback in self._on_nodes:
                 callback()
         else:
             partition = int(key.removeprefix(PARTITIONS_PREFIX))
-            meta = msgspec.msgpack.decode(found.value, type=PartitionMeta)
+            meta = msgspec.msgpack.decode(register.value, type=PartitionMeta)
             self.partitions[partition] = meta
             for on_partition in self._on_partition:
                 on_partition(partition, meta)

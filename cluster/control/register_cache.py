@@ -59,7 +59,7 @@ class RegisterCache:
         self._hinted: set[str] = set()
         self._is_hinted = asyncio.Event()
 
-    def on_register(self, key: str, found: Versioned) -> None:
+    def on_register(self, key: str, register: Versioned) -> None:
         """Called with each new value, in the order of versions per key."""
         raise NotImplementedError
 
@@ -73,13 +73,13 @@ class RegisterCache:
             self._hinted.add(key)
             self._is_hinted.set()
 
-    def record(self, key: str, found: Versioned) -> None:
+    def record(self, key: str, register: Versioned) -> None:
         """Records a value that this process has read or written, if it is newer."""
         known = self._newest.get(key)
-        if known is not None and found.version <= known.version:
+        if known is not None and register.version <= known.version:
             return
-        self._newest[key] = found
-        self.on_register(key, found)
+        self._newest[key] = register
+        self.on_register(key, register)
 
     async def refresh(self) -> None:
         """Reads all registers of the store again.
@@ -89,12 +89,12 @@ class RegisterCache:
             MetadataRegressed: a register is older than one that this process has seen.
         """
         before = dict(self._newest)
-        found: dict[str, Versioned] = {}
+        registers: dict[str, Versioned] = {}
         for scanned in await run_together(*map(self.store.scan, self._prefixes)):
-            found.update(scanned)
+            registers.update(scanned)
         for key, known in before.items():
-            _check(key, known, found.get(key))
-        for key, value in found.items():
+            _check(key, known, registers.get(key))
+        for key, value in registers.items():
             self.record(key, value)
 
     async def run(self) -> None:
@@ -135,18 +135,18 @@ class RegisterCache:
 
     async def _read(self, key: str) -> None:
         known = self._newest.get(key)
-        found = await self.store.get(key)
+        register = await self.store.get(key)
         if known is not None:
-            _check(key, known, found)
-        if found is not None:
-            self.record(key, found)
+            _check(key, known, register)
+        if register is not None:
+            self.record(key, register)
 
 
-def _check(key: str, known: Versioned, found: Versioned | None) -> None:
+def _check(key: str, known: Versioned, register: Versioned | None) -> None:
     """Checks that a register is not older than ``known``, which was seen before the read."""
-    if found is None or found.version < known.version:
+    if register is None or register.version < known.version:
         raise MetadataRegressed(
             f"metadata key {key} had version {known.version} and is now at "
-            f"{found.version if found is not None else 'nothing'}: restore metadata from its "
+            f"{register.version if register is not None else 'nothing'}: restore metadata from its "
             "newest copy"
         )

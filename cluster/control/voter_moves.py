@@ -44,16 +44,16 @@ class VoterPolicy(msgspec.Struct, frozen=True):
 
 async def read_quorum_register(store: MetadataStore) -> Quorums:
     """Returns the current and the next quorum."""
-    found = await store.get(QUORUM_KEY)
-    return decode_quorums(found.value) if found is not None else Quorums()
+    register = await store.get(QUORUM_KEY)
+    return decode_quorums(register.value) if register is not None else Quorums()
 
 
 async def is_automatic(store: MetadataStore, quorums: Quorums) -> bool:
     """True if the cluster may choose its voters."""
-    found = await store.get(VOTERS_KEY)
-    if found is None:
+    register = await store.get(VOTERS_KEY)
+    if register is None:
         return quorums == Quorums()
-    return msgspec.msgpack.decode(found.value, type=VoterPolicy).is_automatic
+    return msgspec.msgpack.decode(register.value, type=VoterPolicy).is_automatic
 
 
 async def set_policy(store: MetadataStore, policy: VoterPolicy) -> None:
@@ -136,18 +136,18 @@ class VoterMover:
             self._planner.postpone(now, voters - voters_of(view.nodes))
             return
         assert membership.cluster is not None
-        wanted = plan_quorum(view.nodes, voters, membership.cluster.fingerprint, self._entropy)
+        planned = plan_quorum(view.nodes, voters, membership.cluster.fingerprint, self._entropy)
         policy = await edit_register(
             store, VOTERS_KEY, VoterPolicy, lambda known: None if known else VoterPolicy(True)
         )
         if policy is None or not policy.value.is_automatic:
             return
-        log.info("controller.voters.moved", members=[*wanted.members])
+        log.info("controller.voters.moved", members=[*planned.members])
         await edit_register(
             store,
             QUORUM_KEY,
             Quorums,
-            lambda known: begin_move(known, wanted) if (known or Quorums()) == seen else None,
+            lambda known: begin_move(known, planned) if (known or Quorums()) == seen else None,
         )
 
     async def _observe(self, store: RaftMetadata) -> tuple[Quorums, VoterView] | None:

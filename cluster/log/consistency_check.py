@@ -67,9 +67,9 @@ def restrict_to_log(report: SegmentReport, meta: PartitionMeta) -> SegmentReport
     if all(segment.index != report.segment for segment in meta.chain):
         return None
 
-    def clip(found: tuple[LsnRange, ...]) -> tuple[LsnRange, ...]:
+    def clip(ranges: tuple[LsnRange, ...]) -> tuple[LsnRange, ...]:
         trim = meta.trim_lsn
-        return tuple(LsnRange(max(r.lower, trim), r.upper) for r in found if r.upper > trim)
+        return tuple(LsnRange(max(r.lower, trim), r.upper) for r in ranges if r.upper > trim)
 
     return replace(
         report,
@@ -109,13 +109,13 @@ class Verifier:
         states, upper = await self._settled_states(segment, partition)
         trimmed = max(trim_lsn - segment.base_lsn, 0)
         lower = max([trimmed, *(state.trim for state in states.values())])
-        found = _Findings(segment.rule)
+        findings = _Findings(segment.rule)
         answering = list(states)
         loop = asyncio.get_running_loop()
         for first in range(lower, upper, self._window):
             began = loop.time()
             end = min(first + self._window, upper)
-            await self._compare((partition, segment.index), answering, first, end, found)
+            await self._compare((partition, segment.index), answering, first, end, findings)
             await asyncio.sleep((loop.time() - began) * (1 / self._share - 1))
         # Records that were trimmed during the comparison are not missing.
         later = [await self._state(member, segment, partition) for member in answering]
@@ -128,9 +128,9 @@ class Verifier:
             upper=base + max(lower, upper),
             answered=tuple(answering),
             absent=tuple(m for m in segment.nodeset if m not in answering),
-            missing=_lsns(found.missing, lower, base),
-            under_replicated=_lsns(found.short, lower, base),
-            diverging=_lsns(found.diverging, lower, base),
+            missing=_lsns(findings.missing, lower, base),
+            under_replicated=_lsns(findings.short, lower, base),
+            diverging=_lsns(findings.diverging, lower, base),
         )
 
     async def _compare(
@@ -139,7 +139,7 @@ class Verifier:
         members: list[Member],
         lower: int,
         upper: int,
-        found: "_Findings",
+        findings: "_Findings",
     ) -> None:
         """Compares one window. Removes members from ``members`` that no longer respond."""
         digests: dict[Member, list[Extent]] = {}
@@ -152,13 +152,13 @@ class Verifier:
         for block in differing_blocks(digests.values(), DIGEST_EXTENT_RECORDS):
             span = max(block, lower), min(block + DIGEST_EXTENT_RECORDS, upper), 1
             singles = [await self._digest(member, key, span) or [] for member in digests]
-            found.diverging.extend((at, at + 1) for at in differing_blocks(singles, 1))
+            findings.diverging.extend((at, at + 1) for at in differing_blocks(singles, 1))
         nodes = [member.node for member in digests]
         for first, end, holders in coverage(digests.values(), lower, upper):
             if not holders:
-                found.missing.append((first, end))
-            if not found.rule.is_write_quorum([nodes[index] for index in holders]):
-                found.short.append((first, end))
+                findings.missing.append((first, end))
+            if not findings.rule.is_write_quorum([nodes[index] for index in holders]):
+                findings.short.append((first, end))
 
     async def _settled_states(
         self, segment: SegmentMeta, partition: int
@@ -179,8 +179,8 @@ class Verifier:
         return states, upper
 
     async def _states(self, segment: SegmentMeta, partition: int) -> dict[Member, _HeldRange]:
-        found = [(m, await self._state(m, segment, partition)) for m in segment.nodeset]
-        return {member: state for member, state in found if state is not None}
+        states = [(m, await self._state(m, segment, partition)) for m in segment.nodeset]
+        return {member: state for member, state in states if state is not None}
 
     async def _state(
         self, member: Member, segment: SegmentMeta, partition: int
@@ -197,27 +197,27 @@ class Verifier:
         self, member: Member, key: SegmentKey, span: tuple[int, int, int]
     ) -> list[Extent] | None:
         lower, upper, step = span
-        found: list[Extent] = []
+        extents: list[Extent] = []
         if member == self._server.member:
             try:
                 for extent in self._server.digest(key, lower, upper, step):
                     if extent is not None:
-                        found.append(extent)
+                        extents.append(extent)
                     else:
                         await asyncio.sleep(0)
             except OSError as failure:  # a bad sector is reported, and doesn't stop the node
                 raise LogDamaged(f"this node's log can't be read: {failure}") from failure
-            return found
+            return extents
         if self._transport is None:
             return None
         request = DigestSegment(*key, lower, upper, step)
         try:
             async with asyncio.timeout(12 * _TIMEOUT_S):
                 async for extent in self._transport.stream(member.node, request):
-                    found.append(extent)
+                    extents.append(extent)
         except (PerdureError, TimeoutError):
             return None
-        return found
+        return extents
 
 
 class _Findings(msgspec.Struct):
@@ -241,7 +241,7 @@ def differing_blocks(digests: Iterable[Sequence[Extent]], step: int) -> list[int
             blocks.setdefault(extent.first_offset // step, []).append(extent)
         for block, parts in blocks.items():
             held.setdefault(block, set()).add(tuple(parts))
-    return [block * step for block, found in sorted(held.items()) if len(found) > 1]
+    return [block * step for block, digests in sorted(held.items()) if len(digests) > 1]
 
 
 def coverage(
@@ -256,18 +256,18 @@ def coverage(
             if first < end:
                 for boundary in (first, end):
                     toggles.setdefault(boundary, set()).symmetric_difference_update((index,))
-    found: list[tuple[int, int, frozenset[int]]] = []
+    spans: list[tuple[int, int, frozenset[int]]] = []
     holders = frozenset[int]()
     for first, end in pairwise(sorted(toggles)):
         holders ^= toggles[first]
-        found.append((first, end, holders))
-    return found
+        spans.append((first, end, holders))
+    return spans
 
 
-def _lsns(found: Iterable[tuple[int, int]], lower: int, base_lsn: int) -> tuple[LsnRange, ...]:
+def _lsns(spans: Iterable[tuple[int, int]], lower: int, base_lsn: int) -> tuple[LsnRange, ...]:
     """Converts ranges of offsets from ``lower`` on to as few ranges of LSNs as possible."""
     merged: list[LsnRange] = []
-    for first, end in sorted(found):
+    for first, end in sorted(spans):
         first = max(first, lower)
         if first >= end:
             continue

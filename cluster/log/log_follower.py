@@ -220,15 +220,15 @@ class Follower:
 
     async def _read_chain(self) -> None:
         try:
-            found = await self._ports.metadata.get(partition_key(self._partition))
+            register = await self._ports.metadata.get(partition_key(self._partition))
         except PerdureError:
             await self._news.wait(READER_RETRY_MS)
             return
-        if found is None:
+        if register is None:
             await self._news.wait(READER_RETRY_MS)
             return
-        has_changed = found.version != self._core.version
-        self.use_chain(found)
+        has_changed = register.version != self._core.version
+        self.use_chain(register)
         if not has_changed and isinstance(self._core.step(), ReadChain | WaitTail):
             await self._news.wait(READER_RETRY_MS)  # sealed, not taken over yet
 
@@ -354,11 +354,11 @@ class Follower:
         member = others[self._polled % len(others)]
         ref = segment.params(self._partition).ref
         try:
-            found = await transport.request(member.node, GetSegmentStates((ref,)), _TIMEOUT_S)
+            response = await transport.request(member.node, GetSegmentStates((ref,)), _TIMEOUT_S)
         except PerdureError:
             return
-        (state,) = found.states
-        if state is not None and state.ref == ref and found.member == member:
+        (state,) = response.states
+        if state is not None and state.ref == ref and response.member == member:
             self._early_polls = 0
             is_sealed = state.tail_at_seal is not None
             self._core.on_tail(ref.key, TailState(state.kgt, is_sealed, state.closed_tail))

@@ -248,8 +248,8 @@ class LogServer:
         if not for_repair and lower < segment.trim:
             return Records(min(segment.trim, upper), (), True)
         recent = self._tail_caches.get(key) if not for_repair else None
-        if recent is not None and (found := recent.take(lower, upper, READ_CHUNK_BYTES_MAX)):
-            return Records(lower, found)
+        if recent is not None and (records := recent.take(lower, upper, READ_CHUNK_BYTES_MAX)):
+            return Records(lower, records)
         held = self._writer.wal.read_records(key, lower, upper, READ_CHUNK_BYTES_MAX)
         if held.records:
             return Records(lower, tuple(held.records))

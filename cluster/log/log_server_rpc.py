@@ -42,9 +42,9 @@ async def ask_replica(
     if member == server.member:
         response: asyncio.Future[R] = asyncio.get_running_loop().create_future()
 
-        def settle(found: R) -> None:
+        def settle(reply: R) -> None:
             if not response.done():
-                response.set_result(found)
+                response.set_result(reply)
 
         server.answer(request, settle)
         return await response
@@ -91,9 +91,9 @@ class LogServerRpc:
         if not self._replies:
             return
         replies, self._replies = self._replies, {}
-        for respond, found in replies.items():
-            acks = tuple(each for each in found if isinstance(each, StoreAck))
-            refusals = tuple(each for each in found if isinstance(each, StoreRefused))
+        for respond, batch in replies.items():
+            acks = tuple(each for each in batch if isinstance(each, StoreAck))
+            refusals = tuple(each for each in batch if isinstance(each, StoreRefused))
             respond(StoreReplies(acks, refusals))
 
     def _release(self, peer: Peer, message: Releases, respond: Respond) -> None:

@@ -12,8 +12,8 @@ def partition_key(partition: int) -> str:
     return f"p/{partition}"
 
 
-def decode_meta(found: Versioned | None) -> PartitionMeta:
+def decode_meta(register: Versioned | None) -> PartitionMeta:
     """Returns the register's value, or an empty one if there is none."""
-    if found is None:
+    if register is None:
         return segment_chain.empty()
-    return msgspec.msgpack.decode(found.value, type=PartitionMeta)
+    return msgspec.msgpack.decode(register.value, type=PartitionMeta)

@@ -102,9 +102,9 @@ class ReplayIndex:
                 _check_next(partition, expected, segment.tail_lsn)
 
 
-def _check_next(partition: int, expected: int, found: int) -> None:
-    if expected != found:
+def _check_next(partition: int, expected: int, actual: int) -> None:
+    if expected != actual:
         raise LogDamaged(
-            f"partition {partition} needs record {expected}, but the log continues at {found}: "
+            f"partition {partition} needs record {expected}, but the log continues at {actual}: "
             "restore the data directory from a backup, or wipe it"
         )

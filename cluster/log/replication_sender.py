@@ -216,7 +216,7 @@ class ReplicationSender:
         session = self.transport.session(node)
         request = GetSegmentStates(tuple(log.params.ref for log, _ in requested))
         try:
-            found: SegmentStates = await self.transport.request(
+            response: SegmentStates = await self.transport.request(
                 node, request, RECOVERY_REQUEST_MS / 1000
             )
         except PerdureError:
@@ -226,8 +226,8 @@ class ReplicationSender:
             return
         if self.transport.session(node) is not session:
             return  # the next session starts its own GetSegmentStates
-        for (log, acked_before), state in zip(requested, found.states, strict=True):
-            log.on_hello(found.member, found.is_authoritative, state, acked_before)
+        for (log, acked_before), state in zip(requested, response.states, strict=True):
+            log.on_hello(response.member, response.is_authoritative, state, acked_before)
 
     def _on_replies(self, peer: Peer, message: StoreReplies, respond: Respond) -> None:
         replies: list[StoreAck | StoreRefused] = [*message.acks, *message.refusals]

@@ -115,8 +115,8 @@ class Recoverer:
                 task.cancel()
 
     async def _seal_one(self, member: Member) -> SealOk | None:
-        found = await self._ask(member, SealSegment(self._params.ref, self._epoch))
-        return found.reply if found is not None else None
+        response = await self._ask(member, SealSegment(self._params.ref, self._epoch))
+        return response.reply if response is not None else None
 
     async def _ask(self, member: Member, request: Request[R]) -> R | None:
         transport = self._sender.transport if self._sender is not None else None
@@ -142,14 +142,14 @@ class Recoverer:
         key = self._params.key
         if source == self._server.member:
             try:
-                found = self._server.read(key, lower, upper, for_repair=True)
+                stored = self._server.read(key, lower, upper, for_repair=True)
             except LogDamaged as damage:
                 log.error("log.recovery.damaged", partition=key[0], segment=key[1], reason=damage)
                 raise
             # Another node may have recovered the segment meanwhile, and trimmed it.
-            if found is None or found.first_offset != lower or not found.records:
+            if stored is None or stored.first_offset != lower or not stored.records:
                 raise Unreachable(f"this node no longer has record {lower} of segment {key}")
-            return found.records
+            return stored.records
         if self._sender is None:
             raise Unreachable(f"node {source.node} can't be reached")
         transport = self._sender.transport
@@ -169,8 +169,8 @@ class Recoverer:
 
     async def _repair(self, target: Member, lower: int, records: tuple[bytes, ...]) -> bool:
         request = RepairSegment(self._params.ref, self._epoch, lower, records)
-        found = await self._ask(target, request)
-        return found is not None and found.refused is None and found.member == target
+        response = await self._ask(target, request)
+        return response is not None and response.refused is None and response.member == target
 
 
 async def first_of(stream: AsyncGenerator[T, None]) -> T | None:

@@ -34,15 +34,15 @@ class TailCache:
             self._drop()
         if not self._batches or self._batches[0][0] > lower:
             return ()
-        found: list[bytes] = []
+        taken: list[bytes] = []
         size = 0
         for first, records in self._batches:
             if first >= upper or size >= bytes_max:
                 break
             part = records[max(lower - first, 0) : upper - first]
-            found += part
+            taken += part
             size += sum(map(len, part))
-        return tuple(found)
+        return tuple(taken)
 
     def _drop(self) -> None:
         _, records = self._batches.popleft()

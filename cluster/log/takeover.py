@@ -114,15 +114,15 @@ async def take_over(
     last = segment_chain.open_segment(claimed)
     if last is not None and last.epoch == own_claim.epoch:
         last = None  # the claim has opened the first segment
-    found = await attempt.recover(own_claim, last)
-    base_lsn = last.base_lsn + found.tail if last is not None else claimed.trim_lsn
+    recovered = await attempt.recover(own_claim, last)
+    base_lsn = last.base_lsn + recovered.tail if last is not None else claimed.trim_lsn
     if durable_lsn >= base_lsn:
         raise StoreAheadOfLog(
             f"partition {partition} has applied record {durable_lsn}, but its log ends before "
             f"{base_lsn}: a log file was lost or rolled back; restore the data "
             "directory from a backup, or wipe it"
         )
-    register = await attempt.extend(own_claim, found)
+    register = await attempt.extend(own_claim, recovered)
     attempt.publish(register.version, last)
     opened = attempt.meta.chain[-1].params(partition)
     log.debug(
@@ -223,8 +223,8 @@ class _ChainRegister:
         finally:
             plan.on_waiting(None)
         missing = stale_chain.missing_segments(self.meta, self._sightings)
-        found = {each.ref: await search.find_base_lsn(each) for each in missing}
-        base_lsns = {ref: lsn for ref, lsn in found.items() if lsn is not None}
+        searched = {each.ref: await search.find_base_lsn(each) for each in missing}
+        base_lsns = {ref: lsn for ref, lsn in searched.items() if lsn is not None}
 
         def complete(known: PartitionMeta | None) -> PartitionMeta | None:
             assert known is not None
@@ -250,7 +250,7 @@ class _ChainRegister:
         recoverer = Recoverer(params, own_claim.epoch, self._server, plan.sender, plan.on_waiting)
         return await recoverer.run(lambda: self._check_claim(own_claim), self._permissions())
 
-    async def extend(self, own_claim: Claim, found: Recovered) -> Versioned:
+    async def extend(self, own_claim: Claim, recovered: Recovered) -> Versioned:
         """Closes the old segment and opens the new one, if the claim is still valid.
 
         Segments that were closed before and end at or below ``trim_below`` leave the chain.
@@ -265,10 +265,10 @@ class _ChainRegister:
             extended = segment_chain.extend(
                 segment_chain.trim_prefix(known, plan.trim_below),
                 own_claim,
-                found.tail,
+                recovered.tail,
                 plan.nodeset,
                 plan.replication,
-                found.is_under_replicated,
+                recovered.is_under_replicated,
                 plan.zones,
             )
             if extended is None:
@@ -280,7 +280,7 @@ class _ChainRegister:
             close = self._unsafe
             if known.witnesses:  # it also removes any later segments that only lost disks had
                 close = msgspec.structs.replace(close, epoch=own_claim.epoch - 1)
-            return segment_chain.record_unsafe_close(extended, close, found.holes_below)
+            return segment_chain.record_unsafe_close(extended, close, recovered.holes_below)
 
         register = await self._edit(extend)
         if self._unsafe is not None:
@@ -311,8 +311,8 @@ class _ChainRegister:
 
     async def _check_claim(self, own_claim: Claim) -> Permissions:
         """Returns what recovery may do now. Raises MetadataConflict if the claim was overtaken."""
-        found = await self._metadata.get(self._key)
-        self._remember(found, decode_meta(found))
+        register = await self._metadata.get(self._key)
+        self._remember(register, decode_meta(register))
         if self.meta.claim != own_claim:
             raise self._overtaken(self.meta)
         return self._permissions()
@@ -336,11 +336,11 @@ class _ChainRegister:
         self._remember(edited.register, edited.value)
         return edited.register
 
-    def _remember(self, found: Versioned | None, meta: PartitionMeta) -> None:
+    def _remember(self, register: Versioned | None, meta: PartitionMeta) -> None:
         known = self._found
-        is_newer = known is None or (found is not None and found.version >= known.version)
+        is_newer = known is None or (register is not None and register.version >= known.version)
         invariant(is_newer, "versions don't go back (I-19)", key=self._key)
-        self._found, self.meta = found, meta
+        self._found, self.meta = register, meta
 
     def _overtaken(self, meta: PartitionMeta) -> MetadataConflict:
         return MetadataConflict(f"another process has claimed {self._key}: {meta.claim}")

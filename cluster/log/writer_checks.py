@@ -99,9 +99,9 @@ class WriterChecks:
         refs: tuple[SegmentRef, ...],
         response: WriterConfirmed | PerdureError,
     ) -> None:
-        found: dict[SegmentRef, bool] = {}
+        confirmed: dict[SegmentRef, bool] = {}
         if isinstance(response, WriterConfirmed):
-            found = dict(zip(refs, response.confirmed, strict=True))
+            confirmed = dict(zip(refs, response.confirmed, strict=True))
         for check in checks:
-            check.add(node, found.get(check.params.ref, False))
+            check.add(node, confirmed.get(check.params.ref, False))
         self._ask(node)

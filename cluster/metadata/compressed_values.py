@@ -37,8 +37,8 @@ class CompressedRegisters:
         self._metadata = metadata
 
     async def get(self, key: str) -> Versioned | None:
-        found = await self._metadata.get(key)
-        return None if found is None else Versioned(found.version, decompress(found.value))
+        register = await self._metadata.get(key)
+        return None if register is None else Versioned(register.version, decompress(register.value))
 
     async def cas(self, key: str, expected: int | None, value: bytes) -> CasOutcome:
         return await self._metadata.cas(key, expected, compress(value))

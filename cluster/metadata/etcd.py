@@ -150,8 +150,8 @@ class EtcdMetadata:
             return Unknown()
         if response.succeeded:
             return Versioned((expected or 0) + 1, value)
-        found = response.responses[0].response_range.kvs
-        return Conflict(found[0].version if found else None)
+        kvs = response.responses[0].response_range.kvs
+        return Conflict(kvs[0].version if kvs else None)
 
     def watch(self, prefix: str, hint: Callable[[str], None]) -> Callable[[], None]:
         if self._watcher is None:
@@ -170,8 +170,8 @@ class EtcdMetadata:
             MetadataTooLarge: a register exceeds the limit.
             MetadataUnavailable: etcd doesn't respond; the import may be incomplete.
         """
-        for key, found in registers.items():
-            check_size(key, found.value)
+        for key, register in registers.items():
+            check_size(key, register.value)
         if await self.scan(""):
             raise MetadataNotEmpty(
                 f"keys already exist under {self._prefix!r}: choose another etcd.prefix, or "
@@ -289,18 +289,18 @@ class EtcdMetadata:
         endpoint = self._settings.endpoints[number]
         try:
             token = await self._log_in()
-            found = await self._call_at(
+            response = await self._call_at(
                 number, _STATUS, pb.StatusRequest(), pb.StatusResponse, token
             )
         except (grpc.RpcError, _LoginFailed) as failure:
             return MemberStatus(name=endpoint, failure=_details(failure))
         return MemberStatus(
             name=endpoint,
-            is_leader=bool(found.leader) and found.leader == found.header.member_id,
-            has_leader=bool(found.leader),
-            term=found.raft_term,
-            detail=f"etcd {found.version}, {found.db_size} bytes",
-            alarm=_find_alarm(found.errors),
+            is_leader=bool(response.leader) and response.leader == response.header.member_id,
+            has_leader=bool(response.leader),
+            term=response.raft_term,
+            detail=f"etcd {response.version}, {response.db_size} bytes",
+            alarm=_find_alarm(response.errors),
         )
 
     def _on_failure(self, failure: Exception) -> None:

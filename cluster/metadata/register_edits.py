@@ -39,26 +39,26 @@ async def edit_register(
         MetadataConflict: other nodes changed the register each time.
         MetadataUnavailable: the metadata can't be reached. The change may have been made.
     """
-    found, is_uncertain = known or await store.get(key), False
+    register, is_uncertain = known or await store.get(key), False
     for _ in range(REGISTER_EDIT_ROUNDS_MAX):
-        before = msgspec.msgpack.decode(found.value, type=kind) if found is not None else None
-        wanted = change(before)
-        if wanted is None:
-            if found is None or before is None:
+        before = msgspec.msgpack.decode(register.value, type=kind) if register is not None else None
+        edited = change(before)
+        if edited is None:
+            if register is None or before is None:
                 return None
-            return Edited(found, before, False)
-        value = encode_change(found.value if found is not None else None, before, wanted)
-        version = found.version if found is not None else None
+            return Edited(register, before, False)
+        value = encode_change(register.value if register is not None else None, before, edited)
+        version = register.version if register is not None else None
         outcome = await store.cas(key, version, value)
         if isinstance(outcome, Versioned):
-            return Edited(outcome, wanted, True)
+            return Edited(outcome, edited, True)
         is_uncertain = not isinstance(outcome, Conflict)
         if is_uncertain:
             await asyncio.sleep(METADATA_PAUSE_MS / 1000)
-        found = await store.get(key)
+        register = await store.get(key)
         # The expected version has our bytes: either our write succeeded, or an equal one did.
-        if found is not None and found == Versioned((version or 0) + 1, value):
-            return Edited(found, wanted, True)
+        if register is not None and register == Versioned((version or 0) + 1, value):
+            return Edited(register, edited, True)
     if is_uncertain:
         raise MetadataUnavailable(f"no write of metadata key {key} was confirmed: try again")
     raise MetadataConflict(f"metadata key {key} kept changing while this node wrote it: try again")

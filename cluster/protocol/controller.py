@@ -177,7 +177,7 @@ class ControllerCore:
         candidates = self._candidates(now, view)
         if not any(view.detector.state(each.node) is NodeState.ALIVE for each in candidates):
             return []
-        wanted = self._place(now, view, candidates)
+        placement = self._place(now, view, candidates)
         changing = sum(
             _is_costly_to_copy(view, partition)
             for partition, meta in view.partitions.items()
@@ -186,20 +186,20 @@ class ControllerCore:
         decisions: list[Decision] = []
         for partition, meta in sorted(view.partitions.items()):
             sets = meta.replicas
-            following = self._continue_change(now, view, partition, wanted[partition])
+            following = self._continue_change(now, view, partition, placement[partition])
             if not sets.current:
                 # A node that led the partition alone has its data. The other replicas are added in
                 # a later round.
-                first = _table_nodes(meta) or wanted[partition]
+                first = _table_nodes(meta) or placement[partition]
                 decisions.append(SetReplicas(partition, sets, Replicas(first)))
             elif following is not None:
                 if following != sets:
                     decisions.append(SetReplicas(partition, sets, following))
-            elif set(wanted[partition]) != set(sets.current):
+            elif set(placement[partition]) != set(sets.current):
                 is_costly = _is_costly_to_copy(view, partition)
                 if not is_costly or changing < REPLICA_CHANGES_MAX:
                     changing += is_costly
-                    change = Replicas(sets.current, wanted[partition])
+                    change = Replicas(sets.current, placement[partition])
                     decisions.append(SetReplicas(partition, sets, change))
         return decisions
 
@@ -237,7 +237,7 @@ class ControllerCore:
         return self._last_placement[1]
 
     def _continue_change(
-        self, now: int, view: View, partition: int, wanted: tuple[NodeId, ...]
+        self, now: int, view: View, partition: int, target: tuple[NodeId, ...]
     ) -> Replicas | None:
         """Returns the next step of a change that is under way, or None if there is none."""
         sets = view.partitions[partition].replicas
@@ -245,7 +245,7 @@ class ControllerCore:
             return None
         new = [node for node in sets.following if node not in sets.current]
         if any(self._is_lost(now, node) or not _is_worker(view, node) for node in new):
-            return Replicas(sets.current, wanted if set(wanted) != set(sets.current) else None)
+            return Replicas(sets.current, target if set(target) != set(sets.current) else None)
         if all(_is_caught_up(view, node, partition) for node in new):
             return Replicas(sets.following, None)
         return sets

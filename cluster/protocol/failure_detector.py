@@ -256,15 +256,15 @@ class FailureDetector:
 
     def set_members(self, nodes: Iterable[NodeId]) -> list[Effect]:
         """Replaces the list of members with that of the registers."""
-        wanted = {node for node in nodes if node != self.me.node}
+        peers = {node for node in nodes if node != self.me.node}
         effects: list[Effect] = []
-        for node in sorted(set(self._peers) - wanted):
+        for node in sorted(set(self._peers) - peers):
             del self._peers[node]
             self._reported_at.pop(node, None)
             effects.append(NodeChanged(node, None, NodeState.DEAD))
-        for node in sorted(wanted - set(self._peers)):
+        for node in sorted(peers - set(self._peers)):
             self._peers[node] = _Peer()
-        self.clocks.set_members(wanted)
+        self.clocks.set_members(peers)
         return effects
 
     def tick(self, draw: int) -> list[Effect]:

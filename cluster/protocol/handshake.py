@@ -278,10 +278,10 @@ class Handshake:
         if len(frame) > limits.FABRIC_HELLO_BYTES_MAX:
             raise IncompatibleNode("the received bytes are too long for a handshake message")
         try:
-            found = [received.message for received in FrameDecoder().messages(frame)]
+            messages = [received.message for received in FrameDecoder().messages(frame)]
         except BadFrame as failure:
             raise IncompatibleNode(f"unreadable handshake: {failure}") from failure
-        message = found[0] if len(found) == 1 else None
+        message = messages[0] if len(messages) == 1 else None
         if message is None or isinstance(message, BadMessage):
             raise IncompatibleNode("the received bytes are not a handshake message")
         if isinstance(message, HandshakeRefused):

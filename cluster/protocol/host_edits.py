@@ -14,8 +14,10 @@ from perdure.core.errors import MembershipRefused
 
 def nodes_of(nodes: Nodes, host: str) -> list[NodeId]:
     """Returns the nodes of a host that haven't been removed, in the order of their names."""
-    found = [node for node in nodes if nodes[node].host_name == host and not nodes[node].is_removed]
-    return sorted(found, key=lambda node: (len(nodes[node].name), nodes[node].name))
+    host_nodes = [
+        node for node in nodes if nodes[node].host_name == host and not nodes[node].is_removed
+    ]
+    return sorted(host_nodes, key=lambda node: (len(nodes[node].name), nodes[node].name))
 
 
 def check_drain(cluster: ClusterMeta, nodes: Nodes, host: str) -> list[NodeId]:

@@ -130,7 +130,7 @@ class ReaderCore:
             else:
                 self._empty_below[fetch.source] = base + chunk.first_offset
             return []
-        found: list[Record] = []
+        records: list[Record] = []
         for number, encoded in enumerate(chunk.records):
             record, _ = decode_record(encoded, 0)
             lsn = base + chunk.first_offset + number
@@ -141,12 +141,12 @@ class ReaderCore:
                 lsn=lsn,
             )
             if lsn == self.next_lsn and chunk.first_offset + number < fetch.upper:
-                found.append(record)
+                records.append(record)
                 self.next_lsn += 1
                 self._epoch = record.epoch
-        if found and self._local_member is not None:
+        if records and self._local_member is not None:
             self._unavailable.discard(self._local_member)  # the local replica is cheap to try again
-        return found
+        return records
 
     def has_alternative(self, fetch: Fetch) -> bool:
         """True if another replica is reachable and may have the records of ``fetch``."""

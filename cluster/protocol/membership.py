@@ -305,9 +305,9 @@ def check_remaining(
     if not any(each.may_work for each in others):
         raise MembershipRefused(f"{name} is the only one that accepts partitions")
     hosts = [
-        each.host_name
-        for each in others
-        if each.may_store and each.worker is WorkerState.ACTIVE  # not leaving itself
+        other.host_name
+        for other in others
+        if other.may_store and other.worker is WorkerState.ACTIVE  # not leaving itself
     ]
     if len(hosts) < replication:
         raise MembershipRefused(
@@ -329,8 +329,8 @@ def undrain(node: NodeMeta) -> NodeMeta:
     if node.storage is StorageState.READ_ONLY:
         node = _to_storage(node, StorageState.READ_WRITE)
     elif node.storage is StorageState.DISABLED:
-        wanted = StorageState.DATA_LOSS if node.is_disk_lost else StorageState.PROVISIONING
-        node = _to_storage(node, wanted)
+        target = StorageState.DATA_LOSS if node.is_disk_lost else StorageState.PROVISIONING
+        node = _to_storage(node, target)
     return _to_worker(node, WorkerState.ACTIVE)
 
 
@@ -358,18 +358,18 @@ def advance_drain(nodes: Nodes, node: NodeId, partitions: Partitions) -> NodeMet
 def removal_blockers(nodes: Nodes, node: NodeId, partitions: Partitions) -> list[str]:
     """Returns all reasons why a node can't be removed yet, for operators."""
     value = _existing(nodes, node)
-    found: list[str] = []
+    blockers: list[str] = []
     if value.worker is WorkerState.ACTIVE:
-        found.append("it accepts partitions: drain it first")
+        blockers.append("it accepts partitions: drain it first")
     elif value.worker is WorkerState.DRAINING:
-        found.append("it is being drained")
-    found.extend(_worker_blockers(node, partitions))
-    found.extend(_log_blockers(node, partitions))
+        blockers.append("it is being drained")
+    blockers.extend(_worker_blockers(node, partitions))
+    blockers.extend(_log_blockers(node, partitions))
     if value.storage is not StorageState.DISABLED and not _log_blockers(node, partitions):
-        found.append(f"its storage is {value.storage.value}, not disabled yet")
+        blockers.append(f"its storage is {value.storage.value}, not disabled yet")
     if value.metadata is not MemberState.STANDBY:
-        found.append("it holds metadata: choose other nodes with `perdure cluster voters`")
-    return found
+        blockers.append("it holds metadata: choose other nodes with `perdure cluster voters`")
+    return blockers
 
 
 def remove(nodes: Nodes, node: NodeId, partitions: Partitions) -> NodeMeta:
@@ -379,8 +379,8 @@ def remove(nodes: Nodes, node: NodeId, partitions: Partitions) -> NodeMeta:
         MembershipRefused: the node is still in use.
     """
     value = _existing(nodes, node)
-    if found := removal_blockers(nodes, node, partitions):
-        raise MembershipRefused(f"node {value.name!r} can't be removed: {'; '.join(found)}")
+    if blockers := removal_blockers(nodes, node, partitions):
+        raise MembershipRefused(f"node {value.name!r} can't be removed: {'; '.join(blockers)}")
     return msgspec.structs.replace(value, is_removed=True)
 
 
@@ -415,14 +415,14 @@ def _check_exists(node: NodeMeta) -> None:
 
 
 def _check_step(
-    node: NodeMeta, what: str, wanted: StrEnum, allowed: Collection[StrEnum], present: StrEnum
+    node: NodeMeta, what: str, target: StrEnum, allowed: Collection[StrEnum], present: StrEnum
 ) -> None:
     _check_exists(node)
-    if wanted not in allowed:
+    if target not in allowed:
         ways = " or ".join(state.value for state in allowed)
         raise MembershipRefused(
             f"the {what} state of node {node.name!r} is {present.value}: it can become {ways}, "
-            f"not {wanted.value}"
+            f"not {target.value}"
         )
 
 

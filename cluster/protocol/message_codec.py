@@ -262,7 +262,7 @@ def catalogue() -> dict[int, type[Message]]:
 
     Modules are also imported in other threads. A class whose creation isn't over has no number.
     """
-    found: dict[int, type[Message]] = {}
+    types: dict[int, type[Message]] = {}
     pending: list[type[Message]] = [Message]
     while pending:
         kind = pending.pop()
@@ -270,8 +270,8 @@ def catalogue() -> dict[int, type[Message]]:
         number = kind.__struct_config__.tag
         if not isinstance(number, int):
             continue
-        other = found.setdefault(number, kind)
+        other = types.setdefault(number, kind)
         # ``slots=True`` and the like create a second class, and the first one may still exist.
         same = other.__qualname__ == kind.__qualname__ and other.__module__ == kind.__module__
         invariant(same, "message numbers are unique", one=other.__name__, other=kind.__name__)
-    return found
+    return types

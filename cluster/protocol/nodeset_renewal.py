@@ -83,8 +83,8 @@ class NodesetRenewal:
 
     def next_size(self, partition: int, meta: PartitionMeta) -> int:
         """Returns the size of the nodeset that the leader would choose now, or 0 if it has none."""
-        wanted = self._choose(self._request(partition, meta))
-        return len(wanted.nodeset) if wanted is not None else 0
+        ideal = self._choose(self._request(partition, meta))
+        return len(ideal.nodeset) if ideal is not None else 0
 
     def is_due(self, now: int, partition: int, meta: PartitionMeta) -> bool:
         """True if a new segment would have a better nodeset, or the configured number of copies."""
@@ -105,14 +105,14 @@ class NodesetRenewal:
 
     def _is_improvable(self, request: NodesetRequest, opened: SegmentMeta) -> bool:
         assert self._servers is not None
-        wanted = self._choose(request)
-        if wanted is None:
+        ideal = self._choose(request)
+        if ideal is None:
             return False
-        copies_max = request.replication + 1 if request.spans_zones else wanted.replication
+        copies_max = request.replication + 1 if request.spans_zones else ideal.replication
         if not request.replication <= opened.replication <= copies_max:
             return True
         lasting, tables = self._servers.lasting, request.tables
-        return rate(wanted, lasting, tables) > rate(opened.rule, lasting, tables)
+        return rate(ideal, lasting, tables) > rate(opened.rule, lasting, tables)
 
     def _request(self, partition: int, meta: PartitionMeta) -> NodesetRequest:
         assert self._servers is not None

@@ -209,13 +209,13 @@ class RecoveryCore:
 
 
 def _ranges(repairs: dict[tuple[Member, Member], list[int]]) -> list[Repair]:
-    found: list[Repair] = []
+    ranges: list[Repair] = []
     for (source, target), offsets in repairs.items():
         first, count = offsets[0], 0
         for offset in offsets:
             if offset != first + count or count == _RANGE_RECORDS_MAX:
-                found.append(Repair(first, count, source, target))
+                ranges.append(Repair(first, count, source, target))
                 first, count = offset, 0
             count += 1
-        found.append(Repair(first, count, source, target))
-    return found
+        ranges.append(Repair(first, count, source, target))
+    return ranges

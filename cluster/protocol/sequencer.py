@@ -312,18 +312,18 @@ class SequencerCore:
         return sends
 
     def _next_batches(self, peer: ReplicaProgress, room: int) -> list[Store]:
-        found: list[Batch] = []
+        batches: list[Batch] = []
         in_flight = 0
         # Backwards: other replicas may lack thousands of batches, and this one only a few.
         for batch in reversed(self._retained):
             if batch.end > peer.sent:
-                found.append(batch)
+                batches.append(batch)
             elif batch.end > peer.acked:
                 in_flight += batch.size
             else:
                 break
         chosen: list[Batch] = []
-        for batch in reversed(found):
+        for batch in reversed(batches):
             if in_flight >= PEER_IN_FLIGHT_BYTES_MAX or room <= 0:
                 break
             in_flight += batch.size
@@ -339,12 +339,12 @@ class SequencerCore:
 
     def release(self, *, to_deferred: bool) -> list[NodeId]:
         """Returns the nodes that must be sent the committed tail: no store has carried it."""
-        found: list[NodeId] = []
+        recipients: list[NodeId] = []
         for node, peer in self._peers.items():
             if peer.kgt < self.committed and (to_deferred or not peer.is_deferred):
                 peer.kgt = self.committed
-                found.append(node)
-        return found
+                recipients.append(node)
+        return recipients
 
     # --- Responses ------------------------------------------------------------------------------
 

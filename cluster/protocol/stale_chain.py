@@ -48,12 +48,12 @@ def collect_sightings(
     partition: int, responses: Mapping[Member, Iterable[SegmentState | None]]
 ) -> list[Sighting]:
     """Returns the partition's segments on the witnesses, oldest first."""
-    found: dict[SegmentRef, Sighting] = {}
+    sightings: dict[SegmentRef, Sighting] = {}
     for member, states in responses.items():
         for state in states:
             if state is not None and state.ref.partition == partition:
-                found.setdefault(state.ref, Sighting(state.ref, {})).states[member] = state
-    return sorted(found.values(), key=lambda sighting: sighting.ref.segment)
+                sightings.setdefault(state.ref, Sighting(state.ref, {})).states[member] = state
+    return sorted(sightings.values(), key=lambda sighting: sighting.ref.segment)
 
 
 def missing_segments(meta: PartitionMeta, sightings: Sequence[Sighting]) -> list[Sighting]:
@@ -61,9 +61,11 @@ def missing_segments(meta: PartitionMeta, sightings: Sequence[Sighting]) -> list
     listed = set(map(_identity, meta.chain))
     first = meta.chain[0].index if meta.chain else 0
     return [
-        each
-        for each in sightings
-        if each.has_records and each.ref.segment >= first and _ref_identity(each.ref) not in listed
+        sighting
+        for sighting in sightings
+        if sighting.has_records
+        and sighting.ref.segment >= first
+        and _ref_identity(sighting.ref) not in listed
     ]
 
 

@@ -42,14 +42,14 @@ def live_replicas(
 
     If the report of a replica isn't known yet, it counts without a digest.
     """
-    found: dict[NodeId, ReplicaReport] = {}
+    live: dict[NodeId, ReplicaReport] = {}
     for node in meta.replicas.current:
         writer = detector.writer(node)
         report = detector.replica_report(writer, partition) if writer is not None else None
         report = report or ReplicaReport(partition, Role.FOLLOWER, 0, 0, 0)
         if report.role is not Role.ABSENT and not detector.state(node).is_gone:
-            found[node] = report
-    return found
+            live[node] = report
+    return live
 
 
 def compare_tables(

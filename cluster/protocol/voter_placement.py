@@ -63,14 +63,14 @@ class VoterPlanner:
 
     def decide(self, now: int, view: VoterView) -> frozenset[NodeId] | None:
         """Returns the voters to which the metadata should move now, or None."""
-        wanted = self._choose(now, view)
-        if wanted is None:
+        target = self._choose(now, view)
+        if target is None:
             self._proposal = None
             return None
-        proposal = (view.quorum, frozenset(view.nodes[node].writer(node) for node in wanted))
+        proposal = (view.quorum, frozenset(view.nodes[node].writer(node) for node in target))
         if proposal != self._proposal:
             self._proposal, self._proposed_at = proposal, now
-        return wanted if now - self._proposed_at >= VOTER_SETTLE_MS else None
+        return target if now - self._proposed_at >= VOTER_SETTLE_MS else None
 
     def _choose(self, now: int, view: VoterView) -> frozenset[NodeId] | None:
         nodes, voters = view.nodes, voters_of(view.nodes)
@@ -123,17 +123,17 @@ def replace_voters(
     As long as a failed voter may return with its disk, its replacement neither shares a host with
     another voter nor leaves all voters in one zone.
     """
-    wanted = voters.difference(failed)
-    if 2 * len(wanted) <= len(voters) or len(spare) < len(failed):
+    target = voters.difference(failed)
+    if 2 * len(target) <= len(voters) or len(spare) < len(failed):
         return None
     for _ in failed:
-        options = [wanted | {node} for node in sorted(spare) if node not in wanted]
-        wanted = min(options, key=lambda option: _crowding(nodes, option))
+        options = [target | {node} for node in sorted(spare) if node not in target]
+        target = min(options, key=lambda option: _crowding(nodes, option))
     if all(nodes[node].is_disk_lost for node in failed):
-        return wanted
-    shares_hosts = _crowding(nodes, wanted)[0] > _crowding(nodes, voters)[0]
-    is_confined = len(_zones(nodes, wanted)) < min(2, len(_zones(nodes, voters)))
-    return None if shares_hosts or is_confined else wanted
+        return target
+    shares_hosts = _crowding(nodes, target)[0] > _crowding(nodes, voters)[0]
+    is_confined = len(_zones(nodes, target)) < min(2, len(_zones(nodes, voters)))
+    return None if shares_hosts or is_confined else target
 
 
 def spread_voters(

@@ -166,9 +166,9 @@ def names_in_certificate(session: ssl.SSLObject | None) -> tuple[str, ...] | Non
         return None
     certificate = cast("dict[str, Any]", session.getpeercert() or {})
     subject = [pair for group in certificate.get("subject", ()) for pair in group]
-    found = [value for key, value in subject if key == "commonName"]
-    found += [str(value) for _, value in certificate.get("subjectAltName", ())]
-    return tuple(dict.fromkeys(found))
+    names = [value for key, value in subject if key == "commonName"]
+    names += [str(value) for _, value in certificate.get("subjectAltName", ())]
+    return tuple(dict.fromkeys(names))
 
 
 def is_loopback(address: str) -> bool:

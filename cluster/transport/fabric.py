@@ -461,8 +461,8 @@ class Fabric:
 
     def _sessions(self) -> list[Session]:
         dialled = (member.session for member in self._members.values())
-        found = [session for session in dialled if session is not None]
-        return [*found, *self._inbound.values(), *self._short_sessions]
+        outbound = [session for session in dialled if session is not None]
+        return [*outbound, *self._inbound.values(), *self._short_sessions]
 
     def _record_identity(self, peer: Peer) -> None:
         """Records an authenticated peer, and ends the sessions of its earlier processes."""

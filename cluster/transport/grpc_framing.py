@@ -32,10 +32,10 @@ def frame(message: bytes) -> bytes:
 
 def trailers(status: int, message: str = "") -> Headers:
     """Returns the trailers that end a response."""
-    found: Headers = [(b"grpc-status", b"%d" % status)]
+    headers: Headers = [(b"grpc-status", b"%d" % status)]
     if message:
-        found.append((b"grpc-message", quote(message, safe=" !#$&'()*+,/:;=?@[]").encode()))
-    return found
+        headers.append((b"grpc-message", quote(message, safe=" !#$&'()*+,/:;=?@[]").encode()))
+    return headers
 
 
 def failure_trailers(failure: PerdureError) -> Headers:
@@ -72,17 +72,17 @@ class MessageReader:
                 return []
             data = bytes(self._partial)
             self._partial = bytearray()
-        found, at, end = list[bytes](), 0, len(data)
+        messages, at, end = list[bytes](), 0, len(data)
         while end - at >= PREFIX_BYTES:
             start = at + PREFIX_BYTES
             length = _length(data, at)
             if end - start < length:
                 break
             at = start + length
-            found.append(data[start:at])
+            messages.append(data[start:at])
         if at < end:
             self._partial = bytearray(data[at:])
-        return found
+        return messages
 
     def _is_whole(self) -> bool:
         partial = self._partial

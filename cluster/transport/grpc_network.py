@@ -261,13 +261,13 @@ class _Stream:
                 return None
             self._readable = self._loop.create_future()
             await self._readable
-        found = self._frames.popleft()
-        self._call.consumed(len(found) + PREFIX_BYTES)
-        return found
+        message = self._frames.popleft()
+        self._call.consumed(len(message) + PREFIX_BYTES)
+        return message
 
     async def deliver_to(self, on_frame: Callable[[bytes], None]) -> None:
-        while self._frames and (found := await self.read()) is not None:
-            on_frame(found)
+        while self._frames and (message := await self.read()) is not None:
+            on_frame(message)
         if not self._is_closed:
             self._on_frame, self._readable = on_frame, self._loop.create_future()
             await self._readable
@@ -301,10 +301,10 @@ class _Stream:
 
     def _deliver(self, frames: list[bytes], on_frame: Callable[[bytes], None]) -> None:
         try:
-            for each in frames:
-                self._call.consumed(len(each) + PREFIX_BYTES)
+            for message in frames:
+                self._call.consumed(len(message) + PREFIX_BYTES)
                 if not self._is_closed:
-                    on_frame(each)
+                    on_frame(message)
         except BaseException as failure:  # bulkhead: ``deliver_to`` raises it
             if self._readable is not None and not self._readable.done():
                 self._readable.set_exception(failure)
@@ -376,8 +376,8 @@ async def _connect(address: str) -> socket.socket:
         OSError, ValueError: there is none.
     """
     host, _, port = address.rpartition(":")
-    found = await resolve_host(host.strip("[]"), int(port))
-    return await connect([(each, int(port)) for each in found], limits.FABRIC_ADDRESS_MS)
+    addresses = await resolve_host(host.strip("[]"), int(port))
+    return await connect([(each, int(port)) for each in addresses], limits.FABRIC_ADDRESS_MS)
 
 
 def _follow(certificates: Certificates, protocol: int) -> CurrentContext:

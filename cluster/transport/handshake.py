@@ -187,8 +187,8 @@ class Handshaker:
     def refusals(self) -> tuple[Refusal, ...]:
         """Returns the recent refusals of both directions, without those that soon pass."""
         since = self._loop.time() - FABRIC_REFUSED_ACTIVE_MS / 1000
-        found = self._refusals.values()
-        return tuple(each.refusal for each in found if each.last_at >= since and each.is_lasting)
+        entries = self._refusals.values()
+        return tuple(each.refusal for each in entries if each.last_at >= since and each.is_lasting)
 
     def _check_names(self, certificate_names: Sequence[str] | None) -> None:
         names = certificate_names or ()

@@ -39,9 +39,9 @@ def find_changes(app: App, services: list[Document], deployments: list[Document]
 def _ours(names: set[str], deployments: list[Document]) -> set[str]:
     """Returns the deployments that serve any of the program's services."""
     return {
-        each["id"]
-        for each in deployments
-        if names & {service["name"] for service in each["services"]}
+        deployment["id"]
+        for deployment in deployments
+        if names & {service["name"] for service in deployment["services"]}
     }
 
 

@@ -52,10 +52,10 @@ def load(folder: Path) -> Iterator[tuple[str, Recording]]:
     """
     is_empty = True
     for file in sorted(folder.glob("*/*/*")):
-        if found := _VERSION.fullmatch(file.name):
+        if match := _VERSION.fullmatch(file.name):
             is_empty = False
             service, handler = (unquote(part.name) for part in (file.parents[1], file.parent))
-            yield found[1], Recording(service, handler, int(found[2]), file.read_bytes())
+            yield match[1], Recording(service, handler, int(match[2]), file.read_bytes())
     if is_empty:
         raise FileNotFoundError(
             f"{folder} has no journals. Save some with `perdure check --save {folder}`"
@@ -77,11 +77,11 @@ class Comparison:
         if problem is None:
             return
         target = f"{recording.service}/{recording.handler}"
-        found = self._found.setdefault(
+        difference = self._found.setdefault(
             (target, _shape(problem.text)),
             Difference(target, problem.text, invocation, problem.is_harmless),
         )
-        found.count += 1
+        difference.count += 1
 
     @property
     def differences(self) -> list[Difference]:

@@ -36,9 +36,9 @@ class _Comparison:
             return
         allowed, taken = _alternatives(old), _alternatives(new)
         if len(allowed) > 1 or len(taken) > 1:
-            for each in allowed:
-                if all(any(self.compare(each, other, place, depth + 1)) for other in taken):
-                    yield f"{_name(place)} can no longer be {_describe(_resolve(each, self._old))}"
+            for prior in allowed:
+                if all(any(self.compare(prior, other, place, depth + 1)) for other in taken):
+                    yield f"{_name(place)} can no longer be {_describe(_resolve(prior, self._old))}"
             return
         types, now = _types(old), _types(new)
         if now and (not types or not all(_is_in(kind, now) for kind in types)):
@@ -86,18 +86,18 @@ def _resolve(schema: Any, document: Schema) -> Any:
         reference = schema.get("$ref") if isinstance(schema, dict) else None
         if reference is None:
             break
-        found: Any = document
+        target: Any = document
         for part in reference.removeprefix("#").strip("/").split("/"):
-            found = found.get(part, {}) if part else found
-        schema = found
+            target = target.get(part, {}) if part else target
+        schema = target
     return {} if schema is True else schema
 
 
 def _alternatives(schema: Schema) -> list[Any]:
     """Returns the alternative schemas, one of which a value must match."""
-    found = schema.get("anyOf") or schema.get("oneOf")
-    if found:
-        return list(found)
+    alternatives = schema.get("anyOf") or schema.get("oneOf")
+    if alternatives:
+        return list(alternatives)
     types = schema.get("type")
     if isinstance(types, list):
         return [{**schema, "type": each} for each in types]

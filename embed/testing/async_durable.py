@@ -60,15 +60,15 @@ class AsyncDurable:
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> Run[R]:
         """Runs a handler until it completes or waits for outside input. See ``Durable.run``."""
-        found: Run[R] = await self._do(partial(self._durable.run, handler, *args, **kwargs))
-        return found
+        run: Run[R] = await self._do(partial(self._durable.run, handler, *args, **kwargs))
+        return run
 
     async def start(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> Run[R]:
         """Runs a handler until it first waits, without skipping time. See ``Durable.start``."""
-        found: Run[R] = await self._do(partial(self._durable.start, handler, *args, **kwargs))
-        return found
+        run: Run[R] = await self._do(partial(self._durable.start, handler, *args, **kwargs))
+        return run
 
     async def result(self, run: Run[R]) -> R:
         """Returns a handler's result, skipping time if necessary. See ``Run.result``.

@@ -470,9 +470,9 @@ class Durable:
         while run is None or not run.has_ended:
             await self._engine.settle(lambda: self._has_new_result() or is_done(), until_ms)
             has_new_result = self._has_new_result()
-            for each in [*self._open_runs]:
-                if self._engine.has_completed(each.id):
-                    await self._end(each)
+            for open_run in [*self._open_runs]:
+                if self._engine.has_completed(open_run.id):
+                    await self._end(open_run)
             if not has_new_result:
                 return
 
@@ -550,9 +550,9 @@ class Durable:
             if meanwhile is None:
                 return
             known |= waits
-            found = meanwhile(run) if inspect.signature(meanwhile).parameters else meanwhile()
-            if inspect.iscoroutine(found):
-                self._do(step_execution.run_async(found))
+            returned = meanwhile(run) if inspect.signature(meanwhile).parameters else meanwhile()
+            if inspect.iscoroutine(returned):
+                self._do(step_execution.run_async(returned))
 
     def _crash(self) -> None:
         restart = partial(self._services.restart, self._engine.link, self._engine.clock)
@@ -609,10 +609,10 @@ class Durable:
         _raise_differences(comparison)
 
     async def _read(self, path: str) -> dict[str, Any]:
-        found: dict[str, Any] = msgspec.json.decode(
+        document: dict[str, Any] = msgspec.json.decode(
             await self._engine.admin.request("GET", path, b"", {})
         )
-        return found
+        return document
 
 
 def _raise_differences(comparison: Comparison) -> None:
@@ -622,12 +622,12 @@ def _raise_differences(comparison: Comparison) -> None:
 
 def _find_way(recording: Recording) -> tuple[object, ...]:
     """Returns the types, names and numbers of a journal's entries, without values and times."""
-    found: list[object] = [recording.service, recording.handler]
+    signature: list[object] = [recording.service, recording.handler]
     for frame in FrameReader(FRAME_BYTES_MAX).feed(recording.frames)[1:]:
         numbers = _COMMAND_FIELDS if is_command(frame.type) else _NOTIFICATION_FIELDS
         fields = wire.fields(frame.payload)
-        found.append((frame.type, *(value for number, value in fields if number in numbers)))
-    return tuple(found)
+        signature.append((frame.type, *(value for number, value in fields if number in numbers)))
+    return tuple(signature)
 
 
 def _decode_json(content: bytes) -> Any:

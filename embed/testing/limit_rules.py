@@ -35,12 +35,12 @@ def encode_rule(pattern: str, options: LimitOptions) -> bytes:
     if unknown := sorted(options.keys() - known.keys()):
         raise TypeError(f"unknown limit option {unknown[0]!r}: use {', '.join(known)}")
     try:
-        wanted = msgspec.convert({"pattern": pattern, **options}, LimitRule)
+        rule = msgspec.convert({"pattern": pattern, **options}, LimitRule)
     except msgspec.ValidationError as error:
         raise TypeError(f"invalid limit for {pattern!r}: {error}") from None
     try:
-        change = RuleChange(pattern=parse_pattern(pattern), rule=rule_from(wanted))
+        change = RuleChange(pattern=parse_pattern(pattern), rule=rule_from(rule))
         put_rules(Ruleset(), [change], 0)
     except PerdureError as error:
         raise ValueError(f"invalid limit for {pattern!r}: {error.message}") from None
-    return msgspec.json.encode(wanted)
+    return msgspec.json.encode(rule)

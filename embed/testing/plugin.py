@@ -56,8 +56,8 @@ def durable(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> 
 
     seed = request.config.getoption("--durable-seed")
     module = getattr(request.node.getparent(pytest.Module), "module", None)
-    with closing(Durable(monkeypatch, seed, getattr(module, "__name__", ""))) as found:
-        yield found
+    with closing(Durable(monkeypatch, seed, getattr(module, "__name__", ""))) as fixture:
+        yield fixture
 
 
 @pytest.fixture
@@ -65,5 +65,5 @@ def durable_async(durable: "Durable") -> "Iterator[AsyncDurable]":
     """The ``durable`` fixture for async tests. Async steps run on the test's event loop."""
     from perdure.embed.testing.async_durable import AsyncDurable
 
-    with closing(AsyncDurable(durable)) as found:
-        yield found
+    with closing(AsyncDurable(durable)) as fixture:
+        yield fixture

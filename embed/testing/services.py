@@ -73,8 +73,8 @@ class ServicesInTest:
         else:
             called = None if handler is None else target_of(handler)[0]
             services = self._chosen or _find_services(called, self._module)
-            found = self._added | {each.service_name: each for each in services}
-            self.app = App(*found.values(), _helper)
+            by_name = self._added | {each.service_name: each for each in services}
+            self.app = App(*by_name.values(), _helper)
         return ServiceLink(*self._start(clock), self._seed, f"{_helper.service_name}/")
 
     def check_served(self, handler: Any) -> None:
@@ -133,8 +133,8 @@ async def call_by_name(ingress: Client, target: str, args: tuple[Any, ...]) -> s
     body = msgspec.json.encode(args[0]) if args else b""
     headers = {"content-type": "application/json"} if args else {}
     content = await ingress.request("POST", f"/{path}/send", body, headers)
-    found: str = msgspec.json.decode(content)["invocationId"]
-    return found
+    invocation_id: str = msgspec.json.decode(content)["invocationId"]
+    return invocation_id
 
 
 def _find_services(handler: Handler[..., Any] | None, module_name: str) -> list[Any]:
@@ -145,7 +145,7 @@ def _find_services(handler: Handler[..., Any] | None, module_name: str) -> list[
     """
     module = sys.modules.get(handler.function.__module__ if handler else module_name)
     near = {id(member) for member in vars(module).values()} if module else set()
-    found = sorted(declared, key=lambda service: id(service) in near)
+    ranked = sorted(declared, key=lambda service: id(service) in near)
     if handler is not None:
-        found.append(handler.service)
-    return [*{each.service_name: each for each in found}.values()]
+        ranked.append(handler.service)
+    return [*{each.service_name: each for each in ranked}.values()]

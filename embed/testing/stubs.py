@@ -32,18 +32,18 @@ class Stub:
         self._lost = lost
         self.reset()
 
-    def replace(self, found: Replaceable, patch: pytest.MonkeyPatch) -> None:
+    def replace(self, original: Replaceable, patch: pytest.MonkeyPatch) -> None:
         """Replaces a step, handler or resource until the end of the test."""
-        if isinstance(found, Resource | SyncResource):
-            patch.setattr(found, "stand_in", self.give)
+        if isinstance(original, Resource | SyncResource):
+            patch.setattr(original, "stand_in", self.give)
             return
-        owner: Any = found.declared if isinstance(found, Method) else found
+        owner: Any = original.declared if isinstance(original, Method) else original
 
         @wraps(owner.function)
         async def stand_in(*args: Any, **kwargs: Any) -> Any:
             is_replayed = is_in_handler() and not running_invocation().runs_steps
             answer = self.repeat if is_replayed else self.answer
-            return await answer(*args[isinstance(found, Method) :], **kwargs)
+            return await answer(*args[isinstance(original, Method) :], **kwargs)
 
         patch.setattr(owner, "function", stand_in)
 

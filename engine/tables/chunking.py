@@ -82,8 +82,8 @@ def _leaf_end(value: bytes, start: int) -> int:
         block = value[at - _WINDOW_BYTES : at + _BLOCK_BYTES + 1]
         product = int.from_bytes(block, "little") * _MULTIPLIER
         hashes = product.to_bytes(len(block) + _WINDOW_BYTES, "little")
-        if found := _find_boundary(hashes, _WINDOW_BYTES, len(block)):
-            return at + found.start() - _WINDOW_BYTES
+        if boundary := _find_boundary(hashes, _WINDOW_BYTES, len(block)):
+            return at + boundary.start() - _WINDOW_BYTES
     return limit
 
 

@@ -73,12 +73,12 @@ class InvokedIndex:
     def oldest(self) -> list[Position]:
         """Returns the first invocation of each handler."""
         self.write_rows()
-        found: list[Position] = []
+        positions: list[Position] = []
         lower = b""
         while counts := self._counts.scan(lower, _PAGE_ROWS):
-            found += (_position_of(self._order.scan(group, 1)[0][0]) for group, _ in counts)
+            positions += (_position_of(self._order.scan(group, 1)[0][0]) for group, _ in counts)
             lower = self._counts.after(counts[-1][0])
-        return found
+        return positions
 
     def _set_count(self, group: bytes, count: int) -> None:
         if count > 0:

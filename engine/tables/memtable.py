@@ -72,10 +72,10 @@ class Memtable:
 
     def group(self, table: int, group: bytes) -> Group:
         """Returns the rows of a group, and creates the group if necessary."""
-        found = self.groups[table].get(group)
-        if found is None:
-            found = self.groups[table][group] = Group()
-        return found
+        rows = self.groups[table].get(group)
+        if rows is None:
+            rows = self.groups[table][group] = Group()
+        return rows
 
 
 MISSING: Final = object()

@@ -176,12 +176,12 @@ class PartitionStore(Layers):
 
     def next_object(self, lower: bytes, upper: bytes) -> bytes | None:
         """Returns the first group in ``[lower, upper)`` with state or with invocations."""
-        while (found := self._next_of((TableId.TARGETS, TableId.STATE), lower, upper)) is not None:
-            has_calls = next(self.targets.keys_back(found, after_prefix(found)), None) is not None
-            if has_calls or not self.state.is_empty(found):
+        while (group := self._next_of((TableId.TARGETS, TableId.STATE), lower, upper)) is not None:
+            has_calls = next(self.targets.keys_back(group, after_prefix(group)), None) is not None
+            if has_calls or not self.state.is_empty(group):
                 break
-            lower = after_prefix(found)  # everything was deleted since the last flush
-        return found
+            lower = after_prefix(group)  # everything was deleted since the last flush
+        return group
 
     def next_scoped_object(self, lower: bytes, upper: bytes) -> bytes | None:
         """Returns the first group in ``[lower, upper)`` with state, promises or a lock.
@@ -189,18 +189,18 @@ class PartitionStore(Layers):
         ``targets`` doesn't know scopes.
         """
         tables = (TableId.STATE, TableId.PROMISES, TableId.LOCKS)
-        while (found := self._next_of(tables, lower, upper)) is not None:
-            if self.locks.get(found) is not None:
+        while (group := self._next_of(tables, lower, upper)) is not None:
+            if self.locks.get(group) is not None:
                 break
-            if not (self.state.is_empty(found) and self.promises.is_empty(found)):
+            if not (self.state.is_empty(group) and self.promises.is_empty(group)):
                 break
-            lower = after_prefix(found)  # everything was deleted since the last flush
-        return found
+            lower = after_prefix(group)  # everything was deleted since the last flush
+        return group
 
     def _next_of(self, tables: tuple[TableId, ...], lower: bytes, upper: bytes) -> bytes | None:
         """Returns the first group in a range of some tables; its rows may be deleted."""
-        found = (self._next_group(table, lower, upper) for table in tables)
-        return min((each for each in found if each is not None), default=None)
+        groups = (self._next_group(table, lower, upper) for table in tables)
+        return min((each for each in groups if each is not None), default=None)
 
     def _next_group(self, table: TableId, lower: bytes, upper: bytes) -> bytes | None:
         """Returns the first group in a range of a table; its rows may be deleted."""
@@ -253,10 +253,10 @@ class PartitionStore(Layers):
         self, first: Status, last: Status, lower: bytes, limit: int
     ) -> list[tuple[bytes, int]]:
         """Returns up to ``limit`` rows of ``statuses`` from ``lower`` on, for some statuses."""
-        found = self.statuses.scan(max(lower, bytes([first])), limit)
-        while found and found[-1][0][0] > last:
-            found.pop()
-        return found
+        rows = self.statuses.scan(max(lower, bytes([first])), limit)
+        while rows and rows[-1][0][0] > last:
+            rows.pop()
+        return rows
 
     def statistics(self) -> StoreStatistics:
         return StoreStatistics(

@@ -141,8 +141,8 @@ class Rows(Generic[V]):
             if row is MISSING:
                 raw = self._store.kv_store.get(self._prefix + self._encode_key(key))
                 return None if raw is None else self._decode(raw)
-        found: V | None = row
-        return found
+        decoded: V | None = row
+        return decoded
 
     def put(self, key: bytes, row: V, payload_bytes: int = 0) -> None:
         """Writes a row. ``payload_bytes`` is the size of its large fields."""
@@ -165,24 +165,24 @@ class Rows(Generic[V]):
         ``lower`` is empty, a result of ``after``, or a key in its stored form.
         """
         upper = bytes([self._table + 1])
-        found: list[tuple[bytes, V]] = []
+        rows: list[tuple[bytes, V]] = []
         fresh = self._scan_memtables(lower)
         entry = next(fresh, None)
         for raw_key, raw in self._store.kv_store.scan(self._prefix + lower, upper):
             stored = raw_key[1:]
-            while entry is not None and entry[0] < stored and len(found) < limit:
+            while entry is not None and entry[0] < stored and len(rows) < limit:
                 if entry[2] is not None:
-                    found.append(entry[1:])
+                    rows.append(entry[1:])
                 entry = next(fresh, None)
-            if len(found) >= limit:
-                return found
+            if len(rows) >= limit:
+                return rows
             if entry is None or entry[0] != stored:
-                found.append((self._decode_key(stored), self._decode(raw)))
-        while entry is not None and len(found) < limit:
+                rows.append((self._decode_key(stored), self._decode(raw)))
+        while entry is not None and len(rows) < limit:
             if entry[2] is not None:
-                found.append(entry[1:])
+                rows.append(entry[1:])
             entry = next(fresh, None)
-        return found
+        return rows
 
     def keys_back(self, lower: bytes, upper: bytes) -> Iterator[bytes]:
         """Yields the keys in ``[lower, upper)`` in descending order. Both are in stored form.
@@ -249,8 +249,8 @@ class Groups(Generic[V]):
             if rows := memtable.groups[self._table].get(group):
                 row: Any = rows.rows.get(suffix, MISSING)
                 if row is not MISSING:
-                    found: V | None = row
-                    return found
+                    decoded: V | None = row
+                    return decoded
                 if rows.cleared:
                     return None
             memtable = self._store.frozen if memtable is self._store.active else None
@@ -261,10 +261,10 @@ class Groups(Generic[V]):
         """Writes a row. ``payload_bytes`` is the size of its large fields."""
         active = self._store.active
         groups = active.groups[self._table]
-        found = groups.get(group)
-        if found is None:
-            found = groups[group] = Group()
-        found.rows[suffix] = row
+        overlay = groups.get(group)
+        if overlay is None:
+            overlay = groups[group] = Group()
+        overlay.rows[suffix] = row
         active.bytes += ROW_OVERHEAD_BYTES + payload_bytes
 
     def delete(self, group: bytes, suffix: bytes) -> None:
@@ -365,8 +365,8 @@ class Groups(Generic[V]):
                 if room == 0:
                     break
         decode = self._decode
-        found = _without_tombstones(overlay)[:limit]
-        return [(key, decode(row) if isinstance(row, bytes) else row) for key, row in found]
+        live_rows = _without_tombstones(overlay)[:limit]
+        return [(key, decode(row) if isinstance(row, bytes) else row) for key, row in live_rows]
 
 
 def _by_suffix(item: tuple[bytes, object]) -> bytes:

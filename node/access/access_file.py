@@ -100,8 +100,8 @@ class AccessFile:
             UnreadableConfiguration, InvalidConfiguration: the file can't be read or has an error.
         """
         try:
-            found = self.path.stat()
-            stamp = found.st_mtime_ns, found.st_size, found.st_ino
+            stat = self.path.stat()
+            stamp = stat.st_mtime_ns, stat.st_size, stat.st_ino
             if stamp == self._stamp:
                 return None
             text = read_text(self.path, ACCESS_FILE_BYTES_MAX)

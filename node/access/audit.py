@@ -132,12 +132,12 @@ def redact(data: bytes, erased: frozenset[str]) -> bytes:
 
 def _without(subject: str, erased: frozenset[str]) -> str:
     """Replaces erased values. A value may contain separators, so the longest match wins."""
-    starts = {found.end() for found in _BEFORE_KEY.finditer(subject)}
+    starts = {match.end() for match in _BEFORE_KEY.finditer(subject)}
     for labels in _LABELS.finditer(subject):
         starts.update(at + 1 for at in range(*labels.span(1)) if subject[at] == "=")
     if not starts:
         return subject
-    ends = [found.start() for found in _AFTER_VALUE.finditer(subject)]
+    ends = [match.start() for match in _AFTER_VALUE.finditer(subject)]
     kept, position = list[str](), 0
     for start in sorted(starts):
         matches = [end for end in ends if end > start >= position and subject[start:end] in erased]

@@ -103,8 +103,8 @@ class AuditFiles:
 
         def changes(path: Path) -> dict[bytes, bytes]:
             with path.open("rb") as file:
-                found = (line[:-1] for line in file if b"/" in line or b"=" in line)
-                return {old: new for old in found if (new := redact(old, erased)) != old}
+                candidates = (line[:-1] for line in file if b"/" in line or b"=" in line)
+                return {old: new for old in candidates if (new := redact(old, erased)) != old}
 
         for path in list_files(self.folder):
             if not path.exists() or not (changed := changes(path)):

@@ -44,14 +44,14 @@ def read_page(folder: Path, start: str, size: int = AUDIT_PAGE_BYTES) -> Page:
 
 def read_newest(folder: Path, count: int, text: str) -> list[bytes]:
     """Returns the newest lines that contain ``text``, the newest one first."""
-    found = list[bytes]()
+    matches = list[bytes]()
     for path in reversed(list_files(folder)):
         for line in _read_backwards(path):
             if text.encode() in line:
-                found.append(line)
-                if len(found) == count:
-                    return found
-    return found
+                matches.append(line)
+                if len(matches) == count:
+                    return matches
+    return matches
 
 
 def _read_backwards(path: Path) -> Iterator[bytes]:

@@ -119,11 +119,11 @@ def remember(issuer: str, rules: Sequence[Rule], claims: Claims) -> bytes:
 def _needed(rules: Iterable[Rule], claims: Claims) -> dict[str, Any]:
     kept: dict[str, Any] = {}
     for rule in rules:
-        for name, wanted in rule.when.items():
-            if not has_claim(claims, name, wanted):
+        for name, expected in rule.when.items():
+            if not has_claim(claims, name, expected):
                 continue
-            if isinstance(wanted, dict):
+            if isinstance(expected, dict):
                 kept[name] = claims[name]
             else:
-                kept.setdefault(name, []).append(wanted)
+                kept.setdefault(name, []).append(expected)
     return kept

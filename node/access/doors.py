@@ -39,12 +39,12 @@ class Doors(msgspec.Struct, frozen=True):
 
     def refused_addresses(self, now_ms: int) -> dict[str, int]:
         """Returns addresses that keep sending wrong credentials, and how often they did."""
-        found = Counter[str]()
+        counts = Counter[str]()
         for gate in self.gates:
-            for each in gate.refused.all():
-                if now_ms - each.last_at_ms < REFUSED_NOTED_MS:
-                    found[each.address] += each.times
-        return {address: times for address, times in found.items() if times >= REFUSED_NOTED}
+            for caller in gate.refused.all():
+                if now_ms - caller.last_at_ms < REFUSED_NOTED_MS:
+                    counts[caller.address] += caller.times
+        return {address: times for address, times in counts.items() if times >= REFUSED_NOTED}
 
     def statistics(self) -> tuple[PortStatistics, ...]:
         others = () if self.metrics is None else (self.metrics,)

@@ -26,9 +26,9 @@ class FileDigests:
         """
         digest = sha256(content).digest() if content is not None else _NO_FILE
         if digest != self._published:
-            found = await self._registers.get(self._key)
-            if digest != (found.value if found is not None else _NO_FILE):
-                version = found.version if found is not None else None
+            stored = await self._registers.get(self._key)
+            if digest != (stored.value if stored is not None else _NO_FILE):
+                version = stored.version if stored is not None else None
                 await self._registers.cas(self._key, version, digest)
             self._published = digest
         if content is None:

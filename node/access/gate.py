@@ -108,12 +108,12 @@ class AccessTable(msgspec.Struct, frozen=True):
 
 def compile_access(access: Access) -> AccessTable:
     """Returns the table for the present keys."""
-    found: dict[bytes, KnownKey] = {}
+    known_keys: dict[bytes, KnownKey] = {}
     for name, key in access.keys.items():
         caller = Caller(f"key/{name}", [key.grant], Limits(key.rate, key.at_once))
         for digest in key.digests:
-            found[digest.sha256] = KnownKey(caller, digest.expires_at_ms, key.newest.sha256)
-    return AccessTable(access, found)
+            known_keys[digest.sha256] = KnownKey(caller, digest.expires_at_ms, key.newest.sha256)
+    return AccessTable(access, known_keys)
 
 
 class PortStatistics(msgspec.Struct, frozen=True):
@@ -198,10 +198,10 @@ class Gate:
             IssuerUnavailable, TooManyRequests: a token can't be checked now.
             KeyLimitReached: the key sends too many requests.
         """
-        found = find_credentials(exchange.headers)
+        credentials = find_credentials(exchange.headers)
         if exchange.caller is None:
             try:
-                caller, is_token = self._identify(found, exchange)
+                caller, is_token = self._identify(credentials, exchange)
             except CredentialsRefused:
                 self._refused_count += 1
                 self._count(self.refused, exchange)
@@ -213,7 +213,7 @@ class Gate:
         if caller.limits is not NO_LIMITS:
             self.throttle.count(caller)
         exchange.caller = caller
-        if found.has_own_headers or caller is not ANONYMOUS:
+        if credentials.has_own_headers or caller is not ANONYMOUS:
             exchange.headers = [
                 field
                 for field in exchange.headers
@@ -224,7 +224,9 @@ class Gate:
                 exchange.headers.append((CALLER_HEADER, caller.name.encode()))
         if caller is ANONYMOUS and needs_key:
             self._count(self.unidentified, exchange)
-        if found.has_cookie and self._sessions is None:  # browsers send it to all ports of a host
+        if (
+            credentials.has_cookie and self._sessions is None
+        ):  # browsers send it to all ports of a host
             exchange.headers = without_cookie(exchange.headers)
         if self.identities is not None:
             exchange.headers = self.identities.without_proxy_headers(exchange.headers)
@@ -238,8 +240,8 @@ class Gate:
         identities = self.identities
         if identities is None:
             return False
-        found = find_credentials(exchange.headers)
-        token = found.key or (found.token if self.is_closed else None)
+        credentials = find_credentials(exchange.headers)
+        token = credentials.key or (credentials.token if self.is_closed else None)
         return token is not None and identities.hold(token, exchange, on_head)
 
     def sign_in(self, key: str) -> str:
@@ -259,14 +261,14 @@ class Gate:
         assert self._sessions is not None
         return sign(content, self._sessions(), self._clock.now_ms() + SESSION_MS)
 
-    def _identify(self, found: Credentials, exchange: Exchange) -> tuple[Caller, bool]:
+    def _identify(self, credentials: Credentials, exchange: Exchange) -> tuple[Caller, bool]:
         """Returns the caller; the flag is True if the bearer token has identified it."""
-        if found.key is not None:
-            if self.identities is not None and found.key.count(".") == _TOKEN_DOTS:
-                caller = self.identities.by_token(found.key, exchange)
+        if credentials.key is not None:
+            if self.identities is not None and credentials.key.count(".") == _TOKEN_DOTS:
+                caller = self.identities.by_token(credentials.key, exchange)
                 if caller is not None:
                     return caller, False
-            return self.identify_key(found.key), False
+            return self.identify_key(credentials.key), False
         if self._sessions is not None:
             caller = self._find_session(exchange.headers, self._sessions())
             if caller is not None:
@@ -274,14 +276,14 @@ class Gate:
         if not self.is_closed:
             return ANONYMOUS, False
         if self.identities is not None:
-            if found.token is not None:
-                caller = self.identities.by_token(found.token, exchange)
+            if credentials.token is not None:
+                caller = self.identities.by_token(credentials.token, exchange)
                 if caller is not None:
                     return caller, True
             caller = self.identities.by_certificate(exchange)
             if caller is not None:
                 return caller, False
-        raise CredentialsMissing(self._explain(found.other))
+        raise CredentialsMissing(self._explain(credentials.other))
 
     def _find_session(self, headers: Headers, sessions: Sessions) -> Caller | None:
         """Returns the caller that has signed in with a browser, if it still has any right."""
@@ -335,11 +337,11 @@ class Gate:
         return known.caller
 
     def _explain(self, other: str) -> str:
-        found = f", and the request has {other}" if other else ""
+        suffix = f", and the request has {other}" if other else ""
         advice = f"send it as `authorization: Bearer {PREFIX}…`"
         if self.port is Port.ADMIN:
             advice += ", or set PERDURE_AUTH_TOKEN (for restate commands: RESTATE_AUTH_TOKEN)"
-        return f"the {self.port.value} port needs an API key{found}: {advice}"
+        return f"the {self.port.value} port needs an API key{suffix}: {advice}"
 
 
 def find_credentials(headers: Headers) -> Credentials:

@@ -132,13 +132,13 @@ class IdentityRules:
         return [field for field in headers if field[0] not in own]
 
 
-def _read_address(headers: Headers, wanted: bytes) -> str:
+def _read_address(headers: Headers, header_name: bytes) -> str:
     """Returns the IP address that a proxy has added to a header; empty if there is none.
 
     It is the last one: clients can send others. Some proxies add the port.
     """
-    found = [value for name, value in headers if name == wanted]
-    text = found[-1].decode("latin-1").rpartition(",")[2].strip() if found else ""
+    values = [value for name, value in headers if name == header_name]
+    text = values[-1].decode("latin-1").rpartition(",")[2].strip() if values else ""
     if text.startswith("["):
         text = text[1:].partition("]")[0]
     elif text.count(":") == 1:
@@ -157,11 +157,11 @@ def _is_cross_site(exchange: Exchange) -> bool:
 def read_names(certificate: dict[str, Any]) -> dict[str, list[str]]:
     """Returns the names in a client certificate, by their kind."""
     subject = [pair for group in certificate.get("subject", ()) for pair in group]
-    found = dict[str, list[str]]()
+    names_by_kind = dict[str, list[str]]()
     for kind, name in (*certificate.get("subjectAltName", ()), *subject):
         if kind in _KINDS:
-            found.setdefault(_KINDS[kind], []).append(name)
-    return found
+            names_by_kind.setdefault(_KINDS[kind], []).append(name)
+    return names_by_kind
 
 
 class _HeldRequests:

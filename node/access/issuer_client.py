@@ -107,7 +107,7 @@ class IssuerClient:
 
 
 def _read_document(content: bytes) -> Document:
-    found = read_json(content)
-    if not isinstance(found, dict):
+    document = read_json(content)
+    if not isinstance(document, dict):
         raise ValueError("the issuer's response is not a JSON object")
-    return cast(Document, found)
+    return cast(Document, document)

@@ -83,12 +83,12 @@ class _Source:
         pause_ms = ISSUER_RETRY_MS if is_soon else ISSUER_KEYS_FRESH_MS
         return self.tried_at + pause_ms / 1000 - now
 
-    def has_key(self, found: Unchecked, now: float) -> bool:
+    def has_key(self, unchecked: Unchecked, now: float) -> bool:
         """Returns whether the key of a token is known, and fresh enough."""
         if self.keys is None or (now - self.fetched_at) * 1000 >= ISSUER_KEYS_USED_MS:
             return False
         try:
-            self.keys.find(found.key_id, found.algorithm)
+            self.keys.find(unchecked.key_id, unchecked.algorithm)
         except (UnknownKey, CredentialsRefused):
             return False
         return True
@@ -118,8 +118,8 @@ class Issuers:
 
     def status(self) -> list[IssuerStatus]:
         return [
-            IssuerStatus(each.name, each.issuer.url, len(each.keys or ()), each.failure)
-            for each in self._sources
+            IssuerStatus(source.name, source.issuer.url, len(source.keys or ()), source.failure)
+            for source in self._sources
         ]
 
     # --- Tokens -----------------------------------------------------------------------------------
@@ -132,12 +132,12 @@ class Issuers:
         if sha256(token.encode()).digest() in self._known:
             return None
         try:
-            found = read_unchecked(token)
+            unchecked = read_unchecked(token)
         except CredentialsRefused:
             return None
         now = self._clock.monotonic()
-        sources = [each for each in self._sources if each.issuer.url == found.issuer]
-        if any(each.has_key(found, now) for each in sources):
+        sources = [each for each in self._sources if each.issuer.url == unchecked.issuer]
+        if any(each.has_key(unchecked, now) for each in sources):
             return None
         for source in sources:
             source.is_wanted = True
@@ -178,8 +178,8 @@ class Issuers:
 
     def _check(self, token: str, address: str) -> tuple[str, Issuer, Claims]:
         """Returns the issuer of a token with its name, and the claims."""
-        found = read_unchecked(token)
-        sources = [each for each in self._sources if each.issuer.url == found.issuer]
+        unchecked = read_unchecked(token)
+        sources = [each for each in self._sources if each.issuer.url == unchecked.issuer]
         if not sources:
             raise CredentialsRefused("the issuer of this token is not trusted here")
         self._count_check(address)
@@ -200,11 +200,11 @@ class Issuers:
     def _check_signature(self, token: str, source: _Source) -> Claims:
         age_ms = (self._clock.monotonic() - source.fetched_at) * 1000
         if source.keys is not None and age_ms < ISSUER_KEYS_USED_MS:
-            found = read_unchecked(token)
+            unchecked = read_unchecked(token)
             try:
-                return check_token(token, found, source.keys)
+                return check_token(token, unchecked, source.keys)
             except UnknownKey:
-                if is_older(found, (self._clock.now_ms() - age_ms) / 1000):
+                if is_older(unchecked, (self._clock.now_ms() - age_ms) / 1000):
                     raise CredentialsRefused(
                         f"issuer {source.name} doesn't publish the key that signed this token: "
                         "get a new token"

@@ -34,11 +34,11 @@ class KeyUse:
     async def read_all(self) -> Times:
         """Returns the latest times of all nodes; without metadata, only those of this node."""
         self._look()
-        found = [self._times]
+        node_times = [self._times]
         with suppress(MetadataUnavailable):
             registers = await self._registers.scan(_PREFIX)
-            found += [_decode(each.value) for each in registers.values()]
-        return _merge(found)
+            node_times += [_decode(each.value) for each in registers.values()]
+        return _merge(node_times)
 
     async def follow(self, digests: Callable[[], Collection[bytes]]) -> None:
         """Writes the register once an hour. ``digests``: those of the present keys."""
@@ -74,9 +74,9 @@ def _decode(value: bytes) -> Times:
     return msgspec.msgpack.decode(value, type=Times)
 
 
-def _merge(found: list[Times]) -> Times:
+def _merge(node_times: list[Times]) -> Times:
     merged: Times = {}
-    for times in found:
+    for times in node_times:
         for digest, at_ms in times.items():
             merged[digest] = max(at_ms, merged.get(digest, 0))
     return merged

@@ -57,10 +57,10 @@ def parse_digest(text: str) -> bytes:
     Raises:
         ValueError: the text has another form.
     """
-    found = _DIGEST.fullmatch(text.strip().lower())
-    if found is None:
+    match = _DIGEST.fullmatch(text.strip().lower())
+    if match is None:
         raise ValueError("expected sha256: and 64 hexadecimal digits")
-    return bytes.fromhex(found[1])
+    return bytes.fromhex(match[1])
 
 
 def _check(body: str) -> str:

@@ -174,8 +174,10 @@ def roll_key(access: Access, name: str, digest: KeyDigest, overlap_ms: int) -> A
     key, now_ms = find_key(access, name), digest.made_at_ms
     ends_at_ms = now_ms + overlap_ms
     former = [
-        each if not each.is_valid(ends_at_ms) else replace(each, expires_at_ms=ends_at_ms)
-        for each in key.digests
+        old_digest
+        if not old_digest.is_valid(ends_at_ms)
+        else replace(old_digest, expires_at_ms=ends_at_ms)
+        for old_digest in key.digests
     ]
     digests = (digest, *(each for each in former if each.is_valid(now_ms)))
     if len(digests) > API_KEY_DIGESTS_MAX:

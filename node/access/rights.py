@@ -87,8 +87,8 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def all_rights(self) -> frozenset[Right]:
         """Returns the rights that the grant gives, at least for some target."""
-        found = frozenset(self.rights) | (RIGHTS[self.role] if self.role else frozenset())
-        return found - UNLIMITED_ONLY if self.is_limited else found
+        permissions = frozenset(self.rights) | (RIGHTS[self.role] if self.role else frozenset())
+        return permissions - UNLIMITED_ONLY if self.is_limited else permissions
 
     def reaches(self, service: str | None, handler: str | None, key: str | None) -> bool:
         """Returns whether a target is within the limits.
@@ -156,21 +156,21 @@ def _word(kind: type[W], what: str, text: str) -> W:
 
 
 def _patterns(what: str, texts: Iterable[str]) -> tuple[str, ...]:
-    found = _limits(what, [text.strip() for text in texts])
-    for pattern in found:
+    patterns = _limits(what, [text.strip() for text in texts])
+    for pattern in patterns:
         if _WILDCARD in pattern[:-1]:
             raise ValueError(
                 f"{what}: {pattern!r} is not a valid pattern, because * is only allowed at the end"
             )
-    return found
+    return patterns
 
 
 def _limits(what: str, texts: Iterable[str]) -> tuple[str, ...]:
-    found = tuple(dict.fromkeys(texts))
-    if "" in found:
+    unique = tuple(dict.fromkeys(texts))
+    if "" in unique:
         raise ValueError(f"{what}: a pattern can't be empty. Omit {what} to allow all")
-    if len(found) > GRANT_PATTERNS_MAX:
+    if len(unique) > GRANT_PATTERNS_MAX:
         raise ValueError(
-            f"{what}: too many patterns ({len(found)}); the limit is {GRANT_PATTERNS_MAX}"
+            f"{what}: too many patterns ({len(unique)}); the limit is {GRANT_PATTERNS_MAX}"
         )
-    return found
+    return unique

@@ -33,7 +33,9 @@ class Rule(msgspec.Struct, frozen=True):
 
     def missed(self, claims: Claims) -> list[str]:
         """Returns the claims whose conditions don't hold; the rule fits if there are none."""
-        return [name for name, wanted in self.when.items() if not has_claim(claims, name, wanted)]
+        return [
+            name for name, expected in self.when.items() if not has_claim(claims, name, expected)
+        ]
 
 
 class Issuer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -84,15 +86,15 @@ def read_rules(texts: Iterable[RuleText]) -> tuple[Rule, ...]:
     Raises:
         ValueError: a rule has no condition, or its grant gives nothing.
     """
-    found = list[Rule]()
+    rules = list[Rule]()
     for number, text in enumerate(texts, start=1):
         try:
             _check_conditions(text.when)
             grant = make_grant(text.role, text.rights, text.services, text.handlers, text.keys)
         except ValueError as error:
             raise ValueError(f"rule {number}: {error}") from error
-        found.append(Rule(text.when, grant))
-    return tuple(found)
+        rules.append(Rule(text.when, grant))
+    return tuple(rules)
 
 
 def find_grants(rules: Iterable[Rule], claims: Claims, name: str) -> list[Grant]:
@@ -102,19 +104,19 @@ def find_grants(rules: Iterable[Rule], claims: Claims, name: str) -> list[Grant]
         NoRuleFits: there is none. The message names the claims, but not their values.
     """
     known = list(rules)
-    found = [rule.grant for rule in known if not rule.missed(claims)]
-    if found:
-        return found
+    grants = [rule.grant for rule in known if not rule.missed(claims)]
+    if grants:
+        return grants
     if not known:
         raise NoRuleFits(
             f"{name} is authenticated, but no rule grants it any permissions: add a rule"
         )
-    wanted = sorted({claim for rule in known for claim in rule.when})
-    missing = [claim for claim in wanted if claim not in claims]
+    claim_names = sorted({claim for rule in known for claim in rule.when})
+    missing = [claim for claim in claim_names if claim not in claims]
     detail = f", and {', '.join(missing)} is missing" if missing else ""
     raise NoRuleFits(
         f"{name} is authenticated, but none of the {len(known)} rules matches. The rules check "
-        f"{', '.join(wanted[:_SHOWN_MAX])}{detail}"
+        f"{', '.join(claim_names[:_SHOWN_MAX])}{detail}"
     )
 
 
@@ -151,35 +153,35 @@ def _is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def has_claim(claims: Claims, name: str, wanted: object) -> bool:
+def has_claim(claims: Claims, name: str, expected: object) -> bool:
     """Returns whether a condition of a rule holds."""
     if name not in claims:
         return False
-    found: object = claims[name]
-    if name == _SPACED and isinstance(found, str):
-        found = found.split()
-    if isinstance(wanted, dict):
-        if not isinstance(found, Mapping):
+    actual: object = claims[name]
+    if name == _SPACED and isinstance(actual, str):
+        actual = actual.split()
+    if isinstance(expected, dict):
+        if not isinstance(actual, Mapping):
             return False
-        fields = cast("dict[str, Any]", wanted)
-        return all(has_claim(cast(Claims, found), key, value) for key, value in fields.items())
-    if isinstance(found, list | tuple):
-        return any(_equals(each, wanted) for each in cast("list[object]", found))
-    return _equals(found, wanted)
+        fields = cast("dict[str, Any]", expected)
+        return all(has_claim(cast(Claims, actual), key, value) for key, value in fields.items())
+    if isinstance(actual, list | tuple):
+        return any(_equals(each, expected) for each in cast("list[object]", actual))
+    return _equals(actual, expected)
 
 
-def _equals(found: object, wanted: object) -> bool:
-    return type(found) is type(wanted) and found == wanted  # 1 isn't true
+def _equals(actual: object, expected: object) -> bool:
+    return type(actual) is type(expected) and actual == expected  # 1 isn't true
 
 
 def _check_conditions(when: dict[str, Any], path: str = "when") -> None:
     """Checks that the conditions are texts, whole numbers, booleans, or tables of them."""
     if not when:
         raise ValueError(f"{path} is empty, so it would match every caller: specify a claim")
-    for name, wanted in when.items():
-        if isinstance(wanted, dict):
-            _check_conditions(cast("dict[str, Any]", wanted), f"{path}.{name}")
-        elif wanted == "" or not isinstance(wanted, str | int):
+    for name, expected in when.items():
+        if isinstance(expected, dict):
+            _check_conditions(cast("dict[str, Any]", expected), f"{path}.{name}")
+        elif expected == "" or not isinstance(expected, str | int):
             raise ValueError(
                 f"{path}.{name} must be a string, an integer, true or false. To match several "
                 "values, write one rule for each"

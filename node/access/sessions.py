@@ -113,21 +113,21 @@ def find_sessions(headers: Headers, sessions: Sessions, now_ms: int) -> dict[str
 
     Earlier releases set cookies without a suffix, which may also be those of another cluster.
     """
-    found = {name: find_cookie(headers, name) for name in (sessions.cookie, COOKIE)}
+    cookies = {name: find_cookie(headers, name) for name in (sessions.cookie, COOKIE)}
     return {
         name: value
-        for name, value in found.items()
+        for name, value in cookies.items()
         if value is not None and read(value, sessions, now_ms) is not None
     }
 
 
-def find_cookie(headers: Headers, wanted: str) -> str | None:
+def find_cookie(headers: Headers, cookie_name: str) -> str | None:
     """Returns the value of a cookie of a request."""
     for name, value in headers:
         if name == b"cookie":
             for part in value.decode("latin-1").split(";"):
                 cookie, _, content = part.strip().partition("=")
-                if cookie in (wanted, _SECURE + wanted):
+                if cookie in (cookie_name, _SECURE + cookie_name):
                     return content
     return None
 

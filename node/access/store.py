@@ -130,7 +130,7 @@ class AccessStore(WatchedRegister[Access]):
             PerdureError: any error of ``edit``; the register is then unchanged.
         """
         edited = await edit_register(
-            self._metadata, KEY, Access, lambda found: edit(found or BEFORE_DOORS)
+            self._metadata, KEY, Access, lambda stored: edit(stored or BEFORE_DOORS)
         )
         assert edited is not None  # an edit always returns a value
         self._update(edited.register.version, edited.value)

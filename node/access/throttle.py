@@ -70,10 +70,10 @@ class Throttle:
             usage.open = max(usage.open - 1, 0)  # the limit may be newer than the request
 
     def _usage(self, caller: Caller) -> _Usage:
-        found = self._used.get(caller.name)
-        if found is None:
+        usage = self._used.get(caller.name)
+        if usage is None:
             if len(self._used) >= API_KEYS_MAX:
                 self._used = {name: each for name, each in self._used.items() if each.open}
             now = self._clock.monotonic()
-            found = self._used[caller.name] = _Usage(caller.limits.rate or 0, now)
-        return found
+            usage = self._used[caller.name] = _Usage(caller.limits.rate or 0, now)
+        return usage

@@ -82,10 +82,10 @@ def read_key_set(document: bytes) -> KeySet:
     keys = cast("dict[str, Any]", content).get("keys") if isinstance(content, dict) else None
     if not isinstance(keys, list):
         raise ValueError("it is not a JSON Web Key Set")
-    found = KeySet(each for each in keys if isinstance(each, dict))
-    if not len(found):
+    key_set = KeySet(each for each in keys if isinstance(each, dict))
+    if not len(key_set):
         raise ValueError(f"it has no keys for signatures with {', '.join(_KEYS_FOR)}")
-    return found
+    return key_set
 
 
 def read_unchecked(token: str) -> Unchecked:
@@ -113,7 +113,7 @@ def read_unchecked(token: str) -> Unchecked:
     return Unchecked(algorithm, header.get("kid"), issuer, claims)
 
 
-def check_token(token: str, found: Unchecked, keys: KeySet) -> Claims:
+def check_token(token: str, unchecked: Unchecked, keys: KeySet) -> Claims:
     """Returns the claims of a token whose signature is right.
 
     Raises:
@@ -123,9 +123,9 @@ def check_token(token: str, found: Unchecked, keys: KeySet) -> Claims:
     from jwt.api_jws import PyJWS
     from jwt.exceptions import PyJWTError
 
-    key = keys.find(found.key_id, found.algorithm)
+    key = keys.find(unchecked.key_id, unchecked.algorithm)
     try:
-        payload = PyJWS().decode(token, key, algorithms=[found.algorithm])
+        payload = PyJWS().decode(token, key, algorithms=[unchecked.algorithm])
     except PyJWTError as error:
         raise CredentialsRefused("this token has an invalid signature") from error
     return cast(Claims, read_json(payload))
@@ -160,13 +160,13 @@ def is_older(token: Unchecked, time_s: float) -> bool:
 
 
 def _time(claims: Claims, name: str) -> float | None:
-    found = claims.get(name)
-    if found is None:
+    timestamp = claims.get(name)
+    if timestamp is None:
         return None
-    is_number = isinstance(found, int | float) and not isinstance(found, bool)
-    if not is_number or not 0 <= found < _TIME_MAX:  # also for NaN
+    is_number = isinstance(timestamp, int | float) and not isinstance(timestamp, bool)
+    if not is_number or not 0 <= timestamp < _TIME_MAX:  # also for NaN
         raise CredentialsRefused(f"this token has no valid `{name}`")
-    return float(found)
+    return float(timestamp)
 
 
 def _decode(part: str) -> dict[str, Any]:

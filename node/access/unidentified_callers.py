@@ -23,19 +23,19 @@ class UnidentifiedCallers:
     def count(self, address: str, program: bytes, now_ms: int) -> None:
         """Counts a request. ``program``: its header ``user-agent``."""
         program = program[:STRANGER_PROGRAM_BYTES_MAX]
-        found = self._seen.get((address, program))
-        if found is None:
+        seen = self._seen.get((address, program))
+        if seen is None:
             if len(self._seen) >= STRANGERS_MAX:
                 del self._seen[min(self._seen, key=lambda each: self._seen[each][1])]
             self._seen[address, program] = [1, now_ms]
         else:
-            found[0] += 1
-            found[1] = now_ms
+            seen[0] += 1
+            seen[1] = now_ms
 
     def all(self) -> list[Stranger]:
         """Returns all callers, the latest one first."""
-        found = [
+        callers = [
             Stranger(address, program.decode("latin-1"), times, last_at_ms)
             for (address, program), (times, last_at_ms) in self._seen.items()
         ]
-        return sorted(found, key=lambda each: -each.last_at_ms)
+        return sorted(callers, key=lambda each: -each.last_at_ms)

@@ -333,8 +333,8 @@ class ClusterBootstrap:
                 async with asyncio.timeout(FORMATION_RETRY_MS / 1000):
                     return await asyncio.shield(created)
             if waiting.is_due:
-                found = await self._wait_reasons.of_storage_wait(self._fabric, reason)
-                waiting.report(next(iter(self._members.values())), found)
+                diagnosis = await self._wait_reasons.of_storage_wait(self._fabric, reason)
+                waiting.report(next(iter(self._members.values())), diagnosis)
 
     async def _unless_storage_lost(self, work: Coroutine[None, None, T]) -> T:
         """Runs ``work``, unless this node turns out to have lost its storage.
@@ -368,8 +368,8 @@ class ClusterBootstrap:
         while True:
             with contextlib.suppress(PerdureError):
                 if await read_cluster(registers) is not None:
-                    found = await registers.get(QUORUM_KEY)
-                    self._check_replaced(decode_quorums(found.value).current if found else None)
+                    stored = await registers.get(QUORUM_KEY)
+                    self._check_replaced(decode_quorums(stored.value).current if stored else None)
                     break
             if redirects:
                 self._check_replaced(decode_quorums(redirects[-1]).following)
@@ -452,7 +452,7 @@ class ClusterBootstrap:
             assert identity is not None
             fingerprint = identity.cluster
         cluster = self._config.cluster
-        wanted = ClusterMeta(
+        proposed = ClusterMeta(
             format=CLUSTER_FORMAT_VERSION,
             name=self._config.cluster_name,
             fingerprint=fingerprint,
@@ -462,11 +462,11 @@ class ClusterBootstrap:
         )
         if cluster.restore_from is None:
             await create_access(registers)
-            await provision(registers, wanted)
+            await provision(registers, proposed)
         else:
-            await self._restore(registers, cluster.restore_from, wanted)
+            await self._restore(registers, cluster.restore_from, proposed)
 
-    async def _restore(self, registers: OpenRegisters, source: str, wanted: ClusterMeta) -> None:
+    async def _restore(self, registers: OpenRegisters, source: str, proposed: ClusterMeta) -> None:
         """Creates the cluster from a set of snapshots."""
         snapshots = self._config.snapshots
         check_destinations(source, snapshots.destination)
@@ -478,7 +478,7 @@ class ClusterBootstrap:
             document = await run_in_executor(thread, lambda: find_document(store, name))
         finally:
             thread.close()
-        await registers.import_registers(restored_registers(source, document, wanted))
+        await registers.import_registers(restored_registers(source, document, proposed))
         failpoint("restore.filled")
         if (self._config.worker.partition_count or 0) > len(document.members):
             log.warning(
@@ -486,7 +486,7 @@ class ClusterBootstrap:
                 partitions=len(document.members),
                 next_step="to add partitions, restore the result of `perdure snapshots split`",
             )
-        log.info("cluster.restored", fingerprint=wanted.fingerprint, set=document.name)
+        log.info("cluster.restored", fingerprint=proposed.fingerprint, set=document.name)
 
     # --- Transport ------------------------------------------------------------------------------
 

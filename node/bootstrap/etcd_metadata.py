@@ -78,7 +78,7 @@ async def provision_cluster(config: Config, clock: Clock, entropy: Entropy) -> C
         DataDirectoryTooNew: a later release has created it.
     """
     cluster = config.cluster
-    wanted = ClusterMeta(
+    proposed = ClusterMeta(
         format=CLUSTER_FORMAT_VERSION,
         name=config.cluster_name,
         fingerprint=f"{entropy.bits(128):032x}",
@@ -92,7 +92,7 @@ async def provision_cluster(config: Config, clock: Clock, entropy: Entropy) -> C
         if known is not None:
             return known
         await create_access(store)
-        return await provision(store, wanted)
+        return await provision(store, proposed)
     finally:
         await store.aclose()
 

@@ -91,14 +91,16 @@ class MemberPorts:
         self, nodes: Mapping[str, str], ports: Mapping[str, str]
     ) -> dict[str, MemberPortsChecked]:
         asked = (self._ask(name, address, ports) for name, address in nodes.items())
-        found = dict(zip(nodes, await asyncio.gather(*asked), strict=True))
-        failures = [f"{name} {failure}" for name in found for failure in found[name].failures]
+        responses = dict(zip(nodes, await asyncio.gather(*asked), strict=True))
+        failures = [
+            f"{name} {failure}" for name in responses for failure in responses[name].failures
+        ]
         if failures:
             raise MembershipRefused(
                 f"the metadata was not moved, because {'; '.join(failures)}. Voters use the port "
                 "after that of cluster.bind-address: keep it free, and open it between all nodes"
             )
-        return found
+        return responses
 
     async def _ask(self, name: str, address: str, ports: Mapping[str, str]) -> MemberPortsChecked:
         request = CheckMemberPorts(tuple(at for other, at in ports.items() if other != name))

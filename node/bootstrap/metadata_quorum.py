@@ -227,9 +227,9 @@ class MetadataMember:
         restored = find_restored_quorum(
             self.quorums,
             {
-                name: found.quorums
-                for name, found in responses.items()
-                if found and found.is_certain and found.cluster == marker.fingerprint
+                name: response.quorums
+                for name, response in responses.items()
+                if response and response.is_certain and response.cluster == marker.fingerprint
             },
         )
         if restored is not None:
@@ -318,8 +318,8 @@ class MetadataMember:
         following = self.quorums.following
         if following is not None and await self._is_ready(following):
             await self._switch_to(following)
-        found = await self._read()
-        seen = decode_quorums(found.value) if found is not None else Quorums()
+        stored = await self._read()
+        seen = decode_quorums(stored.value) if stored is not None else Quorums()
         is_there = seen.current is not None and seen.number > self.quorums.number
         following = seen.current if is_there else seen.following
         if following is not None and following.number > self.quorums.number:
@@ -414,14 +414,14 @@ class MetadataMember:
 
         If it doesn't answer at the address in the quorum, tries the one in ``cluster.members``.
         """
-        found = await self._request(address, GetCurrentQuorum(), _PROBE_TIMEOUT_S)
+        response = await self._request(address, GetCurrentQuorum(), _PROBE_TIMEOUT_S)
         current = self.quorums.current
         configured = self._seeds.get(name, address)
-        if found is None and current is not None and configured != address:
-            found = await self._request(configured, GetCurrentQuorum(), _PROBE_TIMEOUT_S)
-            if found is not None and found.cluster == current.cluster:
+        if response is None and current is not None and configured != address:
+            response = await self._request(configured, GetCurrentQuorum(), _PROBE_TIMEOUT_S)
+            if response is not None and response.cluster == current.cluster:
                 self._new_addresses[name] = configured
-        return found
+        return response
 
     async def _find_new_addresses(self) -> None:
         """Looks for members at new addresses, because the quorum doesn't answer.
@@ -469,9 +469,9 @@ class MetadataMember:
         Raises:
             MetadataUnavailable: neither answers. Try again later.
         """
-        for found in await self._request_initial_registers(following, with_content=True):
-            if found.content is not None:
-                return found.content
+        for response in await self._request_initial_registers(following, with_content=True):
+            if response.content is not None:
+                return response.content
         registers = self._registers
         number = following.number - 1
         with contextlib.suppress(MetadataUnavailable):  # another member may have stopped it
@@ -489,7 +489,7 @@ class MetadataMember:
     async def _count_storages(self, following: Quorum) -> int:
         is_here = self._identity(following.number) is not None
         others = await self._request_initial_registers(following, with_content=False)
-        return is_here + sum(found.is_here for found in others)
+        return is_here + sum(response.is_here for response in others)
 
     async def _request_initial_registers(
         self, following: Quorum, *, with_content: bool
@@ -499,7 +499,7 @@ class MetadataMember:
         responses = await asyncio.gather(
             *(self._request(address, request, _REQUEST_TIMEOUT_S) for address in others)
         )
-        return [found for found in responses if found is not None]
+        return [response for response in responses if response is not None]
 
     async def _request(self, address: str, request: Request[R], timeout_s: float) -> R | None:
         try:

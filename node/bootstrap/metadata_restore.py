@@ -254,8 +254,8 @@ async def _is_reachable(address: str) -> bool:
     at = parse_address(address)
     try:
         async with asyncio.timeout(_CONNECT_S):
-            found = await resolve_host(at.reachable_host, at.port)
-            (await connect([(address, at.port) for address in found])).close()
+            addresses = await resolve_host(at.reachable_host, at.port)
+            (await connect([(address, at.port) for address in addresses])).close()
     except (OSError, TimeoutError):
         return False
     return True
@@ -297,7 +297,7 @@ def _create_quorum(
     """Creates the new member's storage from the backup, and then switches to it in one step."""
     disk = open_disk(folder)
     name, number = config.node_name, 1
-    wanted = Quorum(
+    proposed = Quorum(
         number=0,
         cluster=backup.fingerprint,
         members={name: dict(config.cluster.members)[name]},
@@ -305,11 +305,11 @@ def _create_quorum(
         disks={number: marker.storage_uuid},
         fenced=fenced,
     )
-    found = backup.registers.get(QUORUM_KEY)
-    copied = decode_quorums(found.value) if found is not None else Quorums()
+    stored = backup.registers.get(QUORUM_KEY)
+    copied = decode_quorums(stored.value) if stored is not None else Quorums()
     nodes = decode_nodes(_with_prefix(backup.registers, NODES_PREFIX)).values()
     names = [value.name for value in nodes if not value.is_removed]
-    quorum = make_restored_quorum(wanted, (copied, read_quorums(disk)), clock.now_ms(), names)
+    quorum = make_restored_quorum(proposed, (copied, read_quorums(disk)), clock.now_ms(), names)
     storage = folder_of(quorum.number)
     if disk.exists(storage):
         shutil.rmtree(folder / storage)  # an earlier attempt crashed before it switched
@@ -327,14 +327,16 @@ def _with_quorum(registers: dict[str, Versioned], quorum: Quorum) -> dict[str, V
     before = registers.get(QUORUM_KEY)
     version = before.version if before is not None else 0
     changed = {QUORUM_KEY: Versioned(version + 1, msgspec.msgpack.encode(Quorums(quorum)))}
-    for key, found in _with_prefix(registers, PARTITIONS_PREFIX).items():
-        changed[key] = Versioned(found.version + _VERSIONS_SINCE, found.value)
-    for key, found in _with_prefix(registers, NODES_PREFIX).items():
-        node = with_member_state(msgspec.msgpack.decode(found.value, type=NodeMeta), quorum.members)
+    for key, stored in _with_prefix(registers, PARTITIONS_PREFIX).items():
+        changed[key] = Versioned(stored.version + _VERSIONS_SINCE, stored.value)
+    for key, stored in _with_prefix(registers, NODES_PREFIX).items():
+        node = with_member_state(
+            msgspec.msgpack.decode(stored.value, type=NodeMeta), quorum.members
+        )
         if node is not None:
-            changed[key] = Versioned(found.version + 1, msgspec.msgpack.encode(node))
+            changed[key] = Versioned(stored.version + 1, msgspec.msgpack.encode(node))
     return {**registers, **changed}
 
 
 def _with_prefix(registers: dict[str, Versioned], prefix: str) -> dict[str, Versioned]:
-    return {key: found for key, found in registers.items() if key.startswith(prefix)}
+    return {key: stored for key, stored in registers.items() if key.startswith(prefix)}

@@ -60,8 +60,8 @@ async def establish_identity(
     cluster_name, node_name = names
     marker, cluster = await _read(disk, metadata, names)
     key = node_key(NodeId(_SINGLE_NODE_ID))
-    found = await metadata.get(key)
-    known = msgspec.msgpack.decode(found.value, type=NodeMeta) if found is not None else None
+    stored = await metadata.get(key)
+    known = msgspec.msgpack.decode(stored.value, type=NodeMeta) if stored is not None else None
     _check(marker, known)
     generation = (known.generation if known is not None else 0) + 1
     marker = Marker(
@@ -87,7 +87,7 @@ async def establish_identity(
         )
     incarnation = entropy.bits(64)
     node = NodeMeta(node_name, generation, incarnation, marker.storage_uuid)
-    await _put(metadata, key, found.version if found is not None else None, node)
+    await _put(metadata, key, stored.version if stored is not None else None, node)
     return Identity(
         cluster=cluster_name,
         fingerprint=bytes.fromhex(marker.fingerprint),

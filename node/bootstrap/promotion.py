@@ -143,8 +143,8 @@ def undo(config: Config) -> None:
 
 async def promoted_registers(disk: Disk, promoted: SingleNodeData) -> dict[str, Versioned]:
     """Returns the registers of the single node, changed so that other nodes can read its logs."""
-    found = await FileMetadata(disk).scan("")
-    return {key: _promote(key, known, promoted) for key, known in found.items()}
+    registers = await FileMetadata(disk).scan("")
+    return {key: _promote(key, known, promoted) for key, known in registers.items()}
 
 
 def _promote(key: str, known: Versioned, promoted: SingleNodeData) -> Versioned:
@@ -209,9 +209,11 @@ def _check_has_leader(partition: int, registers: Mapping[str, Versioned]) -> Non
     Raises:
         DataDirectoryDamaged: it has none, so it is not known which records the tables have.
     """
-    found = registers.get(partition_key(partition))
+    stored = registers.get(partition_key(partition))
     meta = (
-        msgspec.msgpack.decode(found.value, type=PartitionMeta) if found else segment_chain.empty()
+        msgspec.msgpack.decode(stored.value, type=PartitionMeta)
+        if stored
+        else segment_chain.empty()
     )
     if segment_chain.open_segment(meta) is None:
         raise DataDirectoryDamaged(

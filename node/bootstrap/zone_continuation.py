@@ -103,15 +103,17 @@ def continue_registers(registers: dict[str, Versioned], zone: str) -> Continued:
     for partition, meta in partitions.items():
         values[partition_key(partition)] = mark_stale(meta, witnesses)
     changed = dict(registers)
-    for key, each in values.items():
+    for key, register in values.items():
         version = registers[key].version if key in registers else 0
-        changed[key] = Versioned(version + 1, msgspec.msgpack.encode(each))
+        changed[key] = Versioned(version + 1, msgspec.msgpack.encode(register))
     removed = tuple(sorted(value.name for value in plan.removed.values()))
     return Continued(changed, removed, plan.cluster.replication)
 
 
 def _nodes(registers: dict[str, Versioned]) -> Nodes:
-    return decode_nodes({k: found for k, found in registers.items() if k.startswith(NODES_PREFIX)})
+    return decode_nodes(
+        {k: stored for k, stored in registers.items() if k.startswith(NODES_PREFIX)}
+    )
 
 
 def _read_own_copy(config: Config, entropy: Entropy) -> Backup:

@@ -55,18 +55,18 @@ class BuiltinServices:
         declared = {
             handler: Handler(
                 name=handler,
-                kind=each.kind,
+                kind=builtin.kind,
                 input=InputRules(is_open=True),
-                output=OutputRules(content_type=each.content_type),
-                public=each.access is Access.ALL,
-                options=each.options,
-                metadata={ENGINE_ONLY: ""} if each.access is Access.ENGINE else {},
+                output=OutputRules(content_type=builtin.content_type),
+                public=builtin.access is Access.ALL,
+                options=builtin.options,
+                metadata={ENGINE_ONLY: ""} if builtin.access is Access.ENGINE else {},
             )
-            for handler, each in handlers.items()
+            for handler, builtin in handlers.items()
         }
         self.services[name] = Service(name=name, type=type, handlers=declared)
-        for handler, each in handlers.items():
-            self._functions[f"/invoke/{name}/{handler}"] = each.function
+        for handler, builtin in handlers.items():
+            self._functions[f"/invoke/{name}/{handler}"] = builtin.function
 
     def open(self, path: str, headers: Headers, listener: StreamListener) -> BuiltinStream:
         """Begins an attempt. ``path`` is that of the service protocol."""

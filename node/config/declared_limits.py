@@ -34,7 +34,7 @@ class _Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 def declared_rules(registry: Registry) -> dict[str, Rule]:
     """Returns the rules that the latest revisions of all services declare, by pattern."""
-    found: dict[str, list[tuple[str, Rule]]] = defaultdict(list)
+    declarations: dict[str, list[tuple[str, Rule]]] = defaultdict(list)
     for name, deployment in sorted(registry.latest.items()):
         for handler in registry.deployments[deployment].services[name].handlers.values():
             try:
@@ -42,8 +42,8 @@ def declared_rules(registry: Registry) -> dict[str, Rule]:
             except BadRequest:
                 continue  # an older node has registered it unchecked
             for pattern, rule in rules.items():
-                found[pattern].append((name, rule))
-    return {pattern: _strictest(found[pattern]) for pattern in sorted(found)}
+                declarations[pattern].append((name, rule))
+    return {pattern: _strictest(declarations[pattern]) for pattern in sorted(declarations)}
 
 
 def with_defaults(ruleset: Ruleset, declared: Mapping[str, Rule], now_ms: int) -> Ruleset:

@@ -121,10 +121,10 @@ def declared_settings(handler: Handler) -> Gathering | None:
         BadRequest: they can't be read.
     """
     size = len(METADATA)
-    found = {k[size:]: v for k, v in handler.metadata.items() if k.startswith(METADATA)}
-    if not found:
+    settings = {k[size:]: v for k, v in handler.metadata.items() if k.startswith(METADATA)}
+    if not settings:
         return None
-    fields = {name.replace("-", "_"): text for name, text in found.items()}
+    fields = {name.replace("-", "_"): text for name, text in settings.items()}
     try:
         return read_settings(msgspec.convert(fields, GatherSettings, strict=False))
     except msgspec.ValidationError as error:
@@ -160,19 +160,19 @@ def rules_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, GatherRul
 
     Settings in the rules go over those that the code declares.
     """
-    found: dict[str, GatherRule] = {}
+    rules: dict[str, GatherRule] = {}
     for name, deployment in registry.latest.items():
         service = registry.deployments[deployment].services[name]
         for handler in service.handlers.values():
             path = f"{name}/{handler.name}"
             try:
-                wanted = ruleset.gatherings.get(path) or declared_settings(handler)
-                if wanted is not None and not wanted.is_off:
-                    check_handler(service, handler, wanted)
-                    found[path] = GatherRule(wanted)
+                settings = ruleset.gatherings.get(path) or declared_settings(handler)
+                if settings is not None and not settings.is_off:
+                    check_handler(service, handler, settings)
+                    rules[path] = GatherRule(settings)
             except PerdureError as error:
                 log.warning("gathering.settings.invalid", handler=path, reason=error)
-    return found
+    return rules
 
 
 _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
@@ -180,9 +180,9 @@ _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
 
 def _duration(name: str, text: str) -> int:
     try:
-        found = parse_duration(text)
+        duration = parse_duration(text)
     except ValueError as error:
         raise BadRequest(f"{name}: {error}") from error
-    if not 1 <= found <= GATHERING_MS_MAX:
+    if not 1 <= duration <= GATHERING_MS_MAX:
         raise BadRequest(f"{name}: the wait must be between 1 ms and one hour")
-    return found
+    return duration

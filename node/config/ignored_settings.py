@@ -56,15 +56,15 @@ def check_ignored(
     Raises:
         InvalidConfiguration: ignoring a setting would lose data or open access.
     """
-    found = list(find_ignored(loaded, mode, has_program=has_program))
-    for each in found:
-        if risk := each.risk & exposure:
+    ignored = list(find_ignored(loaded, mode, has_program=has_program))
+    for entry in ignored:
+        if risk := entry.risk & exposure:
             danger = "start without its data" if Risk.DATA in risk else "leave a port unprotected"
             raise InvalidConfiguration(
-                f"{each.key} ({each.source}) can't be applied: {each.reason}. Ignoring it would "
+                f"{entry.key} ({entry.source}) can't be applied: {entry.reason}. Ignoring it would "
                 f"make the node {danger}. If you intend this, remove the setting"
             )
-    return [*loaded.notices, *(each.notice for each in found)]
+    return [*loaded.notices, *(each.notice for each in ignored)]
 
 
 def find_too_late(loaded: Loaded, fixed: Mapping[str, str], mode: Mode) -> Iterator[Ignored]:

@@ -15,10 +15,10 @@ def parse_rate(text: str) -> tuple[int, int]:
     Raises:
         Unprocessable: it is another text.
     """
-    found = _RATE.fullmatch(text)
-    if found is None:
+    match = _RATE.fullmatch(text)
+    if match is None:
         raise Unprocessable(f"rate {text!r} is invalid: {_RATE_SYNTAX}")
-    starts, period = found.groups()
+    starts, period = match.groups()
     try:
         return int(starts), parse_duration(period if period[0] in "P0123456789" else f"1{period}")
     except ValueError as error:

@@ -225,7 +225,9 @@ def _leaves(
 
 def _apply_environment(layers: _Layers, environment: Mapping[str, str]) -> None:
     foreign = _variables(environment, FOREIGN_PREFIX, is_setting_variable)
-    for path, name, raw in sorted(foreign, key=lambda found: (_precedence(found[0]), found[1])):
+    for path, name, raw in sorted(
+        foreign, key=lambda variable: (_precedence(variable[0]), variable[1])
+    ):
         source = ValueSource(SourceKind.ENVIRONMENT, name)
         with layers.applying(path):
             if path in SETTINGS:
@@ -236,7 +238,7 @@ def _apply_environment(layers: _Layers, environment: Mapping[str, str]) -> None:
                 # No error: other programs use variables with this prefix too.
                 layers.notices.append(f"{name} {consequence(path)}")
     own = _variables(environment, OWN_PREFIX, _is_own_setting)
-    for path, name, raw in sorted(own, key=lambda found: found[1]):
+    for path, name, raw in sorted(own, key=lambda variable: variable[1]):
         with layers.applying(path):
             if path in SETTINGS:
                 source = ValueSource(SourceKind.ENVIRONMENT, name)
@@ -368,11 +370,11 @@ def _check_listeners(layers: _Layers) -> None:
         used[address] = setting.key
 
 
-def build_config(found: Mapping[KeyPath, object]) -> Config:
+def build_config(values: Mapping[KeyPath, object]) -> Config:
     """Returns the configuration with these parsed values, and defaults for the others."""
     top: dict[str, Any] = {}
     tables: dict[str, dict[str, Any]] = {name: {} for name in TABLES}
-    for path, value in found.items():
+    for path, value in values.items():
         *table, name = SETTINGS[path].field_path
         (tables[table[0]] if table else top)[name] = value
     top.update((name, TABLES[name](**values)) for name, values in tables.items())

@@ -12,16 +12,16 @@ _KEY = re.compile(r"\s*([A-Za-z0-9_-]+(?:\s*\.\s*[A-Za-z0-9_-]+)*)\s*=")
 
 def lines_of_keys(text: str) -> dict[tuple[str, ...], int]:
     """Returns line numbers, from 1, by key path. A table has the line of its header."""
-    found: dict[tuple[str, ...], int] = {}
+    line_numbers: dict[tuple[str, ...], int] = {}
     table: tuple[str, ...] = ()
     for number, line in enumerate(text.splitlines(), start=1):
         header = _TABLE.fullmatch(line)
         if header is not None:
             table = _split(header[1])
-            found.setdefault(table, number)
+            line_numbers.setdefault(table, number)
         elif (key := _KEY.match(line)) is not None:
-            found.setdefault((*table, *_split(key[1])), number)
-    return found
+            line_numbers.setdefault((*table, *_split(key[1])), number)
+    return line_numbers
 
 
 def _split(dotted: str) -> tuple[str, ...]:

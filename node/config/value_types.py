@@ -174,14 +174,14 @@ def is_header_name(text: str) -> bool:
 
 
 def _headers(raw: object) -> tuple[tuple[str, Secret[str]], ...]:
-    found: dict[str, Secret[str]] = {}
+    headers: dict[str, Secret[str]] = {}
     for name, value in _pairs(raw, _HEADERS_SYNTAX):
         if not isinstance(name, str) or not _HEADER_NAME.fullmatch(name):
             raise ValueError(f"{name!r} is not a header name: expected {_HEADERS_SYNTAX}")
         if not isinstance(value, str) or not _HEADER_VALUE.fullmatch(value):
             raise ValueError(f"the value of {name!r} is not a header value: expected text")
-        found[name.lower()] = Secret(value)
-    return tuple(found.items())
+        headers[name.lower()] = Secret(value)
+    return tuple(headers.items())
 
 
 def _host(raw: object) -> str:
@@ -203,15 +203,15 @@ def _reachable_address(raw: object, syntax: str) -> str:
 
 
 def _members(raw: object) -> tuple[tuple[str, str], ...]:
-    found: dict[str, str] = {}
+    members: dict[str, str] = {}
     for name, value in _pairs(raw if raw != "none" else "", _MEMBERS_SYNTAX):
-        found[_name(name)] = _reachable_address(value, _MEMBERS_SYNTAX)
-    if len(found) % 2 == 0 and found:
+        members[_name(name)] = _reachable_address(value, _MEMBERS_SYNTAX)
+    if len(members) % 2 == 0 and members:
         raise ValueError(
-            f"expected an odd number of members: {len(found)} tolerate no more failures than "
-            f"{len(found) - 1}"
+            f"expected an odd number of members: {len(members)} tolerate no more failures than "
+            f"{len(members) - 1}"
         )
-    return tuple(found.items())
+    return tuple(members.items())
 
 
 def _endpoints(raw: object) -> tuple[str, ...]:
@@ -220,12 +220,12 @@ def _endpoints(raw: object) -> tuple[str, ...]:
 
 
 def _origins(raw: object) -> tuple[str, ...]:
-    found = [text.removesuffix("/") for text in _list(raw, _ORIGINS_SYNTAX)]
-    for text in found:
+    origins = [text.removesuffix("/") for text in _list(raw, _ORIGINS_SYNTAX)]
+    for text in origins:
         parts = urlsplit(check_http_url(text))
         if parts.path or parts.query or parts.fragment or "@" in parts.netloc:
             raise ValueError(f"{text!r} must consist of only a scheme, host and port")
-    return tuple(text.lower() for text in found)
+    return tuple(text.lower() for text in origins)
 
 
 def _certificate_names(raw: object) -> tuple[str, ...]:
@@ -251,12 +251,12 @@ def _header_names(raw: object) -> tuple[str, ...]:
 
 
 def _links(raw: object) -> tuple[tuple[str, str], ...]:
-    found: dict[str, str] = {}
+    links: dict[str, str] = {}
     for name, url in _pairs(raw if raw != "none" else "", _LINKS_SYNTAX):
         if not isinstance(url, str) or not url.startswith(("http://", "https://")):
             raise ValueError(f"the link {name!r} has no URL: expected {_LINKS_SYNTAX}")
-        found[_line(name)] = url
-    return tuple(found.items())
+        links[_line(name)] = url
+    return tuple(links.items())
 
 
 def _list(raw: object, syntax: str) -> list[str]:

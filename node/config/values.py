@@ -168,11 +168,11 @@ def parse_size(text: str) -> int:
     Raises:
         ValueError: the text is not a valid size, or not a whole number of bytes.
     """
-    found = _SIZE.fullmatch(text.strip()) if len(text) <= _SIZE_TEXT_LENGTH_MAX else None
-    unit = _SIZE_UNITS.get(found[2].lower()) if found is not None else None
-    if found is None or unit is None:
+    match = _SIZE.fullmatch(text.strip()) if len(text) <= _SIZE_TEXT_LENGTH_MAX else None
+    unit = _SIZE_UNITS.get(match[2].lower()) if match is not None else None
+    if match is None or unit is None:
         raise ValueError(f"expected {SIZE_SYNTAX}")
-    whole, _, fraction = found[1].partition(".")
+    whole, _, fraction = match[1].partition(".")
     scale: int = 10 ** len(fraction)
     size, remainder = divmod(int(whole + fraction) * unit, scale)
     if remainder:

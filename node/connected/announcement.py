@@ -95,11 +95,11 @@ def find_owners(
         return {}
     project = "" if announcement.is_beside else announcement.project
     return {
-        name: each.id
-        for name, each in _latest(registry, names).items()
-        if each.metadata.get(PROGRAM) != announcement.name
-        or is_other_project(each, project)
-        or not claimant.may_serve(each, [name])
+        name: deployment.id
+        for name, deployment in _latest(registry, names).items()
+        if deployment.metadata.get(PROGRAM) != announcement.name
+        or is_other_project(deployment, project)
+        or not claimant.may_serve(deployment, [name])
     }
 
 
@@ -155,11 +155,13 @@ def _identity(
     registry: Registry, announcement: Announcement, claimant: Claimant, own: set[str]
 ) -> dict[str, str]:
     """Returns the owner and project of a new version, which it inherits from the previous one."""
-    found = {OWNER: claimant.name}
+    identity = {OWNER: claimant.name}
     previous = next(iter(_latest(registry, own).values()), None)
     if previous is not None and not announcement.replaces:
-        found = {key: value for key, value in previous.metadata.items() if key in (OWNER, PROJECT)}
-    return {**found, PROJECT: announcement.project} if announcement.project else found
+        identity = {
+            key: value for key, value in previous.metadata.items() if key in (OWNER, PROJECT)
+        }
+    return {**identity, PROJECT: announcement.project} if announcement.project else identity
 
 
 def _describe_conflict(announcement: Announcement, service: str, owner: Deployment) -> str:

@@ -31,9 +31,9 @@ class CrashLoops:
     def find(self, now_ms: int) -> dict[str, str]:
         """Returns the workers that are in a crash loop, with the cause of the last crash."""
         return {
-            each.worker: each.cause
-            for each in self._streaks.values()
-            if each.crashes >= CRASH_LOOP_CRASHES and now_ms - each.last_at_ms < CRASH_LOOP_MS
+            streak.worker: streak.cause
+            for streak in self._streaks.values()
+            if streak.crashes >= CRASH_LOOP_CRASHES and now_ms - streak.last_at_ms < CRASH_LOOP_MS
         }
 
     def on_exit(self, name: str, machine: str, cause: str, now_ms: int) -> None:
@@ -58,9 +58,9 @@ class CrashLoops:
 
     def _count(self, former: str, current: str, worker: str, cause: str, now_ms: int) -> None:
         self._streaks = {
-            key: each
-            for key, each in self._streaks.items()
-            if now_ms - each.last_at_ms < CRASH_LOOP_MS
+            key: streak
+            for key, streak in self._streaks.items()
+            if now_ms - streak.last_at_ms < CRASH_LOOP_MS
         }
         streak = self._streaks.pop(former, None)
         self._streaks[current] = Streak(worker, cause, streak.crashes + 1 if streak else 1, now_ms)

@@ -70,8 +70,8 @@ class OtherNodes:
 
     def find(self, name: str) -> NodeId | None:
         """Returns the other node that a process has asked for, or None."""
-        found = (node for node in self._workers() if str(node) == name)
-        return next((node for node in found if node != self._transport.me.node), None)
+        matches = (node for node in self._workers() if str(node) == name)
+        return next((node for node in matches if node != self._transport.me.node), None)
 
     async def pass_on(
         self,
@@ -111,8 +111,8 @@ class OtherNodes:
 
         def compare() -> None:
             nonlocal known
-            if (found := self._workers()) != known:
-                known = found
+            if (workers := self._workers()) != known:
+                known = workers
                 on_change()
 
         self._membership().on_nodes(compare)
@@ -125,7 +125,7 @@ class OtherNodes:
         """Returns the nodes that lead partitions, or may do so."""
         membership = self._membership()
         roles = {node: membership.nodes[node].roles for node in membership.members()}
-        return [node for node, found in roles.items() if NodeRole.WORKER in found]
+        return [node for node, node_roles in roles.items() if NodeRole.WORKER in node_roles]
 
     def _on_request(self, peer: Peer, request: TakeProcess, respond: Respond) -> None:
         relay = self._membership().nodes.get(peer.node)

@@ -52,12 +52,12 @@ class Claimant:
     def claim(self, registry: Registry, program: str, services: set[str]) -> Registry:
         """Makes this caller the owner of those versions of a program whose owner is gone."""
         claimed = {
-            id: replace(each, metadata={**each.metadata, OWNER: self.name})
-            for id, each in registry.deployments.items()
-            if each.metadata.get(PROGRAM) == program
-            and each.metadata.get(OWNER, self.name) != self.name
-            and self._is_vacant(each.metadata[OWNER])
-            and services.issuperset(each.services)
+            id: replace(deployment, metadata={**deployment.metadata, OWNER: self.name})
+            for id, deployment in registry.deployments.items()
+            if deployment.metadata.get(PROGRAM) == program
+            and deployment.metadata.get(OWNER, self.name) != self.name
+            and self._is_vacant(deployment.metadata[OWNER])
+            and services.issuperset(deployment.services)
         }
         if not claimed or not self.name:
             return registry

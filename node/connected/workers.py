@@ -83,11 +83,13 @@ class Workers:
         return self._slots.get(deployment)
 
     def describe(self, id: str, deployment: str) -> Worker:
-        found = self.processes.find(id) if self.processes is not None else None
-        if found is None:
+        process = self.processes.find(id) if self.processes is not None else None
+        if process is None:
             return Worker(id, deployment)
-        node = self._node if found.is_supervised else 0
-        return Worker(id, found.deployment, found.machine, found.pid, found.pid_namespace, node)
+        node = self._node if process.is_supervised else 0
+        return Worker(
+            id, process.deployment, process.machine, process.pid, process.pid_namespace, node
+        )
 
     def is_responsive(self, id: str) -> bool:
         return not id or (self.processes is not None and self.processes.is_responsive(id))
@@ -233,8 +235,8 @@ class Workers:
         answer = request.result()
         if isinstance(answer, StreamFailure) or answer.status == 503:  # the parent is leaving
             raise ConnectionError
-        if (found := await self._read_exit(id, request)) is not None:
-            log.error("handlers.isolation.failed", machine=parent.machine, reason=found.cause)
+        if (exit_report := await self._read_exit(id, request)) is not None:
+            log.error("handlers.isolation.failed", machine=parent.machine, reason=exit_report.cause)
         return None
 
     async def _read_exit(
@@ -244,11 +246,11 @@ class Workers:
         if isinstance(answer, StreamFailure) or answer.status != 200:
             return None
         try:
-            found = msgspec.json.decode(answer.body, type=IsolatedExit)
+            exit_report = msgspec.json.decode(answer.body, type=IsolatedExit)
         except msgspec.DecodeError:
             return None
         self._absent_since[id] = -math.inf  # nothing has to wait for it to come back
-        return found
+        return exit_report
 
     def _has_exited(self, worker: Worker) -> bool:
         if self.processes is not None and self.processes.has_said_goodbye(worker.id):
@@ -294,8 +296,8 @@ class Workers:
 
     def _is_stranded(self, id: str) -> bool:
         """Returns whether a worker belongs to a dead node, its only way to reach this one."""
-        found = self.processes.find(id) if self.processes is not None else None
-        return found is not None and found.is_reserve and self.is_node_dead(found.relay_node)
+        process = self.processes.find(id) if self.processes is not None else None
+        return process is not None and process.is_reserve and self.is_node_dead(process.relay_node)
 
     async def _ask(self, id: str, subscribers: list[OnClaims]) -> None:
         worker = self.describe(id, "")

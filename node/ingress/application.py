@@ -428,21 +428,21 @@ class IngressApplication:
         pending: PendingFetch,
         invocation: InvocationId,
         verb: Verb,
-        found: FoundInvocation | PerdureError | None,
+        lookup: FoundInvocation | PerdureError | None,
     ) -> None:
-        if isinstance(found, PerdureError):
-            pending.refuse(found)
+        if isinstance(lookup, PerdureError):
+            pending.refuse(lookup)
             return
-        if found is None or not _may(pending.exchange, Right.CALL, found.target):
+        if lookup is None or not _may(pending.exchange, Right.CALL, lookup.target):
             pending.respond_not_found(invocation, verb)
             return
-        pending.service = found.target.service
+        pending.service = lookup.target.service
         if verb is Verb.STATUS:
             pending.respond(
-                responses.status(format_invocation_id(invocation), found.is_started, found.result)
+                responses.status(format_invocation_id(invocation), lookup.is_started, lookup.result)
             )
             return
-        if found.result is None and verb is Verb.OUTPUT:
+        if lookup.result is None and verb is Verb.OUTPUT:
             pending.refuse(
                 NotReady(
                     f"{format_invocation_id(invocation)} has not completed: retry later, or "
@@ -450,9 +450,9 @@ class IngressApplication:
                 )
             )
             return
-        pending.expect(invocation, lambda: self._output_rules(found.target))
-        if found.result is not None:
-            pending.respond_stored(found.result, found.expires_at_ms)
+        pending.expect(invocation, lambda: self._output_rules(lookup.target))
+        if lookup.result is not None:
+            pending.respond_stored(lookup.result, lookup.expires_at_ms)
         else:
             pending.wait()
 
@@ -467,10 +467,10 @@ class IngressApplication:
         command = make_signal(invocation, index, request.is_resolve, body)
         pending = self._track(PendingSignal, exchange, "", "awakeable")
 
-        def on_looked_up(found: FoundInvocation | PerdureError | None) -> None:
-            if isinstance(found, PerdureError):
-                pending.refuse(found)
-            elif found is None or not _may(exchange, Right.COMPLETE, found.target):
+        def on_looked_up(lookup: FoundInvocation | PerdureError | None) -> None:
+            if isinstance(lookup, PerdureError):
+                pending.refuse(lookup)
+            elif lookup is None or not _may(exchange, Right.COMPLETE, lookup.target):
                 pending.refuse(
                     NotFound("there is no such awakeable, or its invocation has completed")
                 )

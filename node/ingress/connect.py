@@ -112,11 +112,11 @@ class ConnectEndpoint:
                 await work
                 return
             except PerdureError as error:
-                found = responses.refusal(error)
+                response = responses.refusal(error)
             except Exception as error:  # bulkhead: or the process would wait for an answer
                 logger("ingress").error("ingress.request.failed", cause=error, path=exchange.target)
-                found = responses.refusal(PerdureError("internal error: see the node's log"))
-            exchange.respond(found.status, found.headers, found.body)
+                response = responses.refusal(PerdureError("internal error: see the node's log"))
+            exchange.respond(response.status, response.headers, response.body)
 
         self._tasks.start(answer(), name="handlers.connect")
 
@@ -125,11 +125,11 @@ class ConnectEndpoint:
         error = CredentialsMissing(
             "workers need an API key with the `connect` permission: set PERDURE_AUTH_TOKEN"
         )
-        found, place = responses.refusal(error), self._socket() if gate.is_local else ""
-        headers = [*found.headers]
+        response, place = responses.refusal(error), self._socket() if gate.is_local else ""
+        headers = [*response.headers]
         if place and min(place) >= " ":  # a header can't contain control characters
             headers.append((b"x-perdure-socket", os.fsencode(place)))
-        exchange.respond(found.status, headers, found.body)
+        exchange.respond(response.status, headers, response.body)
 
     async def _register(self, exchange: Exchange) -> None:
         try:
@@ -246,13 +246,13 @@ def _negotiate(
     Raises:
         BadRequest: the request is neither a plain upgrade nor a worker's WebSocket handshake.
     """
-    wanted = (exchange.header(b"upgrade") or b"").lower()
-    if exchange.is_http2 or wanted not in (_PROTOCOL, b"websocket"):
+    upgrade = (exchange.header(b"upgrade") or b"").lower()
+    if exchange.is_http2 or upgrade not in (_PROTOCOL, b"websocket"):
         raise BadRequest(
             "the request is not an upgrade: a proxy in front of the server must forward the "
             "headers `Upgrade` and `Connection`, over HTTP/1.1"
         )
-    if wanted == _PROTOCOL:
+    if upgrade == _PROTOCOL:
         return [(b"connection", b"Upgrade"), (b"upgrade", _PROTOCOL)], lambda transport: transport
     # Any web page can open a WebSocket, and the browser would add the user's client certificate.
     if exchange.header(b"origin") is not None:

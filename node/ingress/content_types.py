@@ -36,10 +36,10 @@ def matches(content_type: str, pattern: str) -> bool:
     if content_type == pattern:
         return True
     actual = content_type.partition(";")[0].strip().lower()
-    wanted = pattern.partition(";")[0].strip().lower()
-    if actual == wanted or wanted == "*/*":
+    expected = pattern.partition(";")[0].strip().lower()
+    if actual == expected or expected == "*/*":
         return True
-    family, slash, subtype = wanted.partition("/")
+    family, slash, subtype = expected.partition("/")
     return bool(slash) and subtype == "*" and actual.partition("/")[0] == family
 
 

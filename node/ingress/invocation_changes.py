@@ -63,8 +63,8 @@ class InvocationChanges:
         self._check_caller(exchange.caller, change.right)
         pending = self._begin(exchange)
 
-        def on_found(found: FoundInvocation | PerdureError | None) -> None:
-            refusal = find_refusal(change, found, exchange.caller)
+        def on_found(invocation: FoundInvocation | PerdureError | None) -> None:
+            refusal = find_refusal(change, invocation, exchange.caller)
             if refusal is not None:
                 pending.refuse(refusal)
                 return
@@ -123,14 +123,14 @@ def parse_change(exchange: Exchange) -> Change:
 
 
 def find_refusal(
-    change: Change, found: FoundInvocation | PerdureError | None, caller: Caller
+    change: Change, invocation: FoundInvocation | PerdureError | None, caller: Caller
 ) -> PerdureError | None:
     """Returns why an invocation can't be changed, or None if it can."""
-    if isinstance(found, PerdureError):
-        return found
+    if isinstance(invocation, PerdureError):
+        return invocation
     id_text = format_invocation_id(change.id)
-    if found is not None:
-        target = found.target
+    if invocation is not None:
+        target = invocation.target
         if caller.may(change.right, target.service, target.handler, target.key):
-            return Conflict(f"{id_text} has completed") if found.result is not None else None
+            return Conflict(f"{id_text} has completed") if invocation.result is not None else None
     return NotFound(f"there is no invocation {id_text}, or its result has expired")

@@ -110,7 +110,7 @@ def make_invoke(
         raise BadRequest(problem)
     if rule is not None:
         _check_gathered(call, rule, idempotency_key, delay_ms is not None)
-    wanted = HandlerCall(
+    handler_call = HandlerCall(
         service=call.service,
         handler=call.handler,
         key=call.key,
@@ -120,7 +120,9 @@ def make_invoke(
         execute_at_ms=0 if delay_ms is None else clock.now_ms() + delay_ms,
         flow=flow,
     )
-    made = calls.make_invoke(route, wanted, _source(kind, entropy), clock, entropy, rule, place)
+    made = calls.make_invoke(
+        route, handler_call, _source(kind, entropy), clock, entropy, rule, place
+    )
     if unique.HEADER in fields or unique.METADATA in route.handler.metadata:
         made = unique.claim_key(made, route.handler, fields, request.body)
     if route.call_options is not None or LABELS_HEADER in fields or DEADLINE_HEADER in fields:
@@ -166,11 +168,11 @@ def _is_forwarded(name: str) -> bool:
 def _query(target: str) -> dict[str, str]:
     """Returns the first value of each query parameter, with names in lower case."""
     _, mark, text = target.partition("?")
-    found: dict[str, str] = {}
+    parameters: dict[str, str] = {}
     if mark:
         for name, value in parse_qsl(text, keep_blank_values=True):
-            found.setdefault(name.lower(), value)
-    return found
+            parameters.setdefault(name.lower(), value)
+    return parameters
 
 
 def _check_callable(call: Call, route: Route, has_idempotency_key: bool) -> None:

@@ -191,12 +191,12 @@ def _segments(path: str) -> list[str]:
 
 
 def _require_type(service: str, type_of: TypeOf) -> ServiceType:
-    found = type_of(service)
-    if found is None:
+    service_type = type_of(service)
+    if service_type is None:
         raise NotFound(
             f"there is no service {service!r}: start its program, or register its deployment"
         )
-    return found
+    return service_type
 
 
 # --- Calls --------------------------------------------------------------------------------------

@@ -247,13 +247,13 @@ def _parse_piece(text: str) -> tuple[str, int, str]:
     Such as ``answer; try=2; id=9f``. Only the name is necessary.
     """
     piece, *parameters = map(str.strip, text.split(";"))
-    found = dict(each.partition("=")[::2] for each in parameters)
-    if len(text) > STREAM_NAME_BYTES_MAX or not found.keys() <= {"try", "id"}:
+    fields = dict(each.partition("=")[::2] for each in parameters)
+    if len(text) > STREAM_NAME_BYTES_MAX or not fields.keys() <= {"try", "id"}:
         raise BadRequest(
             "x-perdure-piece: expected a name, optionally followed by parameters such as `; "
             "try=2; id=9f`"
         )
-    return piece, _number("x-perdure-piece", found.get("try", "0")), found.get("id", "")
+    return piece, _number("x-perdure-piece", fields.get("try", "0")), fields.get("id", "")
 
 
 def _is_closing(fields: dict[str, str]) -> bool:

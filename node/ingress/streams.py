@@ -155,11 +155,11 @@ class StreamEndpoint:
         owner = split_stream_name(name)
         assert owner is not None
 
-        def on_found(found: FoundInvocation | PerdureError | None) -> None:
+        def on_found(invocation: FoundInvocation | PerdureError | None) -> None:
             try:
-                if isinstance(found, PerdureError):
-                    raise found
-                target = found.target if found is not None else None
+                if isinstance(invocation, PerdureError):
+                    raise invocation
+                target = invocation.target if invocation is not None else None
                 if target is None or not caller.may(
                     Right.CALL, target.service, target.handler, target.key
                 ):
@@ -179,11 +179,16 @@ class StreamEndpoint:
             write = msgspec.structs.replace(parse_write(name, headers, body), token=token)
             self._ask(exchange, write, lambda answer: responses.written(answer, write))
         elif exchange.method == "PUT":
-            wanted = parse_create(name, headers, body)
-            if wanted.origin is not None:
+            creation = parse_create(name, headers, body)
+            if creation.origin is not None:
                 raise BadRequest("an invocation's stream can't be a fork")
             write = Write(
-                name, wanted.content_type, wanted.payload, wanted.count, token=token, is_create=True
+                name,
+                creation.content_type,
+                creation.payload,
+                creation.count,
+                token=token,
+                is_create=True,
             )
             location = self._location(exchange)
             self._ask(exchange, write, lambda answer: responses.created(answer, location))
@@ -286,35 +291,35 @@ class StreamEndpoint:
     # --- Reading --------------------------------------------------------------------------------
 
     def _read(self, exchange: Exchange, name: str) -> None:
-        wanted = parse_read(exchange.target, exchange.headers)
+        parsed = parse_read(exchange.target, exchange.headers)
         size = limits.STREAM_READ_BYTES_MAX
         is_public = self._options.is_public
-        if wanted.live is Live.NO:
+        if parsed.live is Live.NO:
             tags = exchange.header(b"if-none-match") or b""
-            is_tail = wanted.at is None
+            is_tail = parsed.at is None
             to_response = partial(
                 responses.read, name=name, known_tags=tags, is_public=is_public, is_tail=is_tail
             )
-            self._ask(exchange, Read(name, wanted.at, size, 0, wanted.rewinds), to_response)
+            self._ask(exchange, Read(name, parsed.at, size, 0, parsed.rewinds), to_response)
             return
         if len(self._readers) >= limits.STREAM_READERS_MAX:
             raise TooManyRequests(
                 f"this node has reached its limit of {limits.STREAM_READERS_MAX} waiting readers: "
                 "use another node"
             )
-        cursor = next_cursor(self._clock.now_ms(), wanted.cursor, self._entropy)
+        cursor = next_cursor(self._clock.now_ms(), parsed.cursor, self._entropy)
         wait_ms = 0 if self._is_draining else limits.STREAM_POLL_MS
-        if wanted.live is Live.LONG_POLL:
+        if parsed.live is Live.LONG_POLL:
             self._ask(
                 exchange,
-                Read(name, wanted.at, size, wait_ms, wanted.rewinds),
+                Read(name, parsed.at, size, wait_ms, parsed.rewinds),
                 lambda answer: responses.polled(answer, name, cursor, is_public=is_public),
             )
             return
-        self._follow(exchange, name, wanted, cursor)
+        self._follow(exchange, name, parsed, cursor)
 
-    def _follow(self, exchange: Exchange, name: str, wanted: ReadRequest, cursor: str) -> None:
-        request = Read(name, wanted.at, limits.STREAM_READ_BYTES_MAX, 0, wanted.rewinds)
+    def _follow(self, exchange: Exchange, name: str, parsed: ReadRequest, cursor: str) -> None:
+        request = Read(name, parsed.at, limits.STREAM_READ_BYTES_MAX, 0, parsed.rewinds)
         release = self._count(exchange)
 
         def on_end(reader: EventReader) -> None:
@@ -323,7 +328,7 @@ class StreamEndpoint:
 
         def on_answer(answer: Answer | PerdureError) -> None:
             if isinstance(answer, Answer) and answer.is_done:
-                if wanted.is_browser and answer.is_closed and not answer.payload:
+                if parsed.is_browser and answer.is_closed and not answer.payload:
                     release()
                     self._respond(exchange, Response(204, []))  # ends an EventSource
                     return

@@ -138,8 +138,8 @@ class SubscriptionEndpoint:
                 _check_right(exchange, "subscribe", key)
                 if exchange.method == "PUT":
                     self._check_create()
-                    wanted = _decode(exchange, SubscriptionBody)
-                    spec = read_spec(wanted, path.root, self._service.guard.find_problem, check)
+                    body = _decode(exchange, SubscriptionBody)
+                    spec = read_spec(body, path.root, self._service.guard.find_problem, check)
                     return "put", Creation(spec, address)
                 return ("describe" if exchange.method == "GET" else "remove"), None
             case ["claim"]:

@@ -57,24 +57,24 @@ def check_readable(
     if handler is None or rules is None or rules.content_type is None:
         return
     takes = f"handler {handler.name!r} accepts {rules.content_type}"
-    found = fields.get(_TYPE, "")
+    content_type = fields.get(_TYPE, "")
     if is_json(rules.content_type):
         if not (_has_json(body) if body else not rules.required):
             raise BadRequest(f"{takes}, but {_why_no_json(fields, body)}")
-    elif found and not matches(found, rules.content_type):
+    elif content_type and not matches(content_type, rules.content_type):
         advice = "configure the sender to use a different content type"
-        raise BadRequest(f"{takes}, but the body is of type {found!r}: {advice}")
+        raise BadRequest(f"{takes}, but the body is of type {content_type!r}: {advice}")
 
 
 def _why_no_json(fields: dict[str, str], body: bytes) -> str:
     """Says what a body is instead of JSON, and what to do at the sender."""
-    found, encoding = fields.get(_TYPE, ""), fields.get("content-encoding", "identity")
+    content_type, encoding = fields.get(_TYPE, ""), fields.get("content-encoding", "identity")
     if not body:
         return "the body is empty"
     if encoding.strip().lower() != "identity":
         return f"the body is compressed ({encoding}): disable compression in the sender"
-    if not found or not is_json(found):
-        shown = f"of type {found!r}" if found else "without a type"
+    if not content_type or not is_json(content_type):
+        shown = f"of type {content_type!r}" if content_type else "without a type"
         return f"the body ({shown}) is not JSON: configure the sender to use application/json"
     try:
         body.decode()

@@ -77,12 +77,12 @@ class WebhookReceiver:
         """Returns the webhooks that have refused their last request within a day, and why."""
         webhooks = self._ruleset().webhooks
         begin_ms = self._clock.now_ms() - WEBHOOK_REFUSAL_SHOWN_MS
-        found = self._last_refusals = {
-            name: each
-            for name, each in self._last_refusals.items()
-            if webhooks.get(name) == each.webhook and each.at_ms > begin_ms
+        current = self._last_refusals = {
+            name: rejection
+            for name, rejection in self._last_refusals.items()
+            if webhooks.get(name) == rejection.webhook and rejection.at_ms > begin_ms
         }
-        return {name: each.reason for name, each in found.items()}
+        return {name: each.reason for name, each in current.items()}
 
     def receive(self, exchange: Exchange, recorded: RecordedHeaders) -> Invoke | Signal:
         """Returns the command for a request: a call, or the completion of an awakeable.

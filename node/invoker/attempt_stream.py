@@ -481,19 +481,21 @@ class AttemptStream:
     def _take_holds(self) -> None:
         holds, self.protocol.holds = self.protocol.holds, ()
         if self.session.ports.store.apply_version >= POOL_HOLDS:
-            for each in holds:
-                duration_ms = min(max(each.duration_ms, 0), POOL_HOLD_MS_MAX)
-                self.session.propose([HoldBack(each.pool, duration_ms)], lambda outcome: None)
+            for hold in holds:
+                duration_ms = min(max(hold.duration_ms, 0), POOL_HOLD_MS_MAX)
+                self.session.propose([HoldBack(hold.pool, duration_ms)], lambda outcome: None)
 
     def _publish(self, size: int) -> int:
         """Publishes the stream messages received, and returns the size of the remaining data."""
-        found, self.protocol.publications = self.protocol.publications, []
+        publications, self.protocol.publications = self.protocol.publications, []
         assert self._stream_writers is not None
-        for each in found:
-            held = each.size if each.size < size else size
+        for publication in publications:
+            held = publication.size if publication.size < size else size
             size -= held
             self._in_flight += 1
-            self._stream_writers.publish(each.content, partial(self._on_published, each, held))
+            self._stream_writers.publish(
+                publication.content, partial(self._on_published, publication, held)
+            )
         return size
 
     def _on_published(self, publication: ReceivedPublication, size: int, is_stored: bool) -> None:
@@ -726,7 +728,7 @@ def _inactivity_timeout_ms(route: Route, flow: Flow | None, store: PartitionStor
         return timeout_ms
     pools = list(pools_of(flow)) if flow.scope else []
     pools += (pool for name in flow.pools for pool in path_of(name))
-    rules = (found[1] for pool in pools if (found := rule_of(ruleset, pool)) is not None)
+    rules = (matched[1] for pool in pools if (matched := rule_of(ruleset, pool)) is not None)
     return min([timeout_ms, *(rule.idle_ms for rule in rules if rule.idle_ms is not None)])
 
 

@@ -48,11 +48,11 @@ class Backlog:
                 self._refill(self._handler_of(position[1]), position)
             return
         lower = b""
-        while found := store.scan_statuses(Status.INVOKED, Status.INVOKED, lower, _SCAN_COUNT):
-            for key, session in found:
+        while rows := store.scan_statuses(Status.INVOKED, Status.INVOKED, lower, _SCAN_COUNT):
+            for key, session in rows:
                 id = split_status_key(key)[2]
                 self._windows.put(self._handler_of(id), (session, id))
-            lower = found[-1][0] + b"\0"
+            lower = rows[-1][0] + b"\0"
 
     def put(self, handler: str, session: int, id: InvocationId) -> None:
         """Queues an invocation that has just become ready."""
@@ -94,18 +94,18 @@ class Backlog:
         rows = filter(None, map(self._row_at, self._windows.queues[handler]))
         if (row := next(rows, None)) is not None or handler not in self._horizons:
             return row
-        found = self._store.invoked.read(handler, self._horizons[handler], 1)
-        return self._row_at(found[0]) if found else None
+        positions = self._store.invoked.read(handler, self._horizons[handler], 1)
+        return self._row_at(positions[0]) if positions else None
 
     def clear(self) -> None:
         self._windows.clear()
         self._horizons.clear()
 
     def _refill(self, handler: str, first: Position) -> None:
-        found = self._store.invoked.read(handler, first, BACKLOG_WINDOW_COUNT + 1)
-        if len(found) > BACKLOG_WINDOW_COUNT:
-            self._horizons[handler] = found.pop()
-        for position in found:
+        positions = self._store.invoked.read(handler, first, BACKLOG_WINDOW_COUNT + 1)
+        if len(positions) > BACKLOG_WINDOW_COUNT:
+            self._horizons[handler] = positions.pop()
+        for position in positions:
             self._windows.put(handler, position)
 
     def _row_at(self, position: Position) -> Invoked | None:

@@ -91,7 +91,7 @@ def _cancel_calls(
     store: PartitionStore, invocation: InvocationId, progress: Progress
 ) -> list[Effect]:
     """Returns commands that cancel the calls without a result, as the SDK would send them."""
-    found: list[Effect] = []
+    effects: list[Effect] = []
     for index in range(1, progress.journal_length):
         entry = store.journal.get(invocation, index_suffix(index))
         if entry is None or entry.call is None or entry.type != MessageType.CALL_COMMAND:
@@ -103,8 +103,8 @@ def _cancel_calls(
             signal = pb.SendSignalCommandMessage(
                 target_invocation_id=format_invocation_id(child), idx=CANCEL_SIGNAL, void=pb.Void()
             )
-            found.append(Append(int(MessageType.SEND_SIGNAL_COMMAND), signal.SerializeToString()))
-    return found
+            effects.append(Append(int(MessageType.SEND_SIGNAL_COMMAND), signal.SerializeToString()))
+    return effects
 
 
 def mask_numbers(message: str) -> str:

@@ -233,9 +233,9 @@ class ConcurrencyLimiter:
                 del self._busy[attempt]
 
     def _silence_seconds(self) -> float:
-        wanted = self._response_seconds * _SILENCE_FACTOR
+        seconds = self._response_seconds * _SILENCE_FACTOR
         lower, upper = ATTEMPTS_BUSY_SILENCE_MS_MIN, ATTEMPTS_BUSY_SILENCE_MS_MAX
-        return min(max(wanted, lower / 1000), upper / 1000)
+        return min(max(seconds, lower / 1000), upper / 1000)
 
 
 def _no_unsent_bytes(_: Route) -> int:

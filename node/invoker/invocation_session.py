@@ -431,17 +431,19 @@ class InvocationSession:
         if report.failure != self._step_failure:
             self._on_step_failure(report.failure)
 
-    def _on_step_failure(self, found: StepFailure | None) -> None:
-        self._step_failure, self._step_failed_at_ms = found, self.ports.clock.now_ms()
+    def _on_step_failure(self, step_failure: StepFailure | None) -> None:
+        self._step_failure, self._step_failed_at_ms = step_failure, self.ports.clock.now_ms()
         state = self.retry_state
         if (
-            found is not None
+            step_failure is not None
             and RETRYING in self.ports.store.ruleset.hooks
             and not state.is_reported
         ):
             state.is_reported = True
-            failure = AttemptFailure(500, found.message, "", HandlerFailed.code, None, found.name)
-            self.propose([Attempted(found.count, failure)], _ignore)
+            failure = AttemptFailure(
+                500, step_failure.message, "", HandlerFailed.code, None, step_failure.name
+            )
+            self.propose([Attempted(step_failure.count, failure)], _ignore)
 
     def is_worker_responsive(self) -> bool:
         assert self._owners is not None and self._attempt is not None, "it has sent a report"

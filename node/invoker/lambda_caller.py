@@ -222,8 +222,8 @@ class FunctionCaller:
 def _outcome_of(invoked: Invoked) -> _Outcome:
     match invoked:
         case LambdaRefused(status=status, retry_after=retry_after):
-            found = [] if retry_after is None else [(b"retry-after", retry_after.encode())]
-            return FunctionResponse(status, found, b"")
+            headers = [] if retry_after is None else [(b"retry-after", retry_after.encode())]
+            return FunctionResponse(status, headers, b"")
         case Unanswered(message=message, is_reached=is_reached):
             return StreamFailure("broken" if is_reached else "connect", message)
         case bytes():

@@ -17,11 +17,11 @@ def without_link_local(resolve: Resolve = resolve_host) -> Resolve:
     """Returns a resolver that leaves out link-local addresses."""
 
     async def resolve_allowed(host: str, port: int) -> list[str]:
-        found = await resolve(host, port)
-        allowed = [address for address in found if not is_link_local(address)]
-        if found and not allowed:
+        addresses = await resolve(host, port)
+        allowed = [address for address in addresses if not is_link_local(address)]
+        if addresses and not allowed:
             raise OSError(
-                f"{found[0]} is a link-local address, which cloud providers use to serve "
+                f"{addresses[0]} is a link-local address, which cloud providers use to serve "
                 "credentials. If a service runs there, set invoker.allow-link-local = true"
             )
         return allowed

@@ -170,10 +170,10 @@ class Placement:
 
     def _start_on_worker(self, row: Invoked, worker: Worker, step_report: bytes) -> bool:
         """Returns False if the worker's deployment is gone."""
-        found = route_to_worker(self._session.ports.catalogue(), row, worker)
-        if found is not None:
-            self._session.open_attempt(row, *found, step_report, worker.id)
-        return found is not None
+        route = route_to_worker(self._session.ports.catalogue(), row, worker)
+        if route is not None:
+            self._session.open_attempt(row, *route, step_report, worker.id)
+        return route is not None
 
     def _start_on_host(
         self, row: Invoked, preferred: Route, step_report: bytes, is_admitted: bool, has_turn: bool

@@ -92,9 +92,9 @@ def routes_among(
     )
     return [
         _with_version(route) if pin is None else (route, pin.protocol_version)
-        for each in versions
-        if each.metadata.get(PROGRAM) == program
-        and (route := catalogue.pinned(each.id, target.service, target.handler)) is not None
+        for version in versions
+        if version.metadata.get(PROGRAM) == program
+        and (route := catalogue.pinned(version.id, target.service, target.handler)) is not None
     ]
 
 

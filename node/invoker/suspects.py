@@ -157,11 +157,11 @@ class Suspects:
         self._explained.append(worker := deaths.last.id)
         for queue in [*self._queues.values()]:
             waiting, queue.waiting = queue.waiting, []
-            for each in waiting:
-                if each.deaths.release(worker):
-                    each.queued.start()
+            for suspect in waiting:
+                if suspect.deaths.release(worker):
+                    suspect.queued.start()
                 else:
-                    queue.waiting.append(each)
+                    queue.waiting.append(suspect)
 
     def remember(self, invocation: InvocationId, deaths: Deaths) -> None:
         """Keeps a culprit isolated after a long retry delay, a suspension or a pause."""
@@ -186,8 +186,8 @@ class Suspects:
         except ConnectionError:
             await asyncio.sleep(WORKER_POLL_MS / 1000)
             waiting, queue.waiting = queue.waiting, []
-            for each in waiting:
-                asyncio.get_running_loop().call_soon(each.queued.start)
+            for suspect in waiting:
+                asyncio.get_running_loop().call_soon(suspect.queued.start)
         finally:
             queue.lanes -= {asyncio.current_task()}
             if not queue.lanes:

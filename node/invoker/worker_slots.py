@@ -262,25 +262,25 @@ class DeploymentSlots:
         for handler, host in lines:
             for worker in usable.get(host, ()):
                 handlers.setdefault(worker, set()).add(handler)
-        for worker, wanted in handlers.items():
+        for worker, demand in handlers.items():
             is_asked = worker.asked_for is not None
-            if not is_asked or (worker.free is not None and wanted - (worker.asked_for or wanted)):
-                self._refresh(worker, frozenset(wanted))
+            if not is_asked or (worker.free is not None and demand - (worker.asked_for or demand)):
+                self._refresh(worker, frozenset(demand))
         if not self._timer.is_pending:  # workers may leave or freeze without answering
             self._timer.start(SLOTS_POLL_MS / 1000, self._wake)
 
-    def _refresh(self, worker: WorkerCredit, wanted: frozenset[str]) -> None:
-        worker.asked_for = wanted
-        work = self._read_answer(worker, wanted, set(worker.attempts))
+    def _refresh(self, worker: WorkerCredit, handlers: frozenset[str]) -> None:
+        worker.asked_for = handlers
+        work = self._read_answer(worker, handlers, set(worker.attempts))
         self._tasks.start(work, name="workers.slots")
 
     async def _read_answer(
-        self, worker: WorkerCredit, wanted: frozenset[str], accounted: set[object]
+        self, worker: WorkerCredit, handlers: frozenset[str], accounted: set[object]
     ) -> None:
-        free = await self._ask(worker.id, sorted(wanted))
+        free = await self._ask(worker.id, sorted(handlers))
         if free is None:
             await asyncio.sleep(WORKER_POLL_MS / 1000)
-        if worker.asked_for is not wanted:
+        if worker.asked_for is not handlers:
             return  # a later request has replaced this one
         worker.asked_for = None
         if free is not None:

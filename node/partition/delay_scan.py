@@ -71,9 +71,9 @@ class DelayScan:
 
     def _step(self, lower: bytes) -> None:
         queued = Status.QUEUED
-        found = self._store.scan_statuses(queued, queued, lower, TIMERS_PER_RECORD_MAX)
-        keys = [key for key, _ in found for key in self._delay_of(key)]
-        after = found[-1][0] + b"\0" if found else b""
+        rows = self._store.scan_statuses(queued, queued, lower, TIMERS_PER_RECORD_MAX)
+        keys = [key for key, _ in rows for key in self._delay_of(key)]
+        after = rows[-1][0] + b"\0" if rows else b""
         if not keys:
             self._timer.start_soon(self._continue_at, after)
             return

@@ -187,8 +187,8 @@ class LocalGateway:
         """Does nothing: no other node can lead."""
 
     def halted(self) -> list[PartitionId]:
-        found = (led.processor for led in self._partitions)
-        return [processor.partition for processor in found if processor.halted is not None]
+        processors = (led.processor for led in self._partitions)
+        return [processor.partition for processor in processors if processor.halted is not None]
 
     def check_version(self, version: int, feature: str) -> None:
         """Does nothing: a single node uses the latest version that it knows."""

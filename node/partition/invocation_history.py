@@ -167,13 +167,13 @@ class InvocationHistory:
     def add(self, ended: EndedInvocation) -> HandlerHistory:
         """Counts an invocation that has ended; returns the history of its handler."""
         place = (ended.service, ended.handler, ended.deployment)
-        found = self.handlers.get(place)
-        if found is None:
+        history = self.handlers.get(place)
+        if history is None:
             if len(self.handlers) >= HISTORY_HANDLERS_MAX:
                 place = OTHERS
-            found = self.handlers.setdefault(place, HandlerHistory())
-        found.add(ended)
-        return found
+            history = self.handlers.setdefault(place, HandlerHistory())
+        history.add(ended)
+        return history
 
     def forget_examples(self) -> None:
         """Drops everything but the numbers, because step names may contain erased data."""

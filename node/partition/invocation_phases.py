@@ -80,17 +80,17 @@ def phases_of(course: Course) -> list[Phase]:
         return [Phase("turn", due_at_ms, course.now_ms)]
     until_ms = row.completed_at_ms if isinstance(row, Completed) else course.now_ms
     at_ms, events = row.progress.started_at_ms, course.events
-    found = [Phase("turn", due_at_ms, at_ms)]
+    phases = [Phase("turn", due_at_ms, at_ms)]
     if events and row.progress.event_count > len(events):
         at_ms = events[0].appended_at_ms  # nothing is known from before
     for number, event in enumerate(events):
         ended_at_ms = event.appended_at_ms
-        found.append(Phase("work" if event.failure is None else "failed", at_ms, ended_at_ms))
+        phases.append(Phase("work" if event.failure is None else "failed", at_ms, ended_at_ms))
         next_ms = events[number + 1].appended_at_ms if number + 1 < len(events) else until_ms
         at_ms = _resumed_at_ms(course, event, next_ms)
-        found.append(Phase(_AFTER[event.kind], ended_at_ms, at_ms))
-    found.append(Phase("turn" if isinstance(row, Queued) else "work", at_ms, until_ms))
-    return _joined(_with_attempts(found, course))
+        phases.append(Phase(_AFTER[event.kind], ended_at_ms, at_ms))
+    phases.append(Phase("turn" if isinstance(row, Queued) else "work", at_ms, until_ms))
+    return _joined(_with_attempts(phases, course))
 
 
 def _resumed_at_ms(course: Course, event: Event, latest_ms: int) -> int:
@@ -132,25 +132,27 @@ def _with_attempts(phases: list[Phase], course: Course) -> Iterable[Phase]:
     if not course.failed_attempts:
         return phases
     first_ms = course.failed_attempts[0][0]
-    found = [phase for phase in phases if phase.began_at_ms < first_ms]
-    if found and found[-1].ended_at_ms > first_ms:
-        kind, began_at_ms, _ = found.pop()
+    combined = [phase for phase in phases if phase.began_at_ms < first_ms]
+    if combined and combined[-1].ended_at_ms > first_ms:
+        kind, began_at_ms, _ = combined.pop()
         # Before its first attempt, a session waits for a slot.
-        found.append(Phase("turn" if kind in ("work", "failed") else kind, began_at_ms, first_ms))
-    for began_at_ms, ended_at_ms in course.failed_attempts:
-        found.append(
-            Phase("back_off", found[-1].ended_at_ms if found else began_at_ms, began_at_ms)
+        combined.append(
+            Phase("turn" if kind in ("work", "failed") else kind, began_at_ms, first_ms)
         )
-        found.append(Phase("failed", began_at_ms, ended_at_ms))
+    for began_at_ms, ended_at_ms in course.failed_attempts:
+        combined.append(
+            Phase("back_off", combined[-1].ended_at_ms if combined else began_at_ms, began_at_ms)
+        )
+        combined.append(Phase("failed", began_at_ms, ended_at_ms))
     running_ms = course.attempt_began_at_ms or course.now_ms
-    found.append(Phase("back_off", found[-1].ended_at_ms, running_ms))
-    found.append(Phase("work", running_ms, course.now_ms))
-    return found
+    combined.append(Phase("back_off", combined[-1].ended_at_ms, running_ms))
+    combined.append(Phase("work", running_ms, course.now_ms))
+    return combined
 
 
 def steps_of(entries: Sequence[Entry], until_ms: int) -> list[Step]:
     """Returns the steps of a journal that take time. One without a result lasts until now."""
-    found: list[Step] = []
+    steps: list[Step] = []
     open_steps: dict[int, tuple[str, int, bool]] = {}
     former_ms = entries[0].appended_at_ms if entries else 0
     for entry in entries:
@@ -170,15 +172,15 @@ def steps_of(entries: Sequence[Entry], until_ms: int) -> list[Step]:
                 case "completion_id":
                     begun = open_steps.pop(notification.completion_id, None)
                     if begun is not None:
-                        found.append(Step(begun[0], begun[1], at_ms, begun[2]))
+                        steps.append(Step(begun[0], begun[1], at_ms, begun[2]))
                 case "signal_idx" if notification.signal_idx == CANCEL_SIGNAL:
                     pass
                 case _:  # no command says since when an awakeable or a signal is awaited
                     name = notification.signal_name or "awakeable"
-                    found.append(Step(name, former_ms, at_ms, True))
+                    steps.append(Step(name, former_ms, at_ms, True))
         former_ms = at_ms
-    found += [Step(name, at_ms, until_ms, is_wait) for name, at_ms, is_wait in open_steps.values()]
-    return found
+    steps += [Step(name, at_ms, until_ms, is_wait) for name, at_ms, is_wait in open_steps.values()]
+    return steps
 
 
 def _name_of(message: Any) -> str:
@@ -204,7 +206,7 @@ def with_waits(
     An attempt waits while only calls, timers and the like are open, and no step runs.
     """
     waits = sorted(sorted(_waits_of(steps), key=lambda wait: wait[0] - wait[1])[:waits_max])
-    found: list[Phase] = []
+    split: list[Phase] = []
     place = 0
     for kind, began_at_ms, ended_at_ms in phases:
         at_ms = began_at_ms
@@ -214,11 +216,11 @@ def with_waits(
             for wait_ms, until_ms in waits[place:]:
                 if wait_ms >= ended_at_ms:
                     break
-                found.append(Phase("work", at_ms, max(wait_ms, at_ms)))
-                found.append(Phase("waiting", found[-1].ended_at_ms, min(until_ms, ended_at_ms)))
-                at_ms = found[-1].ended_at_ms
-        found.append(Phase(kind, at_ms, ended_at_ms))
-    return _joined(found)
+                split.append(Phase("work", at_ms, max(wait_ms, at_ms)))
+                split.append(Phase("waiting", split[-1].ended_at_ms, min(until_ms, ended_at_ms)))
+                at_ms = split[-1].ended_at_ms
+        split.append(Phase(kind, at_ms, ended_at_ms))
+    return _joined(split)
 
 
 def _waits_of(steps: Iterable[Step]) -> list[tuple[int, int]]:
@@ -227,14 +229,14 @@ def _waits_of(steps: Iterable[Step]) -> list[tuple[int, int]]:
     for _, began_at_ms, ended_at_ms, is_wait in steps:
         wait, run = (1, 0) if is_wait else (0, 1)
         marks += (began_at_ms, wait, run), (ended_at_ms, -wait, -run)
-    found: list[tuple[int, int]] = []
+    intervals: list[tuple[int, int]] = []
     former_ms = waits = runs = 0
     for at_ms, more_waits, more_runs in sorted(marks):
         if waits and not runs and at_ms > former_ms:
-            is_next = bool(found) and found[-1][1] == former_ms
-            found.append((found.pop()[0] if is_next else former_ms, at_ms))
+            is_next = bool(intervals) and intervals[-1][1] == former_ms
+            intervals.append((intervals.pop()[0] if is_next else former_ms, at_ms))
         waits, runs, former_ms = waits + more_waits, runs + more_runs, at_ms
-    return found
+    return intervals
 
 
 def _joined(phases: Iterable[Phase]) -> list[Phase]:
@@ -242,15 +244,15 @@ def _joined(phases: Iterable[Phase]) -> list[Phase]:
 
     Times of different origins may overlap by some milliseconds: the earlier phase counts.
     """
-    found: list[Phase] = []
+    joined: list[Phase] = []
     for kind, began_at_ms, ended_at_ms in phases:
-        began_at_ms = max(began_at_ms, found[-1].ended_at_ms) if found else began_at_ms
+        began_at_ms = max(began_at_ms, joined[-1].ended_at_ms) if joined else began_at_ms
         phase = Phase(kind, began_at_ms, max(ended_at_ms, began_at_ms))
-        if found and found[-1].kind == kind != "failed":
-            found[-1] = Phase(kind, found[-1].began_at_ms, phase.ended_at_ms)
+        if joined and joined[-1].kind == kind != "failed":
+            joined[-1] = Phase(kind, joined[-1].began_at_ms, phase.ended_at_ms)
         elif phase.ended_at_ms > began_at_ms or kind == "failed":
-            found.append(phase)
-    return found
+            joined.append(phase)
+    return joined
 
 
 def time_spent(phases: Iterable[Phase]) -> Spent:

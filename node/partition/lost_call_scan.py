@@ -54,16 +54,16 @@ class LostCallScan:
 
     def _step(self) -> None:
         table = self._store.invocations
-        found = table.scan(self._lower, _SCAN_COUNT)
-        if not found:
+        rows = table.scan(self._lower, _SCAN_COUNT)
+        if not rows:
             self._step_schedules(b"")
             return
-        started = [key for key, row in found if awaits_results(row)]
+        started = [key for key, row in rows if awaits_results(row)]
         if len(started) > RESULT_REQUESTS_PER_RECORD_MAX:
             started = started[:RESULT_REQUESTS_PER_RECORD_MAX]
             lower = table.after(started[-1])
         else:
-            lower = table.after(found[-1][0])
+            lower = table.after(rows[-1][0])
         if started:
             self._request_results(RequestResults(tuple(map(InvocationId, started))), lower)
         else:
@@ -72,11 +72,11 @@ class LostCallScan:
     def _step_schedules(self, lower: bytes) -> None:
         """Requests the results of schedules, and ends the scan behind the last one."""
         table = self._store.schedules
-        found = table.scan(lower, _SCAN_COUNT)
-        waiting = [schedule_address(split_schedule_key(key)) for key, row in found if row.running]
-        is_last = len(found) < _SCAN_COUNT
+        rows = table.scan(lower, _SCAN_COUNT)
+        waiting = [schedule_address(split_schedule_key(key)) for key, row in rows if row.running]
+        is_last = len(rows) < _SCAN_COUNT
         command = RequestResults(tuple(waiting), self._since_lsn if is_last else 0)
-        following = b"" if is_last else table.after(found[-1][0])
+        following = b"" if is_last else table.after(rows[-1][0])
         try:
             self._propose(command, lambda _: self._go_on(following))
         except PerdureError:

@@ -83,8 +83,8 @@ class OutboxSender:
     def start(self) -> None:
         """Starts sending everything that is in the outbox."""
         lower = b""
-        while found := self._store.outbox.scan(lower, _SCAN_COUNT):
-            for key, _ in found:
+        while rows := self._store.outbox.scan(lower, _SCAN_COUNT):
+            for key, _ in rows:
                 partition, sequence = split_outbox_key(key)
                 channel = self._channels.get(partition)
                 if channel is None:
@@ -92,7 +92,7 @@ class OutboxSender:
                         sequence - 1, sequence - 1, sequence
                     )
                 channel.stored = max(channel.stored, sequence)
-            lower = self._store.outbox.after(found[-1][0])
+            lower = self._store.outbox.after(rows[-1][0])
         for partition in list(self._channels):
             self._send_next(partition)
 
@@ -178,8 +178,8 @@ class OutboxSender:
 
     def _skip_gap(self, partition: int, channel: _Channel) -> None:
         """Continues with the first message of the next era."""
-        found = self._store.outbox.scan(outbox_key(partition, channel.sent + 1), 1)
-        to, first = split_outbox_key(found[0][0]) if found else (partition, 0)
+        rows = self._store.outbox.scan(outbox_key(partition, channel.sent + 1), 1)
+        to, first = split_outbox_key(rows[0][0]) if rows else (partition, 0)
         invariant(
             to == partition and first % OUTBOX_ERA_COUNT == 1,
             "the outbox holds all untrimmed messages",

@@ -40,7 +40,7 @@ def read_pools(partitions: Sequence[LocalPartition], now_ms: int) -> tuple[PoolS
         return ()
     rules = partitions[0].processor.store.ruleset.rules
     named = [pattern for pattern in sorted(rules) if "*" not in pattern][:POOLS_MEASURED_MAX]
-    found: list[PoolStatistics] = []
+    statistics: list[PoolStatistics] = []
     for name in named:
         scope = name.partition("/")[0]
         home = partitions[partition_of(key_partition_key(scope), len(partitions))]
@@ -52,8 +52,8 @@ def read_pools(partitions: Sequence[LocalPartition], now_ms: int) -> tuple[PoolS
                 limit_of(store.ruleset, name.encode()),
                 max(now_ms - since_ms, 0),
             )
-            found.append(PoolStatistics(name, limit, row.usage, row.waiting, waited_ms))
-    return tuple(found)
+            statistics.append(PoolStatistics(name, limit, row.usage, row.waiting, waited_ms))
+    return tuple(statistics)
 
 
 def _oldest_ms(store: PartitionStore, pool: bytes, now_ms: int) -> int:

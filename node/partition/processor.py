@@ -183,8 +183,8 @@ class Processor:
         """
         self._committed.extend(
             [
-                (each.lsn, each.epoch, each, Proposed(decode_command(each.payload), None))
-                for each in records
+                (record.lsn, record.epoch, record, Proposed(decode_command(record.payload), None))
+                for record in records
             ]
         )
         self._drain()

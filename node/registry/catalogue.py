@@ -131,9 +131,9 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
     def declared_input(self, accepted_at_ms: int) -> str | None:
         """Returns what the handler declared when a call was accepted; None if it never did."""
-        for each in self.inputs:
-            if accepted_at_ms < each.until_ms:
-                return each.declared
+        for declaration in self.inputs:
+            if accepted_at_ms < declaration.until_ms:
+                return declaration.declared
         return None
 
     @property
@@ -190,18 +190,18 @@ class Catalogue:
 
     def latest(self, service: str, handler: str) -> Route | None:
         """Returns the route to a handler in the latest revision of its service."""
-        found = self._latest.get((service, handler))
-        if found is not None:
-            return found
+        route = self._latest.get((service, handler))
+        if route is not None:
+            return route
         deployment_id = find_version(self.registry, service, self._presence)
         if deployment_id is None:
             if service not in self._builtin:
                 return None
             deployment_id = BUILTIN_ID
-        found = self.pinned(deployment_id, service, handler)
-        if found is not None:
-            self._latest[service, handler] = found
-        return found
+        route = self.pinned(deployment_id, service, handler)
+        if route is not None:
+            self._latest[service, handler] = route
+        return route
 
     def former(self, service: str, handler: str) -> list[Route]:
         """Returns the routes for new calls that find no room at the newest version of a program.
@@ -241,19 +241,19 @@ class Catalogue:
         are never called.
         """
         key = (deployment_id, service, handler)
-        found = self._routes.get(key)
-        if found is None and (found := self._find(*key)) is not None:
-            self._routes[key] = found
-        return found
+        route = self._routes.get(key)
+        if route is None and (route := self._find(*key)) is not None:
+            self._routes[key] = route
+        return route
 
     def successor(
         self, deployment_id: str, service: str, handler: str, misfits: Container[str]
     ) -> Route | None:
         """Returns the route by which an invocation goes on if its version has no process."""
-        found = find_successor(
+        successor = find_successor(
             self.registry, deployment_id, service, handler, self._presence, misfits
         )
-        return self.pinned(found, service, handler) if found is not None else None
+        return self.pinned(successor, service, handler) if successor is not None else None
 
     def _find(self, deployment_id: str, service_name: str, handler_name: str) -> Route | None:
         deployment = (

@@ -43,19 +43,19 @@ def put_membership(ruleset: Ruleset, membership: Membership, now_ms: int) -> Rul
     rank = ranks.choose(pool, membership.rank)
     name = name_of(handlers, pool)
     known = ruleset.memberships.get(name)
-    wanted = msgspec.structs.replace(
+    updated = msgspec.structs.replace(
         membership,
         handlers=handlers,
         pool=pool,
         rank=rank,
         modified_at_ms=known.modified_at_ms if known is not None else now_ms,
     )
-    if wanted == known:
+    if updated == known:
         return ruleset
     if known is None and len(ruleset.memberships) >= MEMBERSHIPS_MAX:
         raise Unprocessable(f"a cluster is limited to {MEMBERSHIPS_MAX} memberships: remove some")
-    wanted = msgspec.structs.replace(wanted, modified_at_ms=now_ms)
-    memberships = {**ruleset.memberships, name: wanted}
+    updated = msgspec.structs.replace(updated, modified_at_ms=now_ms)
+    memberships = {**ruleset.memberships, name: updated}
     return ranks.settle(msgspec.structs.replace(ruleset, memberships=memberships))
 
 

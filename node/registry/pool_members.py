@@ -75,15 +75,15 @@ def as_name(text: str) -> str:
 
 def pools_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, HandlerPools]:
     """Returns the shared pools of all handlers that have some, by ``Service/handler``."""
-    found: dict[str, HandlerPools] = {}
+    by_handler: dict[str, HandlerPools] = {}
     ranks = ranks_in(ruleset.rules.items(), ruleset.memberships.values())
     for name in registry.latest:
         service = registry.service(name)
         for handler in service.handlers.values() if service is not None else ():
             target = Target(name, handler.name, None, 0)
             if pools := _pools_of(target, handler, ruleset, ranks):
-                found[f"{name}/{handler.name}"] = HandlerPools(pools)
-    return found
+                by_handler[f"{name}/{handler.name}"] = HandlerPools(pools)
+    return by_handler
 
 
 def check_declared(services: Iterable[Service]) -> None:
@@ -115,16 +115,16 @@ def _pools_of(
     for text in handler.metadata.get(METADATA, "").split():
         chosen[first_name(text)] = Membership(handlers="", pool=text)
     # Of several memberships in one shared pool, that with the most exact pattern counts.
-    for each in sorted(ruleset.memberships.values(), key=_exactness):
-        if covers((each.handlers,), target):
-            chosen[first_name(each.pool)] = each
+    for membership in sorted(ruleset.memberships.values(), key=_exactness):
+        if covers((membership.handlers,), target):
+            chosen[first_name(membership.pool)] = membership
     pools: list[Pool] = []
-    for name, each in chosen.items():
-        if each.disabled:
+    for name, membership in chosen.items():
+        if membership.disabled:
             continue
         try:
             rank = ranks.get(name, RANK_DEFAULT)
-            pools.append(Pool(rank, name, parse_pool(each.pool), each.urgency))
+            pools.append(Pool(rank, name, parse_pool(membership.pool), membership.urgency))
         except Unprocessable as error:
             log.warning("pools.metadata.invalid", handler=target.text(), reason=error)
     if len(pools) > SHARED_POOLS_PER_CALL_MAX:

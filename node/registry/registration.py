@@ -13,7 +13,7 @@ log = logger("admin")
 
 def make_candidate(
     endpoint: Endpoint,
-    found: ManifestFound,
+    discovered: ManifestFound,
     now_ms: int,
     entropy: Entropy,
     *,
@@ -28,8 +28,8 @@ def make_candidate(
     return Candidate(
         id=format_deployment_id(ulid(now_ms, entropy)),
         uri=endpoint.uri,
-        http_version=found.http_version,
-        discovered=found.discovered,
+        http_version=discovered.http_version,
+        discovered=discovered.discovered,
         headers=endpoint.headers,
         metadata=metadata or {},
         created_at_ms=now_ms,

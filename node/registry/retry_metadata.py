@@ -21,10 +21,10 @@ def with_metadata(
 ) -> InvocationRetryPolicy:
     """Returns the policy with the total time and the jitter that the metadata declares."""
     try:
-        found = msgspec.convert(metadata, _Declared, strict=False)
+        declared = msgspec.convert(metadata, _Declared, strict=False)
     except msgspec.ValidationError:
         return policy  # an older node has registered it unchecked
-    return msgspec.structs.replace(policy, total_ms=found.total_ms, jitter=found.jitter)
+    return msgspec.structs.replace(policy, total_ms=declared.total_ms, jitter=declared.jitter)
 
 
 def check_declared(services: Iterable[Service]) -> None:

@@ -76,9 +76,9 @@ class Template:
         """Like ``fill``, but returns None if the request lacks one of the parts."""
         texts = list(self._parts)
         for position in range(1, len(texts), 2):
-            if (found := _find(texts[position], values)) is None:
+            if (resolved := _find(texts[position], values)) is None:
                 return None
-            texts[position] = found
+            texts[position] = resolved
         return "".join(texts)
 
 
@@ -92,18 +92,18 @@ def _is_known(part: str) -> bool:
 
 
 def _value(part: str, values: TemplateValues) -> str:
-    found = _find(part, values)
-    return MISSING if found is None else found
+    resolved = _find(part, values)
+    return MISSING if resolved is None else resolved
 
 
 def _find(part: str, values: TemplateValues) -> str | None:
     kind, colon, rest = part.partition(":")
     if not colon:
-        found: str | None = getattr(values, kind)
+        resolved: str | None = getattr(values, kind)
     elif kind == "header":
-        found = values.headers.get(rest.lower())
+        resolved = values.headers.get(rest.lower())
     else:
-        found = find_in_input(values.input, rest)
-        if found is None:
-            found = find_in_header(values.headers, rest)
-    return found
+        resolved = find_in_input(values.input, rest)
+        if resolved is None:
+            resolved = find_in_header(values.headers, rest)
+    return resolved

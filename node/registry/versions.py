@@ -67,12 +67,12 @@ def count_processes(
 
     ``processes``: their number by deployment.
     """
-    found = dict[str, int]()
+    counts = dict[str, int]()
     for service, latest in registry.latest.items():
         if is_program(registry.deployments[latest]):
             version = find_version(registry, service, presence)
-            found[service] = processes.get(version or latest, 0)
-    return found
+            counts[service] = processes.get(version or latest, 0)
+    return counts
 
 
 def find_successor(
@@ -115,9 +115,9 @@ def is_handler_missing(registry: Registry, service: str, handler: str, presence:
     whole = {each.metadata.get(VERSION, "").rpartition("+")[0] for each in present} - {""}
     hosts |= presence.returning
     return bool(present) and not any(
-        _serves(each, service, handler)
-        for each in versions
-        if host_of(each) in hosts or each.metadata.get(VERSION) in whole
+        _serves(version, service, handler)
+        for version in versions
+        if host_of(version) in hosts or version.metadata.get(VERSION) in whole
     )
 
 
@@ -128,15 +128,16 @@ def _serves(deployment: Deployment, service: str, handler: str) -> bool:
 def _newest(versions: list[Deployment], deployment: Deployment, presence: Presence) -> str | None:
     """Returns the deployment itself if it is connected, or the newest of the versions that is."""
     for hosts in (presence.connected, presence.reserve):
-        if found := [each for each in versions if host_of(each) in hosts]:
-            return max(found, key=lambda each: (each is deployment, each.created_at_ms)).id
+        if connected := [each for each in versions if host_of(each) in hosts]:
+            return max(connected, key=lambda each: (each is deployment, each.created_at_ms)).id
     return None
 
 
 def _versions(registry: Registry, service: str, deployment: Deployment) -> list[Deployment]:
     """Returns all versions of a deployment's program that have a service."""
     return [
-        each
-        for each in registry.deployments.values()
-        if service in each.services and each.metadata.get(PROGRAM) == deployment.metadata[PROGRAM]
+        version
+        for version in registry.deployments.values()
+        if service in version.services
+        and version.metadata.get(PROGRAM) == deployment.metadata[PROGRAM]
     ]

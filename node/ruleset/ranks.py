@@ -29,8 +29,8 @@ class Ranks:
     def __init__(self, ruleset: Ruleset) -> None:
         self._known = ranks_in(ruleset.rules.items(), ruleset.memberships.values())
 
-    def choose(self, pool: str, wanted: int | None) -> int | None:
-        """Returns the rank for a rule or membership of a pool. ``wanted`` is for the whole pool.
+    def choose(self, pool: str, requested: int | None) -> int | None:
+        """Returns the rank for a rule or membership of a pool. ``requested`` is for the whole pool.
 
         Without it, the pool keeps its rank. Scopes have none.
 
@@ -38,15 +38,15 @@ class Ranks:
             Unprocessable: the rank is out of range, or the pool isn't shared.
         """
         if not is_shared(pool):
-            if wanted is not None:
+            if requested is not None:
                 raise Unprocessable(f"{pool!r}: only shared pools, such as @openai, have a rank")
             return None
-        if wanted is None:
+        if requested is None:
             return self._known.setdefault(first_name(pool), RANK_DEFAULT)
-        if not 0 <= wanted <= RANK_MAX:
+        if not 0 <= requested <= RANK_MAX:
             raise Unprocessable(f"{pool!r}: rank must be from 0 to {RANK_MAX}")
-        self._known[first_name(pool)] = wanted
-        return wanted
+        self._known[first_name(pool)] = requested
+        return requested
 
     def settle(self, ruleset: Ruleset) -> Ruleset:
         """Returns the rules in which all rules and memberships have the rank of their pool."""
@@ -55,7 +55,7 @@ class Ranks:
         for pattern, rule in ruleset.rules.items():
             if is_shared(pattern) and rule.rank != (rank := known[first_name(pattern)]):
                 rules[pattern] = replace(rule, rank=rank)
-        for key, each in ruleset.memberships.items():
-            if each.rank != (rank := known[first_name(each.pool)]):
-                memberships[key] = replace(each, rank=rank)
+        for key, membership in ruleset.memberships.items():
+            if membership.rank != (rank := known[first_name(membership.pool)]):
+                memberships[key] = replace(membership, rank=rank)
         return replace(ruleset, rules=rules, memberships=memberships)

@@ -97,12 +97,12 @@ def remove_rules(ruleset: Ruleset, patterns: Sequence[tuple[str, int | None]]) -
 
 
 def _check_version(pattern: str, known: Rule | None, expected: int | None) -> None:
-    found = known.version if known is not None else 0
-    if expected is None or found == expected:
+    actual = known.version if known is not None else 0
+    if expected is None or actual == expected:
         return
     if not expected:
-        raise Conflict(f"rule {pattern!r} already exists (version {found})")
-    state = f"is at version {found}" if found else "doesn't exist"
+        raise Conflict(f"rule {pattern!r} already exists (version {actual})")
+    state = f"is at version {actual}" if actual else "doesn't exist"
     raise Conflict(f"rule {pattern!r} {state}, but version {expected} was expected: fetch it again")
 
 

@@ -59,10 +59,10 @@ class RuleStore(WatchedRegister[Ruleset]):
 
         def change(known: Ruleset | None) -> Ruleset | None:
             known = known or Ruleset()
-            wanted = self.add_defaults(edit(known))
-            if wanted == known:
+            updated = self.add_defaults(edit(known))
+            if updated == known:
                 return None
-            return msgspec.structs.replace(wanted, version=known.version + 1)
+            return msgspec.structs.replace(updated, version=known.version + 1)
 
         return await self._edit(change)
 

@@ -97,10 +97,10 @@ class CallPlacement:
             return b""
         advice = self._advice.get(service)
         if advice is None:
-            wanted = {each for each in range(SERVICE_BUCKETS) if each % _SHARES >= self._placed}
+            preferred = {each for each in range(SERVICE_BUCKETS) if each % _SHARES >= self._placed}
             buckets = self._buckets.get(service) or self._list_buckets(service)
-            wanted.update(*(own for partition, own in buckets.items() if self._leads(partition)))
-            advice = self._advice[service] = encode_buckets(wanted)
+            preferred.update(*(own for partition, own in buckets.items() if self._leads(partition)))
+            advice = self._advice[service] = encode_buckets(preferred)
         return advice
 
     def _find_next(self, buckets: dict[PartitionId, list[int]]) -> PartitionId | None:
@@ -113,8 +113,8 @@ class CallPlacement:
         return None
 
     def _list_buckets(self, service: str) -> dict[PartitionId, list[int]]:
-        found = self._buckets[service] = {}
+        buckets = self._buckets[service] = {}
         for bucket in range(SERVICE_BUCKETS):
             partition = partition_of(service_bucket_partition_key(service, bucket), self._count)
-            found.setdefault(partition, []).append(bucket)
-        return found
+            buckets.setdefault(partition, []).append(bucket)
+        return buckets

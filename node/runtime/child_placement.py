@@ -48,9 +48,11 @@ class ChildPlacement:
 
     def _own_keys(self, service: str) -> tuple[int, ...]:
         """Returns the partition keys of the service's buckets in this partition."""
-        found = self._keys.get(service)
-        if found is None:
+        own_keys = self._keys.get(service)
+        if own_keys is None:
             keys = (service_bucket_partition_key(service, n) for n in range(SERVICE_BUCKETS))
-            found = tuple(key for key in keys if partition_of(key, self._count) == self._partition)
-            self._keys[service] = found
-        return found
+            own_keys = tuple(
+                key for key in keys if partition_of(key, self._count) == self._partition
+            )
+            self._keys[service] = own_keys
+        return own_keys

@@ -231,7 +231,7 @@ class ClusterRuntime(Runtime):
             fingerprint=self.identity.fingerprint, storage_uuid=self.identity.storage_uuid
         )
         is_dead = dead_once_trimmed(replicas)
-        found = open_wal(
+        recovery = open_wal(
             ports.disk,
             identity,
             ports.entropy,
@@ -239,10 +239,10 @@ class ClusterRuntime(Runtime):
             lambda _segment, _end: False,  # dead segments are known after the whole log is read
             ports.wal_sizes,
         )
-        self.boot_statistics = BootStatistics(found.frames, 0, found.torn_at)
-        self._wal = found.wal
+        self.boot_statistics = BootStatistics(recovery.frames, 0, recovery.torn_at)
+        self._wal = recovery.wal
         self.writer = WalWriter(
-            found.wal,
+            recovery.wal,
             ports.clock,
             ports.log_thread,
             ports.housekeeping_thread,

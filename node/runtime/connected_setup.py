@@ -105,22 +105,22 @@ class ConnectedPrograms:
         """
         return self.endpoint.accept(process, None if is_local else self._gate)
 
-    def _on_processes(self, origin: Origin, found: ConnectedNow) -> None:
+    def _on_processes(self, origin: Origin, connected: ConnectedNow) -> None:
         """Notes which processes of a version are connected. A lost one may come back."""
         host, presence = origin.host, self._registry.presence
         if (timer := self._returning.pop(host, None)) is not None:
             timer.cancel()
         for hosts in (presence.connected, presence.reserve, presence.returning):
             hosts.discard(host)
-        if found.count:
-            (presence.reserve if found.is_reserve else presence.connected).add(host)
-        if found.is_lost:
+        if connected.count:
+            (presence.reserve if connected.is_reserve else presence.connected).add(host)
+        if connected.is_lost:
             presence.returning.add(host)
             self._returning[host] = asyncio.get_running_loop().call_later(
                 CONNECTED_RETURN_MS / 1000, self._on_processes, origin, ConnectedNow(0)
             )
         self._registry.catalogue.on_processes()
-        self._runtime.on_processes(host, found.count)
+        self._runtime.on_processes(host, connected.count)
 
     async def _announce(self, announcement: Announcement, caller: Caller) -> Announced:
         """Registers a version of a program. A known one costs no write.

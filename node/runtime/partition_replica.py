@@ -299,7 +299,7 @@ class PartitionReplica:
         except (Exception, InvariantViolation) as failure:  # bulkhead: a failed replica is reported
             self._report_broken(f"following the log failed: {failure!r}")
 
-    def _check_tables(self, found: Meta) -> None:
+    def _check_tables(self, table_meta: Meta) -> None:
         """Checks that this replica can continue from the tables of another one.
 
         Raises:
@@ -308,10 +308,13 @@ class PartitionReplica:
         """
         processor = self._processor
         check_known(
-            self._partition, found.apply_version, found.apply_release, processor.known_version
+            self._partition,
+            table_meta.apply_version,
+            table_meta.apply_release,
+            processor.known_version,
         )
         meta = decode_meta(self._ports.register(self._partition))
-        check_history(self._partition, meta, found.applied_lsn, found.applied_epoch)
+        check_history(self._partition, meta, table_meta.applied_lsn, table_meta.applied_epoch)
 
     async def _download_tables(self) -> None:
         try:

@@ -101,11 +101,11 @@ class PartitionRpc:
 
         def on_result(result: Result | PerdureError) -> None:
             timer.cancel()
-            found = None if isinstance(result, PerdureError) else result
+            payload = None if isinstance(result, PerdureError) else result
             if has_responded:
-                self._push(ticket, found)
+                self._push(ticket, payload)
             else:
-                respond(msgspec.structs.replace(encode_outcome(outcome), result=found))
+                respond(msgspec.structs.replace(encode_outcome(outcome), result=payload))
 
         def stop() -> None:
             timer.cancel()
@@ -142,11 +142,11 @@ class PartitionRpc:
         local = self._led(request.partition)
 
         async def look() -> InvocationFound:
-            found = await find_confirmed(local, request.invocation)
-            if found is None:
+            lookup = await find_confirmed(local, request.invocation)
+            if lookup is None:
                 return InvocationFound(None, None, 0)
             return InvocationFound(
-                found.target, found.result, found.expires_at_ms, found.is_started
+                lookup.target, lookup.result, lookup.expires_at_ms, lookup.is_started
             )
 
         self._replies.start(look(), respond)
@@ -155,8 +155,8 @@ class PartitionRpc:
         ticket = peer.writer, request.ticket
         self._forget(ticket)  # the request replaces a push
         local = self._led(request.partition)
-        found = find_invocation(local.processor.store, request.invocation)
-        if found is None or found.result is not None:
+        lookup = find_invocation(local.processor.store, request.invocation)
+        if lookup is None or lookup.result is not None:
             self._replies.start(self._find_ended(local, request), respond)
             return
 
@@ -179,14 +179,14 @@ class PartitionRpc:
 
     @staticmethod
     async def _find_ended(local: LocalPartition, request: WatchInvocation) -> Ended:
-        found = await find_confirmed(local, request.invocation)
-        if found is None:
+        lookup = await find_confirmed(local, request.invocation)
+        if lookup is None:
             raise not_found(request.invocation)
-        if found.result is None:
+        if lookup.result is None:
             raise PartitionUnavailable(
                 "an invocation with this id has been started again: retry the request"
             )
-        return Ended(found.result)
+        return Ended(lookup.result)
 
     def _unwatch(self, peer: Peer, message: UnwatchInvocation, _: Respond) -> None:
         self._forget((peer.writer, message.ticket))

@@ -31,30 +31,30 @@ def check_tables(
     """
     try:
         drop_partial(env)
-        found = read_meta(env, fingerprint, partition)
-        _check_compatible(found, partition, fingerprint)
-        check_known(partition, found.apply_version, found.apply_release, apply_version)
+        meta = read_meta(env, fingerprint, partition)
+        _check_compatible(meta, partition, fingerprint)
+        check_known(partition, meta.apply_version, meta.apply_release, apply_version)
     except PerdureError:
         env.close()
         raise
-    return found
+    return meta
 
 
-def _check_compatible(found: Meta, partition: PartitionId, fingerprint: bytes) -> None:
-    if found.format > STORE_FORMAT_VERSION:
+def _check_compatible(meta: Meta, partition: PartitionId, fingerprint: bytes) -> None:
+    if meta.format > STORE_FORMAT_VERSION:
         raise DataDirectoryTooNew(
-            f"the tables of partition {partition} have format {found.format}, but this release "
+            f"the tables of partition {partition} have format {meta.format}, but this release "
             f"reads up to {STORE_FORMAT_VERSION}: start the release that wrote them"
         )
-    if found.format < STORE_FORMAT_OLDEST:
+    if meta.format < STORE_FORMAT_OLDEST:
         raise DataDirectoryTooOld(
-            f"the tables of partition {partition} have format {found.format}, but this release "
+            f"the tables of partition {partition} have format {meta.format}, but this release "
             f"reads {STORE_FORMAT_OLDEST} or later: start the release that wrote them, or an "
             "empty data directory"
         )
-    if (found.fingerprint, found.partition) != (fingerprint, partition):
+    if (meta.fingerprint, meta.partition) != (fingerprint, partition):
         raise DataDirectoryForeign(
-            f"the folder of partition {partition} has the tables of partition {found.partition} "
-            f"of cluster {found.fingerprint.hex()}, but this is cluster {fingerprint.hex()}: "
+            f"the folder of partition {partition} has the tables of partition {meta.partition} "
+            f"of cluster {meta.fingerprint.hex()}, but this is cluster {fingerprint.hex()}: "
             "restore the correct folder"
         )

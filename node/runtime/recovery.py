@@ -85,9 +85,9 @@ class Recovery:
         ports, identity = self._ports, self._identity
         for partition in self.partitions:
             env = ports.open_env(partition)
-            found = check_tables(env, identity.fingerprint, partition, self._apply_version)
+            meta = check_tables(env, identity.fingerprint, partition, self._apply_version)
             self.tables.append(env)
-            self.durable_lsns[partition] = found.applied_lsn
+            self.durable_lsns[partition] = meta.applied_lsn
             self.chains[partition] = decode_meta(await ports.metadata.get(partition_key(partition)))
         self.is_dead = dead_once_applied(self.chains, self.durable_lsns)
         self._index = ReplayIndex(self._replicas, self.is_dead)

@@ -437,11 +437,11 @@ class RoutedGateway:
 
         async def call_local(local: LocalPartition) -> Result:
             # This node's tables may be newer than those of the leaders that were asked before.
-            found = await find_confirmed(local, invocation)
-            if found is None:
+            lookup = await find_confirmed(local, invocation)
+            if lookup is None:
                 raise not_found(invocation)
-            if found.result is not None:
-                return found.result
+            if lookup.result is not None:
+                return lookup.result
             done: asyncio.Future[Result] = self._loop.create_future()
             forget = local.leader.wait(invocation, partial(_settle, done))
             try:
@@ -486,11 +486,11 @@ class RoutedGateway:
             )
 
         try:
-            found = await self.call_leader(partition, call_local, call_node, may_repeat=True)
+            lookup = await self.call_leader(partition, call_local, call_node, may_repeat=True)
         except PerdureError as error:
             on_found(error)
         else:
-            on_found(found)
+            on_found(lookup)
 
     async def call_leader(
         self,
@@ -567,8 +567,8 @@ class RoutedGateway:
 
 
 def _is_in_progress(local: LocalPartition, invocation: InvocationId) -> bool:
-    found = find_invocation(local.processor.store, invocation)
-    return found is not None and found.result is None
+    lookup = find_invocation(local.processor.store, invocation)
+    return lookup is not None and lookup.result is None
 
 
 def _cancel(task: "asyncio.Task[None]") -> None:

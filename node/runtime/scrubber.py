@@ -106,9 +106,9 @@ class Scrubber:
         """
         now_ms, known = self._runtime.clock.now_ms(), self.scrubs()
         adopted = {
-            each: known.get(each, NO_SCRUB).add(lsn, now_ms, delay_ms)
-            for each, lsn in lsns.items()
-            if not self._is_replica(each)
+            partition: known.get(partition, NO_SCRUB).add(lsn, now_ms, delay_ms)
+            for partition, lsn in lsns.items()
+            if not self._is_replica(partition)
         }
         if adopted:
             self._adopted |= adopted
@@ -117,15 +117,15 @@ class Scrubber:
 
     def scrubs(self) -> dict[int, Scrub]:
         """Returns the requested scrub of each partition that this node has tables or news of."""
-        found = {
+        scrubs = {
             int(local.processor.partition): local.processor.store.scrubs.get(SCRUB_KEY) or NO_SCRUB
             for local in self._runtime.partitions
             if local.processor.store.applied_lsn
         }
-        for each, scrub in self._adopted.items():
-            if scrub.lsn > found.get(each, NO_SCRUB).lsn and not self._is_replica(each):
-                found[each] = scrub
-        return found
+        for partition, scrub in self._adopted.items():
+            if scrub.lsn > scrubs.get(partition, NO_SCRUB).lsn and not self._is_replica(partition):
+                scrubs[partition] = scrub
+        return scrubs
 
     def pending(self, place: Place) -> list[Scrub]:
         """Returns the scrubs that aren't finished in a place, whether they are due or not."""
@@ -157,8 +157,10 @@ class Scrubber:
         self._seen, now_ms = self.scrubs(), self._runtime.clock.now_ms()
         for place, done in self._scrubbed.items():
             # Tables that went back, for example after a loss of records, will reuse these LSNs.
-            for each in [p for p, lsn in done.items() if lsn > self._seen.get(p, NO_SCRUB).lsn]:
-                del done[each]
+            for partition in [
+                p for p, lsn in done.items() if lsn > self._seen.get(p, NO_SCRUB).lsn
+            ]:
+                del done[partition]
             if place not in self._tasks and self._due(place):
                 self.began_ms[place] = now_ms
                 self._tasks[place] = self._supervisor.start(f"scrub.{place}", self._run(place))
@@ -196,22 +198,28 @@ class Scrubber:
 
     async def _tables(self, due: _Lsns) -> None:
         partitions, compactor = self._runtime.partitions, self._runtime.disk_space.compactor
-        for each, lsn in due.items():
-            store = partitions[each].processor.store
-            if self._cluster is not None and store.applied_lsn < lsn and not self._is_replica(each):
-                await self._cluster.discard_tables(each)  # they still have the erased rows
+        for partition, lsn in due.items():
+            store = partitions[partition].processor.store
+            if (
+                self._cluster is not None
+                and store.applied_lsn < lsn
+                and not self._is_replica(partition)
+            ):
+                await self._cluster.discard_tables(partition)  # they still have the erased rows
                 continue
             while store.durable_lsn < lsn:
                 if store.applied_lsn < lsn:
-                    raise PartitionUnavailable(f"the tables of partition {each} are being replaced")
+                    raise PartitionUnavailable(
+                        f"the tables of partition {partition} are being replaced"
+                    )
                 await asyncio.sleep(_CHECK_S)
         compactor.request_rewrite(map(PartitionId, due))
         folders = [f"{PARTITIONS_FOLDER}/{each}" for each in sorted(compactor.rewrites)]
         while compactor.rewrites:
             await asyncio.sleep(_CHECK_S)
             self.failing.pop("tables", None)
-            for each, reason in compactor.statistics().failing.items():
-                if each in compactor.rewrites:
+            for partition, reason in compactor.statistics().failing.items():
+                if partition in compactor.rewrites:
                     self.failing["tables"] = reason
         for folder in folders:  # or a power loss could bring the old file back
             sync = partial(self._ports.disk.sync_folder, folder)

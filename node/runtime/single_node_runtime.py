@@ -69,8 +69,8 @@ class SingleNodeRuntime(Runtime):
             processor = local.processor
             replayed += processor.replay(self._recovery.unapplied(processor.partition))
             processor.leader = local.leader
-        found = self._recovery
-        self.boot_statistics = BootStatistics(found.frames_scanned, replayed, found.torn_at)
+        recovery = self._recovery
+        self.boot_statistics = BootStatistics(recovery.frames_scanned, replayed, recovery.torn_at)
 
     async def _lead(self, takeovers: list[Takeover]) -> None:
         decided = asyncio.Event()

@@ -119,19 +119,19 @@ def _open_access(
     async def ask_node(node: NodeId, partition: PartitionId, request: Request) -> Answer:
         wait_ms = request.wait_ms if isinstance(request, Read) else 0
         timeout_s = (ROUTE_REQUEST_TIMEOUT_MS + wait_ms) / 1000
-        found = await transport.request(node, AskStream(partition, encode(request)), timeout_s)
-        return decode_answer(found.answer)
+        response = await transport.request(node, AskStream(partition, encode(request)), timeout_s)
+        return decode_answer(response.answer)
 
     streams = StreamAccess(
         partitions, count, runtime.clock, limits, cluster.gateway.call_leader, ask_node, notify
     )
 
     def answer(_: Peer, message: AskStream, respond: Respond) -> None:
-        def on_answer(found: Answer | PerdureError) -> None:
-            if isinstance(found, PerdureError):
-                respond(found)
+        def on_answer(response: Answer | PerdureError) -> None:
+            if isinstance(response, PerdureError):
+                respond(response)
             else:
-                respond(StreamAnswered(encode(found)))
+                respond(StreamAnswered(encode(response)))
 
         streams.answer_node(message.partition, decode_request(message.request), on_answer)
 

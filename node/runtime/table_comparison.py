@@ -92,28 +92,30 @@ class TableComparer:
     # --- Decisions ------------------------------------------------------------------------------
 
     def _check(self, partition: int, replica: PartitionReplica) -> None:
-        found = self.result(partition)
-        if found is not None and found.wrong:
-            self._log_once(partition, found)
-            if self._plane.membership.me.node in found.wrong:
-                self._repair(partition, replica, found)
-        elif self._is_due(partition, is_complete=found is not None):
+        comparison = self.result(partition)
+        if comparison is not None and comparison.wrong:
+            self._log_once(partition, comparison)
+            if self._plane.membership.me.node in comparison.wrong:
+                self._repair(partition, replica, comparison)
+        elif self._is_due(partition, is_complete=comparison is not None):
             with suppress(PerdureError):  # the log accepts nothing now
                 self._partitions[partition].leader.propose(CompareTables(), 0, _ignore)
                 self._compared_at[partition] = self._clock.monotonic()
 
-    def _repair(self, partition: int, replica: PartitionReplica, found: TablesComparison) -> None:
+    def _repair(
+        self, partition: int, replica: PartitionReplica, comparison: TablesComparison
+    ) -> None:
         """Replaces the tables here, once the other nodes have seen the difference, too."""
         age_s = self._clock.monotonic() - self._compared_at.get(partition, 0.0)
         if age_s < TABLES_REPAIR_DELAY_MS / 1000:
             return
         match self._plane.leaderships.state(partition):
             case ReplicaState.LEADER:
-                self._hand_over(partition, found.right)
+                self._hand_over(partition, comparison.right)
             case ReplicaState.FOLLOWING:
                 self.replaced_count += 1
                 self._cancel_digest(partition)
-                replica.replace_tables(found.right, found.lsn)
+                replica.replace_tables(comparison.right, comparison.lsn)
             case _:
                 pass  # between the two: the next check decides
 
@@ -140,15 +142,15 @@ class TableComparer:
         interval_ms = self._interval_ms if is_complete else TABLES_REPEAT_MS
         return now - (latest or self._began_at) >= interval_ms / 1000
 
-    def _log_once(self, partition: int, found: TablesComparison) -> None:
-        if self._logged_lsn.get(partition) != found.lsn:
-            self._logged_lsn[partition] = found.lsn
+    def _log_once(self, partition: int, comparison: TablesComparison) -> None:
+        if self._logged_lsn.get(partition) != comparison.lsn:
+            self._logged_lsn[partition] = comparison.lsn
             log.error(
                 "partition.tables.differ",
                 partition=partition,
-                lsn=found.lsn,
-                right=list(found.right),
-                wrong=list(found.wrong),
+                lsn=comparison.lsn,
+                right=list(comparison.right),
+                wrong=list(comparison.wrong),
             )
 
     # --- Digests --------------------------------------------------------------------------------
@@ -214,9 +216,9 @@ async def compare_now(
                 repeated_at, patience_s = loop.time() + patience_s, 2 * patience_s
                 while loop.time() < repeated_at:
                     meta = plane.membership.partitions[partition]
-                    found = compare_replicas(plane.detector, partition, meta)
-                    if found is not None and found.lsn > before:
-                        return found
+                    comparison = compare_replicas(plane.detector, partition, meta)
+                    if comparison is not None and comparison.lsn > before:
+                        return comparison
                     await asyncio.sleep(VERIFY_POLL_MS / 1000)
     except TimeoutError:
         raise PartitionUnavailable(

@@ -270,19 +270,19 @@ def _check_meta(store: PartitionStore, row: Row, lsn_min: int, check: Check) -> 
     partition = store.opened_meta.partition
     if row[0] != META_KEY:
         raise PartitionUnavailable(f"the source's tables of partition {partition} are incomplete")
-    found = msgspec.msgpack.decode(row[1], type=Meta)
-    is_readable = STORE_FORMAT_OLDEST <= found.format <= STORE_FORMAT_VERSION
+    meta = msgspec.msgpack.decode(row[1], type=Meta)
+    is_readable = STORE_FORMAT_OLDEST <= meta.format <= STORE_FORMAT_VERSION
     ours = (store.opened_meta.fingerprint, partition)
-    if not is_readable or (found.fingerprint, found.partition) != ours:
+    if not is_readable or (meta.fingerprint, meta.partition) != ours:
         raise PartitionUnavailable(
             f"the source's tables of partition {partition} have another format or cluster"
         )
-    if found.applied_lsn < lsn_min:
+    if meta.applied_lsn < lsn_min:
         raise PartitionUnavailable(
-            f"the source's tables of partition {partition} end at {found.applied_lsn}, but the log "
+            f"the source's tables of partition {partition} end at {meta.applied_lsn}, but the log "
             f"begins after {lsn_min}"
         )
-    check(found)
+    check(meta)
     return row
 
 

@@ -100,15 +100,15 @@ def next_times(times: Times, after_ms: int, count: int) -> list[int]:
     Raises:
         BadRequest: the times can't be read.
     """
-    found: list[int] = []
+    times_ms: list[int] = []
     try:
         timetable = read_times(times)
-        while len(found) < count and (planned_ms := timetable.after(after_ms)) is not None:
-            found.append(planned_ms)
+        while len(times_ms) < count and (planned_ms := timetable.after(after_ms)) is not None:
+            times_ms.append(planned_ms)
             after_ms = planned_ms
     except ValueError as error:
         raise BadRequest(str(error)) from error
-    return found
+    return times_ms
 
 
 def _unknown(name: str) -> NotFound:

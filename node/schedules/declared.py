@@ -26,7 +26,7 @@ METADATA = "perdure.schedule"
 
 def declared_schedules(registry: Registry) -> dict[str, Definition]:
     """Returns the schedules of the latest revisions of all services, by name."""
-    found: dict[str, Definition] = {}
+    schedules: dict[str, Definition] = {}
     for service, deployment in registry.latest.items():
         for handler in registry.deployments[deployment].services[service].handlers.values():
             text = handler.metadata.get(METADATA)
@@ -34,10 +34,10 @@ def declared_schedules(registry: Registry) -> dict[str, Definition]:
                 continue
             name = f"{service}/{handler.name}"
             try:
-                found[check_name(name)] = read_declaration(text, service, handler.name)
+                schedules[check_name(name)] = read_declaration(text, service, handler.name)
             except PerdureError as error:
                 log.warning("schedule.declared.invalid", schedule=name, reason=error)
-    return found
+    return schedules
 
 
 def check_declarations(discovered: Discovered) -> None:

@@ -127,7 +127,7 @@ def fields_of(definition: Definition) -> ScheduleFields:
         content = msgspec.Raw(text)
     if headers.get("content-type") == _JSON:
         del headers["content-type"]
-    found = ScheduleFields(
+    fields = ScheduleFields(
         call=definition.call,
         input=content,
         headers=headers,
@@ -150,9 +150,9 @@ def fields_of(definition: Definition) -> ScheduleFields:
     equal = {
         name: getattr(_DEFAULTS, name)
         for name in ScheduleFields.__struct_fields__
-        if getattr(found, name) == getattr(_DEFAULTS, name)
+        if getattr(fields, name) == getattr(_DEFAULTS, name)
     }
-    return msgspec.structs.replace(found, **equal)
+    return msgspec.structs.replace(fields, **equal)
 
 
 def check_name(name: str) -> str:
@@ -177,8 +177,8 @@ def _read_flow(fields: ScheduleFields) -> Flow | None:
 
 def _texts(value: Texts) -> tuple[str, ...]:
     """Returns the texts of a field that can have one or several."""
-    found = [value] if isinstance(value, str) else value
-    return tuple(" ".join(text.split()) for text in found if text.strip())
+    texts = [value] if isinstance(value, str) else value
+    return tuple(" ".join(text.split()) for text in texts if text.strip())
 
 
 def _one_or_more(texts: tuple[str, ...]) -> Texts:
@@ -198,12 +198,12 @@ def _check_size(texts: Iterable[str]) -> None:
 
 def _milliseconds(name: str, text: str, most: int | None) -> int:
     try:
-        found = parse_duration(text)
+        duration = parse_duration(text)
     except ValueError as error:
         raise BadRequest(f"{name}: {error}") from error
-    if most is not None and found > most:
+    if most is not None and duration > most:
         raise BadRequest(f"{name}: the maximum is {format_duration(most)}")
-    return found
+    return duration
 
 
 def _plain_text(content: bytes) -> bytes:

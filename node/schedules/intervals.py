@@ -102,15 +102,15 @@ def read_time(text: str, zone: tzinfo) -> int:
         ValueError: the text is not a valid time.
     """
     try:
-        found = datetime.fromisoformat(text.strip())
+        moment = datetime.fromisoformat(text.strip())
     except ValueError:
         raise ValueError(
             f"{text!r} is not a valid time: use a form such as 2026-01-31T12:00:00Z, or omit the "
             "Z to use the schedule's time zone"
         ) from None
-    if not 1970 <= found.year <= 9000:
+    if not 1970 <= moment.year <= 9000:
         raise ValueError(f"{text!r}: the year must be between 1970 and 9000")
-    return to_ms(found if found.tzinfo is not None else found.replace(tzinfo=zone))
+    return to_ms(moment if moment.tzinfo is not None else moment.replace(tzinfo=zone))
 
 
 def to_ms(moment: datetime) -> int:
@@ -120,10 +120,10 @@ def to_ms(moment: datetime) -> int:
 
 def _read_length(text: str, whole: str) -> tuple[int, int, int]:
     """Returns the months, days and seconds of a duration."""
-    found = _DURATION.fullmatch(text.strip().upper())
-    if found is not None and found["time"] != "T":
+    match = _DURATION.fullmatch(text.strip().upper())
+    if match is not None and match["time"] != "T":
         part = {
-            name: int(value or 0) for name, value in found.groupdict().items() if name != "time"
+            name: int(value or 0) for name, value in match.groupdict().items() if name != "time"
         }
         months = 12 * part["years"] + part["months"]
         days = 7 * part["weeks"] + part["days"]

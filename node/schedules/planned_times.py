@@ -84,12 +84,12 @@ class Timetable:
         for _ in range(_OMITTED_IN_A_ROW_MAX):
             if ms >= self._last_ms:
                 return None
-            found = min(_present(source.after(ms) for source in self._sources), default=None)
-            if found is None or found > self._last_ms:
+            next_ms = min(_present(source.after(ms) for source in self._sources), default=None)
+            if next_ms is None or next_ms > self._last_ms:
                 return None
-            span = self._omission(found)
+            span = self._omission(next_ms)
             if span is None:
-                return found
+                return next_ms
             ms = span[1]
         raise _omits_too_much()
 
@@ -103,12 +103,12 @@ class Timetable:
         for _ in range(_OMITTED_IN_A_ROW_MAX):
             if ms <= self._first_ms:
                 return None
-            found = max(_present(source.before(ms) for source in self._sources), default=None)
-            if found is None or found < self._first_ms:
+            previous_ms = max(_present(source.before(ms) for source in self._sources), default=None)
+            if previous_ms is None or previous_ms < self._first_ms:
                 return None
-            span = self._omission(found)
+            span = self._omission(previous_ms)
             if span is None:
-                return found
+                return previous_ms
             ms = span[0]
         raise _omits_too_much()
 
@@ -158,35 +158,35 @@ class _Cron:
             raise ValueError(f"cron {text!r}: there is no such day")
 
     def after(self, ms: int) -> int | None:
-        found = self._search(ms)
-        if found is not None and self._has_changes and not self._is_fixed:
+        next_ms = self._search(ms)
+        if next_ms is not None and self._has_changes and not self._is_fixed:
             # Where clocks change by half an hour, the search may jump over a time.
-            while (earlier := self.before(found)) is not None and earlier > ms:
-                found = earlier
-        return found
+            while (earlier := self.before(next_ms)) is not None and earlier > ms:
+                next_ms = earlier
+        return next_ms
 
     def before(self, ms: int) -> int | None:
         # A fixed time in a repeated hour is the first one, although it may look later than ``ms``.
         latest = ms + _CHANGE_OF_CLOCKS_MS if self._is_fixed and self._has_changes else ms
         start = datetime.fromtimestamp(-(-latest // 1000), self._zone)
         for moment in self._times_from(start, reverse=True):
-            if (found := to_ms(moment)) < ms:
-                return found if found > 0 else None
+            if (moment_ms := to_ms(moment)) < ms:
+                return moment_ms if moment_ms > 0 else None
         return None
 
     def _search(self, ms: int) -> int | None:
         start = datetime.fromtimestamp(ms // 1000, self._zone)
         for moment in self._times_from(start):
             # In a repeated hour the search begins in the first one.
-            if (found := to_ms(moment)) > ms:
-                return found
+            if (moment_ms := to_ms(moment)) > ms:
+                return moment_ms
         return None
 
     def _times_from(self, start: datetime, *, reverse: bool = False) -> Iterator[datetime]:
         if not (self._is_fixed and self._has_changes):
             return _simulate(self._text, start, reverse=reverse)
-        found = _simulate(self._text, start.replace(tzinfo=None), reverse=reverse)
-        return (_first_in_zone(each, self._zone) for each in found)
+        moments = _simulate(self._text, start.replace(tzinfo=None), reverse=reverse)
+        return (_first_in_zone(each, self._zone) for each in moments)
 
 
 def _first_in_zone(local: datetime, zone: tzinfo) -> datetime:

@@ -89,10 +89,10 @@ def _latest(
     while next_ms is not None and next_ms + timetable.jitter_ms(name, next_ms) <= now_ms:
         next_ms = timetable.after(next_ms)
     due: list[int] = []
-    found = timetable.before(next_ms if next_ms is not None else now_ms + 1)
-    while found is not None and found > until_ms and len(due) < SCHEDULE_RUNS_KEPT:
-        due.append(found)
-        found = timetable.before(found)
+    previous_ms = timetable.before(next_ms if next_ms is not None else now_ms + 1)
+    while previous_ms is not None and previous_ms > until_ms and len(due) < SCHEDULE_RUNS_KEPT:
+        due.append(previous_ms)
+        previous_ms = timetable.before(previous_ms)
     return due[::-1], next_ms
 
 

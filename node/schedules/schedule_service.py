@@ -119,9 +119,9 @@ class ScheduleService:
         """Creates a schedule, or replaces its definition."""
         definition = read_definition(_decode(call, ScheduleFields))
         changes.check_callable(definition)
-        found = next_times(definition.times, changes.clock.now_ms(), 1)
+        upcoming = next_times(definition.times, changes.clock.now_ms(), 1)
         await changes.propose(call.key, PutSchedule(call.key, definition))
-        return Plan(format_time(found[0]) if found else None)
+        return Plan(format_time(upcoming[0]) if upcoming else None)
 
     async def _remove(self, changes: ScheduleChanges, call: Call) -> None:
         """Removes a schedule, if there is one."""
@@ -134,9 +134,9 @@ class ScheduleService:
 
     async def _trigger(self, changes: ScheduleChanges, call: Call) -> TriggeredRun:
         """Runs a schedule now. The run's id follows from the call, so it starts once."""
-        name, wanted = call.key, _decode(call, TriggerInput) if call.input else TriggerInput()
+        name, options = call.key, _decode(call, TriggerInput) if call.input else TriggerInput()
         row, store = changes.find(name), changes.gateway.store(key_partition_key(name))
-        overlap = OVERLAPS[wanted.overlap] if wanted.overlap else row.definition.overlap
+        overlap = OVERLAPS[options.overlap] if options.overlap else row.definition.overlap
         called = store.invocations.get(parse_invocation_id(call.id))
         planned_ms = called_ms = called.spec.created_at_ms if called else changes.clock.now_ms()
         key, uuid = schedule_key(name), run_uuid(call.id, row.created_lsn, called_ms)

@@ -170,20 +170,20 @@ class Scheduler:
 
     def _plan_row(self, name: str, row: Schedule, now_ms: int) -> SchedulePlan | None:
         try:
-            found = decide(name, row, now_ms)
+            decision = decide(name, row, now_ms)
         except ValueError as error:
             self._pause(name, str(error))
             return None
-        runs = [PlannedRun(planned_ms, None) for planned_ms in found.missed]
-        runs += [self._run(name, row, planned_ms) for planned_ms in found.due]
+        runs = [PlannedRun(planned_ms, None) for planned_ms in decision.missed]
+        runs += [self._run(name, row, planned_ms) for planned_ms in decision.due]
         return SchedulePlan(
             name,
             row.plan_lsn,
             tuple(sorted(runs, key=lambda run: run.planned_ms)),
-            found.until_ms,
-            found.next_ms,
-            found.look_at_ms,
-            found.zone_data,
+            decision.until_ms,
+            decision.next_ms,
+            decision.look_at_ms,
+            decision.zone_data,
         )
 
     def _run(self, name: str, row: Schedule, planned_ms: int) -> PlannedRun:
@@ -243,9 +243,9 @@ class Scheduler:
     def _check_some(self, lower: bytes, from_code: set[str]) -> None:
         """Checks some schedules, and continues in a later turn of the event loop."""
         table, now_ms = self._store.schedules, self._clock.now_ms()
-        found = table.scan(lower, SCHEDULE_SCAN_COUNT)
+        rows = table.scan(lower, SCHEDULE_SCAN_COUNT)
         plans: list[SchedulePlan] = []
-        for key, row in found:
+        for key, row in rows:
             name = split_schedule_key(key)
             self._judge(name, row)
             if row.definition.is_from_code:
@@ -255,8 +255,8 @@ class Scheduler:
                 plans += [plan] if plan is not None else []
         if plans and not self._send(plans, []):
             self._scan_timer.start(_REFUSED_RETRY_S, self._check_some, lower, from_code)
-        elif found:
-            after = table.after(found[-1][0])
+        elif rows:
+            after = table.after(rows[-1][0])
             self._scan_timer.start_soon(self._check_some, after, from_code)
         else:
             self._compare_with_code(from_code)

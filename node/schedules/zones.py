@@ -26,16 +26,16 @@ def find_zone(name: str) -> tzinfo:
         ValueError: there is no such zone.
     """
     known = _names()
-    found = known.get(name.strip().casefold())
-    if found is None:
+    zone = known.get(name.strip().casefold())
+    if zone is None:
         raise ValueError(f"there is no time zone {name!r}: use a name such as {_advise(name)}")
-    if found == "UTC":
+    if zone == "UTC":
         return UTC
     from importlib.resources import files  # most nodes have no schedules
     from zoneinfo import ZoneInfo
 
-    with files("tzdata").joinpath("zoneinfo", *found.split("/")).open("rb") as file:
-        return ZoneInfo.from_file(file, key=found)
+    with files("tzdata").joinpath("zoneinfo", *zone.split("/")).open("rb") as file:
+        return ZoneInfo.from_file(file, key=zone)
 
 
 def is_meant_as_zone(text: str) -> bool:

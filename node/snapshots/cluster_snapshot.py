@@ -66,14 +66,14 @@ class ClusterSnapshots:
     def applied(self) -> Mapping[int, int]:
         """Returns the applied LSN of each partition, as its leader last reported it."""
         plane = self._ports.plane
-        found: dict[int, int] = {}
+        lsns: dict[int, int] = {}
         for partition, meta in plane.membership.partitions.items():
             opened = segment_chain.open_segment(meta)
             if opened is not None:
                 report = plane.detector.replica_report(opened.writer, partition)
                 if report is not None:
-                    found[partition] = report.applied_lsn
-        return found
+                    lsns[partition] = report.applied_lsn
+        return lsns
 
     async def take(
         self, pinned: frozenset[str], read_registers: ReadRegisters
@@ -121,13 +121,13 @@ class ClusterSnapshots:
         return sorted(members, key=lambda member: member.partition), registers
 
     def _leaders(self) -> dict[NodeId, list[int]]:
-        found: dict[NodeId, list[int]] = {}
+        by_leader: dict[NodeId, list[int]] = {}
         for partition in range(self._ports.partition_count):
             node = self._ports.leader_of(PartitionId(partition))
             if node is None:
                 raise PartitionUnavailable(f"partition {partition} has no leader")
-            found.setdefault(node, []).append(partition)
-        return found
+            by_leader.setdefault(node, []).append(partition)
+        return by_leader
 
     async def _step(
         self, leaders: Mapping[NodeId, Sequence[int]], token: int, step: str

@@ -49,8 +49,8 @@ def find_unused_packs(store: ObjectStore, partition: int, fingerprint: str) -> l
     others = _existing_snapshots(store, partition, fingerprint) if unused else set()
     for lsn, id in sorted(others - {(item.lsn, item.id) for item in latest.retained}):
         key = manifest_key(partition, lsn, id)
-        if (found := store.get(key)) is not None:
-            keep(decode(found.content, Manifest, key))
+        if (stored := store.get(key)) is not None:
+            keep(decode(stored.content, Manifest, key))
     return sorted(unused)
 
 

@@ -119,9 +119,9 @@ class Publication(msgspec.Struct, kw_only=True):
         """Returns the first step."""
         return Read()
 
-    def on_read(self, found: tuple[Latest, str] | None) -> PublicationStep:
+    def on_read(self, stored: tuple[Latest, str] | None) -> PublicationStep:
         """Continues with the content and tag of ``latest.json``, or None if it doesn't exist."""
-        latest, etag = found if found is not None else (None, None)
+        latest, etag = stored if stored is not None else (None, None)
         known = latest.retained if latest is not None else ()
         if latest is not None and any(item.id == self.snapshot.id for item in known):
             # An earlier attempt wrote it, and the response was lost.

@@ -373,13 +373,13 @@ class SnapshotRepository:
         await self._pause(step.delay_ms)
         key = latest_key(publication.partition)
         try:
-            found = await self._run(partial(self._ports.store.get, key))
+            stored = await self._run(partial(self._ports.store.get, key))
         except ObjectStoreUnavailable:
             return publication.on_unclear()
-        if found is None:
+        if stored is None:
             return publication.on_read(None)
-        latest = decode_latest(found.content, publication.partition, self.owner.fingerprint)
-        return publication.on_read((latest, found.etag))
+        latest = decode_latest(stored.content, publication.partition, self.owner.fingerprint)
+        return publication.on_read((latest, stored.etag))
 
     async def _write(self, publication: Publication, step: Write) -> PublicationStep:
         failpoint("snapshot.latest.decided")
@@ -425,10 +425,10 @@ def _read_rows(image: TableImage, lower: bytes, packer: Packer) -> bytes | None:
 
 def _read_erased_lsn(image: TableImage) -> int:
     """Returns the LSN of the last erasure whose scrub is due, or 0."""
-    wanted = bytes([TableId.SCRUBS]) + SCRUB_KEY
-    with closing(image.rows(wanted)) as rows:
+    scrub_key = bytes([TableId.SCRUBS]) + SCRUB_KEY
+    with closing(image.rows(scrub_key)) as rows:
         key, value = next(rows, (b"", b""))
-    if key != wanted:
+    if key != scrub_key:
         return 0
     return msgspec.msgpack.decode(value, type=Scrub).due_lsn(image.meta.time_ms)
 

@@ -33,8 +33,8 @@ class RestoredFrom(msgspec.Struct, frozen=True):
 
 async def read_origin(metadata: MetadataStore) -> RestoredFrom | None:
     """Returns the set that the cluster was formed from, or None."""
-    found = await metadata.get(ORIGIN_KEY)
-    return msgspec.msgpack.decode(found.value, type=RestoredFrom) if found is not None else None
+    stored = await metadata.get(ORIGIN_KEY)
+    return msgspec.msgpack.decode(stored.value, type=RestoredFrom) if stored is not None else None
 
 
 def find_document(store: ObjectStore, name: str | None) -> SnapshotSet:

@@ -42,9 +42,9 @@ PORTS_CLOSED = (
 """What operators have to know after the restore of a set without ``registers``."""
 
 
-def registers_to_save(found: Mapping[str, Versioned]) -> tuple[bytes, dict[str, bytes]]:
+def registers_to_save(registers: Mapping[str, Versioned]) -> tuple[bytes, dict[str, bytes]]:
     """Returns what a set has of the metadata: the registry, and all other registers."""
-    saved = {key: each.value for key, each in found.items() if _is_saved(key)}
+    saved = {key: each.value for key, each in registers.items() if _is_saved(key)}
     return saved.pop(registry_store.KEY, msgspec.msgpack.encode(Registry())), saved
 
 

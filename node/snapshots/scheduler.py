@@ -358,13 +358,13 @@ class SnapshotScheduler:
         newest_ms = self.sets[0].created_ms if self.sets else 0
         created_ms = max(ports.clock.now_ms(), newest_ms + 1)
         if ports.coordinator is None:
-            members, found = await self._take_local()
+            members, current_registers = await self._take_local()
         else:
             await self._retire_sets()
             pinned = pinned_by(self.sets)
-            members, found = await ports.coordinator.take(pinned, ports.read_registers)
+            members, current_registers = await ports.coordinator.take(pinned, ports.read_registers)
             await self._check_retained(members)
-        registry, registers = registers_to_save(found)
+        registry, registers = registers_to_save(current_registers)
         document = SnapshotSet(
             fingerprint=owner.fingerprint,
             id=f"{ports.entropy.bits(64):016x}",

@@ -78,16 +78,18 @@ def claim_prefix(store: ObjectStore, owner: SnapshotOwner) -> None:
         SnapshotForeign: the prefix belongs to another cluster.
     """
     document = ClusterDocument(fingerprint=owner.fingerprint, name=owner.cluster)
-    found = store.get(CLUSTER_KEY)
-    if found is None:
+    stored = store.get(CLUSTER_KEY)
+    if stored is None:
         try:
             store.put(CLUSTER_KEY, encode(document), ABSENT)
             return
         except ConditionFailed:
-            found = store.get(CLUSTER_KEY)
-            if found is None:
+            stored = store.get(CLUSTER_KEY)
+            if stored is None:
                 raise SnapshotDamaged(f"{CLUSTER_KEY} exists and can't be read") from None
-    check_owner(decode(found.content, ClusterDocument, CLUSTER_KEY), owner.fingerprint, CLUSTER_KEY)
+    check_owner(
+        decode(stored.content, ClusterDocument, CLUSTER_KEY), owner.fingerprint, CLUSTER_KEY
+    )
 
 
 def chunk_ranges(size: int) -> list[tuple[int, int]]:
@@ -158,8 +160,8 @@ def put_manifest(store: ObjectStore, manifest: Manifest) -> Retained:
     with suppress(ConditionFailed):  # written by an earlier attempt; checked below
         store.put(key, content, ABSENT)
     failpoint("snapshot.manifest.written")
-    found = store.get(key)
-    if found is None or found.content != content:
+    stored = store.get(key)
+    if stored is None or stored.content != content:
         raise SnapshotDamaged(f"{key} differs from what was written")
     return retained_of(manifest, content)
 
@@ -208,8 +210,8 @@ def delete_upload(store: ObjectStore, partition: int, lsn: int, id: str) -> None
 
 def read_owner(store: ObjectStore) -> ClusterDocument | None:
     """Returns the document that says which cluster the prefix belongs to."""
-    found = store.get(CLUSTER_KEY)
-    return decode(found.content, ClusterDocument, CLUSTER_KEY) if found is not None else None
+    stored = store.get(CLUSTER_KEY)
+    return decode(stored.content, ClusterDocument, CLUSTER_KEY) if stored is not None else None
 
 
 def decode_latest(content: bytes, partition: int, fingerprint: str) -> Latest:
@@ -229,8 +231,8 @@ def decode_latest(content: bytes, partition: int, fingerprint: str) -> Latest:
 
 def read_latest(store: ObjectStore, partition: int, fingerprint: str) -> Latest | None:
     """Returns the published snapshots of a partition, or None if there are none."""
-    found = store.get(latest_key(partition))
-    return None if found is None else decode_latest(found.content, partition, fingerprint)
+    stored = store.get(latest_key(partition))
+    return None if stored is None else decode_latest(stored.content, partition, fingerprint)
 
 
 def read_manifest(
@@ -243,12 +245,12 @@ def read_manifest(
             snapshot.
     """
     key = manifest_key(partition, retained.lsn, retained.id)
-    found = store.get(key)
-    if found is None:
+    stored = store.get(key)
+    if stored is None:
         raise SnapshotDamaged(f"{key} is missing, although latest.json or a set lists it")
-    if sha256(found.content) != retained.manifest_sha256:
+    if sha256(stored.content) != retained.manifest_sha256:
         raise SnapshotDamaged(f"{key} doesn't match the checksum of the published snapshot")
-    manifest = decode(found.content, Manifest, key)
+    manifest = decode(stored.content, Manifest, key)
     check_owner(manifest, fingerprint, key)
     claimed = (manifest.partition, manifest.lsn, manifest.id)
     if claimed != (partition, retained.lsn, retained.id):
@@ -269,12 +271,12 @@ def get_chunk(store: ObjectStore, manifest: Manifest, number: int) -> bytes:
 
 
 def _get_data(store: ObjectStore, key: str, chunk: Chunk) -> bytes:
-    found = store.get(key)
-    if found is None:
+    stored = store.get(key)
+    if stored is None:
         raise SnapshotDamaged(f"{key} is missing")
-    if len(found.content) != chunk.stored_size or sha256(found.content) != chunk.sha256:
+    if len(stored.content) != chunk.stored_size or sha256(stored.content) != chunk.sha256:
         raise SnapshotDamaged(f"{key} doesn't match the checksum in its manifest")
-    content = found.content
+    content = stored.content
     try:
         if chunk.encoding == "zlib":
             decoder = zlib.decompressobj()
@@ -338,9 +340,9 @@ def check_tables(manifest: Manifest, meta: Meta) -> None:
     Raises:
         SnapshotDamaged: they are not. The message says which they are.
     """
-    found = (meta.fingerprint.hex(), meta.partition, meta.applied_lsn, meta.applied_epoch)
-    wanted = (manifest.fingerprint, manifest.partition, manifest.lsn, manifest.epoch)
-    if found != wanted:
+    actual = (meta.fingerprint.hex(), meta.partition, meta.applied_lsn, meta.applied_epoch)
+    expected = (manifest.fingerprint, manifest.partition, manifest.lsn, manifest.epoch)
+    if actual != expected:
         raise SnapshotDamaged(
             f"the tables are those of partition {meta.partition} at LSN {meta.applied_lsn}, epoch "
             f"{meta.applied_epoch}, but the manifest says partition {manifest.partition} at LSN "
@@ -358,10 +360,10 @@ def read_set(store: ObjectStore, name: str, fingerprint: str) -> SnapshotSet | N
         SnapshotDamaged, SnapshotForeign: the set can't be read.
     """
     key = set_key(name)
-    found = store.get(key)
-    if found is None:
+    stored = store.get(key)
+    if stored is None:
         return None
-    document = decode(found.content, SnapshotSet, key)
+    document = decode(stored.content, SnapshotSet, key)
     check_owner(document, fingerprint, key)
     return document
 

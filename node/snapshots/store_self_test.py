@@ -78,10 +78,10 @@ class StoreSelfTest:
             tags = {outcome for outcome in outcomes if isinstance(outcome, str)}
             if len(tags) > 1:
                 return f"it lets {len(tags)} concurrent writers succeed, when only one should"
-            found = await self._repeat(partial(self._store.get, self._key))
-            if found is not None and found != before:
-                is_same = not tags or found.etag in tags
-                return found if is_same else "it doesn't return what was just written"
+            stored = await self._repeat(partial(self._store.get, self._key))
+            if stored is not None and stored != before:
+                is_same = not tags or stored.etag in tags
+                return stored if is_same else "it doesn't return what was just written"
             if tags:
                 return "it doesn't return what was just written"
             has_refused_all = all(isinstance(outcome, ConditionFailed) for outcome in outcomes)
@@ -96,8 +96,8 @@ class StoreSelfTest:
         """Writes under a condition that isn't met. Returns True if the object has changed."""
         for _ in range(_ROUNDS_MAX):
             outcome = await self._put(condition)
-            found = await self._repeat(partial(self._store.get, self._key))
-            if found != before:
+            stored = await self._repeat(partial(self._store.get, self._key))
+            if stored != before:
                 return True
             if isinstance(outcome, ConditionFailed):
                 return False

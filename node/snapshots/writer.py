@@ -188,12 +188,12 @@ class SnapshotWriter:
 
         If copies used the node's reserve, it would refuse new work until they are uploaded.
         """
-        wanted, free = sum(item.tables.size for item in waiting), self.ports.free_bytes()
+        needed, free = sum(item.tables.size for item in waiting), self.ports.free_bytes()
         reserve = self.ports.reserve_bytes()
-        if free - wanted < reserve:
+        if free - needed < reserve:
             raise SnapshotsUnavailable(
                 "there is not enough disk space to copy the tables in the data directory: they "
-                f"need {wanted // MIB + 1} MiB, and {free // MIB} MiB are free, of which "
+                f"need {needed // MIB + 1} MiB, and {free // MIB} MiB are free, of which "
                 f"{reserve // MIB} MiB are reserved. Free some space"
             )
 

@@ -22,8 +22,8 @@ def make_sign_in(brokers: str) -> SignIn:
         raise ValueError(
             "perdure.auth=aws-msk needs a package on each node: pip install 'perdure[msk]'"
         )
-    found = _REGION.search(brokers)
-    region = found[1] if found else os.environ.get("AWS_REGION", "")
+    match = _REGION.search(brokers)
+    region = match[1] if match else os.environ.get("AWS_REGION", "")
     if not region:
         raise ValueError(
             f"the region of {brokers} is unknown: use the names that MSK shows, or set AWS_REGION "

@@ -63,10 +63,10 @@ def find_connection(ruleset: Ruleset, address: str) -> Connection:
     Raises:
         NotFound: there is none of this name.
     """
-    found = ruleset.connections.get(address)
-    if found is None:
+    connection = ruleset.connections.get(address)
+    if connection is None:
         raise NotFound(f"there is no {kind_of(address)} {name_of(address)!r}")
-    return found
+    return connection
 
 
 def subscriptions_to(ruleset: Ruleset, address: str) -> dict[str, Subscription]:
@@ -147,10 +147,10 @@ def find_subscription(ruleset: Ruleset, id: str) -> Subscription:
     Raises:
         NotFound: there is none with this id.
     """
-    found = ruleset.subscriptions.get(id)
-    if found is None:
+    subscription = ruleset.subscriptions.get(id)
+    if subscription is None:
         raise NotFound(f"there is no subscription {id}: see `perdure subscriptions list`")
-    return found
+    return subscription
 
 
 def address_of(source: str) -> str:

@@ -113,16 +113,16 @@ class KafkaClient:
             TopicCollection([self._topic]), request_timeout=KAFKA_REQUEST_MS / 1000
         )
         try:
-            found = await wait_for_answer(asked[self._topic])
+            description = await wait_for_answer(asked[self._topic])
         except Exception as error:  # bulkhead: the library names no common class
             raise SourceUnavailable(self._problem or _text(error)) from error
         self._problem = ""
-        topic_id = str(found.topic_id)
+        topic_id = str(description.topic_id)
         if self.topic_id and not is_same_topic(self.topic_id, topic_id):
             self._fail(self._parts, "the topic was deleted and made again")
         if topic_id != UNKNOWN_TOPIC_ID or not self.topic_id:
             self.topic_id = topic_id
-        return tuple(str(each.id) for each in found.partitions)
+        return tuple(str(each.id) for each in description.partitions)
 
     async def first_position(self, part: str) -> bytes:
         """Returns the group's offset if it has one, or what ``auto.offset.reset`` says.
@@ -131,11 +131,11 @@ class KafkaClient:
         """
         await self._find_topic()
         partition = self._partition(part)
-        (found,) = await self._ask(
+        (committed,) = await self._ask(
             lambda: self._consumer.committed([partition], timeout=KAFKA_REQUEST_MS / 1000)
         )
-        if found.offset >= 0:
-            return self.position(found.offset)
+        if committed.offset >= 0:
+            return self.position(committed.offset)
         if self._reset in _EARLIEST:
             return self.position((await self._ends(part))[0])
         return self.position(await self._offset_at(part, self._created_at_ms))
@@ -154,11 +154,11 @@ class KafkaClient:
         The end is that of before, so no record is left out that comes between both questions.
         """
         _, end = await self._ends(part)
-        wanted = self._partition(part, time_ms)
-        (found,) = await self._ask(
-            lambda: self._consumer.offsets_for_times([wanted], timeout=KAFKA_REQUEST_MS / 1000)
+        query = self._partition(part, time_ms)
+        (located,) = await self._ask(
+            lambda: self._consumer.offsets_for_times([query], timeout=KAFKA_REQUEST_MS / 1000)
         )
-        return int(found.offset) if found.offset >= 0 else end
+        return int(located.offset) if located.offset >= 0 else end
 
     async def _ends(self, part: str) -> tuple[int, int]:
         """Returns the first offset that the broker has, and the next one that it will give."""
@@ -170,18 +170,18 @@ class KafkaClient:
 
     async def _ask(self, job: Callable[[], T]) -> T:
         """Returns the result of a job that uses the consumer."""
-        found: asyncio.Future[T] = self._loop.create_future()
+        future: asyncio.Future[T] = self._loop.create_future()
 
         def run() -> None:
             try:
                 result = job()
             except Exception as error:  # bulkhead: the library names no common class
-                self._post(partial(_fail_future, found, SourceUnavailable(_text(error))))
+                self._post(partial(_fail_future, future, SourceUnavailable(_text(error))))
             else:
-                self._post(partial(_end_future, found, result))
+                self._post(partial(_end_future, future, result))
 
         self._jobs.append(run)
-        return await found
+        return await future
 
     def _post(self, callback: Callable[[], None]) -> None:
         with suppress(RuntimeError):  # the loop is closed
@@ -282,13 +282,15 @@ class KafkaClient:
         first = self._consumer.poll(KAFKA_POLL_MS / 1000)
         if first is None:
             return [], {}
-        found = [first, *self._consumer.consume(SOURCE_RECORDS_PER_BATCH_MAX - 1, 0)]
-        numbers = self._serials.keys() & {cast(int, each.partition()) for each in found}
+        messages = [first, *self._consumer.consume(SOURCE_RECORDS_PER_BATCH_MAX - 1, 0)]
+        numbers = self._serials.keys() & {cast(int, each.partition()) for each in messages}
         ends: dict[int, int] = {}
         for number in numbers:
             partition = self._partition(str(number))
             ends[number] = self._consumer.get_watermark_offsets(partition, cached=True)[1]
-        return [(self._serials.get(cast(int, each.partition()), 0), each) for each in found], ends
+        return [
+            (self._serials.get(cast(int, each.partition()), 0), each) for each in messages
+        ], ends
 
     # --- Watching ---------------------------------------------------------------------------------
 
@@ -470,9 +472,9 @@ def check_installed() -> None:
 
 def _text(error: Exception) -> str:
     """Returns the message of an error. Those of the library have it in an object."""
-    found = error.args[0] if error.args else error
-    text = getattr(found, "str", None)
-    return str(text()) if callable(text) else str(found)
+    cause = error.args[0] if error.args else error
+    text = getattr(cause, "str", None)
+    return str(text()) if callable(text) else str(cause)
 
 
 def _header_text(content: object) -> str | None:

@@ -17,13 +17,17 @@ def find_other_reader(ruleset: Ruleset, id: str, subscription: Subscription) -> 
 
     Names of one server that only the network knows to be the same are not recognized.
     """
-    wanted = _rows_of(ruleset, subscription)
-    if wanted is None:
+    own_rows = _rows_of(ruleset, subscription)
+    if own_rows is None:
         return None
     for other, row in ruleset.subscriptions.items():
         if other != id and row.sink == subscription.sink:
-            found = _rows_of(ruleset, row)
-            if found is not None and found[1] == wanted[1] and found[0] & wanted[0]:
+            other_rows = _rows_of(ruleset, row)
+            if (
+                other_rows is not None
+                and other_rows[1] == own_rows[1]
+                and other_rows[0] & own_rows[0]
+            ):
                 return other
     return None
 
@@ -42,10 +46,10 @@ def _rows_of(ruleset: Ruleset, subscription: Subscription) -> _Rows | None:
 def _addresses(properties: Mapping[str, str]) -> frozenset[tuple[str, str]]:
     """Returns hosts with their ports. libpq takes several, and one port for all or one for each."""
     ports = properties.get("port", "").split(",")
-    found: set[tuple[str, str]] = set()
+    addresses: set[tuple[str, str]] = set()
     for name in ("host", "hostaddr") if properties.get("hostaddr") else ("host",):
         for index, host in enumerate(properties.get(name, "").lower().split(",")):
             port = ports[index] if len(ports) > 1 and index < len(ports) else ports[0]
             is_local = host in _LOCAL or host.startswith("/")
-            found.add(("localhost" if is_local else host, port or "5432"))
-    return frozenset(found)
+            addresses.add(("localhost" if is_local else host, port or "5432"))
+    return frozenset(addresses)

@@ -160,18 +160,18 @@ class PartReading:
 
     async def _begin(self, row: SourcePart) -> bytes:
         """Stores where a new subscription begins, or where an operator wants it to continue."""
-        wanted = self._subscription
-        if wanted.seek_version:
-            position = await self._client.find_position(self._part, wanted.seek)
+        subscription = self._subscription
+        if subscription.seek_version:
+            position = await self._client.find_position(self._part, subscription.seek)
         else:
             position = await self._client.first_position(self._part)
         command = Ingest(
             self._id,
             self._part,
-            wanted.version,
+            subscription.version,
             row.position,
             position,
-            seek_version=wanted.seek_version,
+            seek_version=subscription.seek_version,
         )
         self._propose(command)
         await self._settle()

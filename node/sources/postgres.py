@@ -251,11 +251,11 @@ class Outbox:
 
     async def _next(self, count_max: int) -> list[SourceRecord]:
         known = [row.id for row in self._handed_over]
-        found = await self._query(self._choose, (self._handler, known, count_max))
-        await self._count_left(len(found))
+        candidates = await self._query(self._choose, (self._handler, known, count_max))
+        await self._count_left(len(candidates))
         chosen: list[int] = []
         size = 0
-        for id, row_bytes in found:
+        for id, row_bytes in candidates:
             size += row_bytes
             if chosen and size > SOURCE_BYTES_PER_BATCH:
                 break
@@ -267,14 +267,14 @@ class Outbox:
     async def _read_rows(self, ids: list[int]) -> list[Row]:
         """Returns rows. One that the database can't send hinders no others."""
         try:
-            return [Row(*found) for found in await self._query(self._read, (ids,))]
+            return [Row(*columns) for columns in await self._query(self._read, (ids,))]
         except _Unreadable as error:
             if len(ids) > 1:
                 return [row for id in ids for row in await self._read_rows([id])]
             problem = f"it has a text that isn't UTF-8 ({error})"
             return [
-                Row(*each)._replace(problem=problem)
-                for each in await self._query(self._read_raw, (ids,))
+                Row(*columns)._replace(problem=problem)
+                for columns in await self._query(self._read_raw, (ids,))
             ]
 
     async def _delete_stored(self) -> None:
@@ -286,9 +286,9 @@ class Outbox:
             for row in stored:
                 del self._handed_over[row]
 
-    async def _count_left(self, found: int) -> None:
+    async def _count_left(self, selected_count: int) -> None:
         now = asyncio.get_running_loop().time()
-        if not found:
+        if not selected_count:
             self._lag = 0
         elif now - self._counted_at > POSTGRES_COUNT_MS / 1000:
             self._counted_at = now
@@ -341,10 +341,10 @@ def read_row(row: Row) -> SourceRecord:
 
 def _headers(text: str | bytes | None) -> tuple[tuple[str, str], ...]:
     """Returns the headers of a row: the texts in its JSON object."""
-    found = msgspec.json.decode(text) if text else None
-    if not isinstance(found, dict):
+    decoded = msgspec.json.decode(text) if text else None
+    if not isinstance(decoded, dict):
         return ()
-    return tuple((name, value) for name, value in found.items() if isinstance(value, str))
+    return tuple((name, value) for name, value in decoded.items() if isinstance(value, str))
 
 
 def _text(error: "Error") -> str:

@@ -120,14 +120,14 @@ class SourceReaders:
         )
 
     def _update_now(self) -> None:
-        wanted = self._find_wanted()
+        desired = self._find_wanted()
         for id, reader in list(self._readers.items()):
-            if wanted.get(id) != reader.wanted:
+            if desired.get(id) != reader.wanted:
                 reader.stop()
                 del self._readers[id]
-        for id, each in wanted.items():
+        for id, spec in desired.items():
             if id not in self._readers:
-                self._readers[id] = SubscriptionReader(self, id, each)
+                self._readers[id] = SubscriptionReader(self, id, spec)
         for reader in self._readers.values():
             reader.assign(self._terms)
 
@@ -137,13 +137,13 @@ class SourceReaders:
         if not rules_of_partitions:
             return {}
         ruleset = max(rules_of_partitions, key=lambda each: each.version)
-        found: dict[str, Wanted] = {}
+        desired: dict[str, Wanted] = {}
         for id, subscription in ruleset.subscriptions.items():
             scheme, name, _ = split_source(subscription.source)
             connection = ruleset.connections.get(f"{scheme}/{name}")
             if connection is not None and not subscription.is_paused:
-                found[id] = Wanted(subscription, connection)
-        return found
+                desired[id] = Wanted(subscription, connection)
+        return desired
 
 
 class Term:
@@ -171,8 +171,8 @@ class Term:
 class SubscriptionReader:
     """The client of one subscription, and the parts that it reads for this node."""
 
-    def __init__(self, readers: SourceReaders, id: str, wanted: Wanted) -> None:
-        self.wanted = wanted
+    def __init__(self, readers: SourceReaders, id: str, spec: Wanted) -> None:
+        self.wanted = spec
         self._readers = readers
         self._id = id
         self._client: SourceClient | None = None

@@ -65,13 +65,13 @@ def split_source(source: str) -> tuple[str, str, str]:
     Raises:
         SubscriptionInvalid: it has another form.
     """
-    found = _SOURCE.fullmatch(source)
-    if found is None:
+    match = _SOURCE.fullmatch(source)
+    if match is None:
         raise SubscriptionInvalid(
             f"source {source!r}: expected kafka://CLUSTER/TOPIC or postgres://DATABASE/TABLE, with "
             "a cluster or database that you have added"
         )
-    return found[1], found[2], found[3]
+    return match[1], match[2], match[3]
 
 
 def split_sink(sink: str) -> tuple[str, str]:
@@ -164,7 +164,7 @@ def revealed(options: Mapping[str, str]) -> dict[str, str]:
     Raises:
         ValueError: a secret isn't where its option says.
     """
-    found: dict[str, str] = {}
+    settings: dict[str, str] = {}
     for name, value in options.items():
         if name.startswith(OWN_PREFIX):
             continue
@@ -173,5 +173,5 @@ def revealed(options: Mapping[str, str]) -> dict[str, str]:
                 value = read_secret(value).reveal()
             except ValueError as error:
                 raise ValueError(f"{name}: {error}") from error
-        found[name] = value
-    return found
+        settings[name] = value
+    return settings

@@ -138,8 +138,8 @@ class _WriterState:
         on_stored(is_stored)
         if self._on_stored and self.waiting == 0:
             callbacks, self._on_stored = self._on_stored, []
-            for each in callbacks:
-                each(not self._is_refused)
+            for callback in callbacks:
+                callback(not self._is_refused)
 
     def when_stored(self, on_stored: OnStored) -> None:
         """Calls back once all publications have ended."""

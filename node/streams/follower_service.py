@@ -113,9 +113,12 @@ class FollowerService:
         await asyncio.gather(
             *(
                 calls.call(
-                    SERVICE, _key(each, count), "set", msgspec.json.encode(_Entry(follower, entry))
+                    SERVICE,
+                    _key(partition, count),
+                    "set",
+                    msgspec.json.encode(_Entry(follower, entry)),
                 )
-                for each, entry in entries.items()
+                for partition, entry in entries.items()
             )
         )
 

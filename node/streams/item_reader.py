@@ -54,34 +54,34 @@ def _near_end(
     Readers that follow a stream need only those, and each is found by the beginning of the next.
     """
     group, at = stream_group(stream.spec.number), stream.tail
-    found: list[tuple[int, StreamItem]] = []
+    items: list[tuple[int, StreamItem]] = []
     while at > position:
         item = store.stream_items.get(group, position_suffix(at))
-        if item is None or len(found) == _NEAR_COUNT:
+        if item is None or len(items) == _NEAR_COUNT:
             return None
         at -= item.count
-        found.append((at, item))
-    found.reverse()
-    return found
+        items.append((at, item))
+    items.reverse()
+    return items
 
 
 def _scan(
     store: PartitionStore, stream: Stream, position: int, end: int, bytes_max: int
 ) -> list[tuple[int, StreamItem]]:
     group = stream_group(stream.spec.number)
-    found: list[tuple[int, StreamItem]] = []
+    items: list[tuple[int, StreamItem]] = []
     size = 0
     while position < end and size < bytes_max:
         rows = store.stream_items.scan_from(group, position_suffix(position + 1), _SCAN_COUNT)
         for suffix, item in rows:
             position = int.from_bytes(suffix)
-            found.append((position - item.count, item))
+            items.append((position - item.count, item))
             size += len(item.payload)
             if size >= bytes_max:
                 break
         if len(rows) < _SCAN_COUNT:
             break
-    return found
+    return items
 
 
 def _cut(payload: bytes, is_json: bool, skip: int, keep: int) -> bytes:

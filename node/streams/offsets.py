@@ -26,7 +26,7 @@ def parse_offset(text: str) -> Break | None:
         return START
     if text == "now":
         return None
-    found = _OFFSET.fullmatch(text)
-    if found is None:
+    match = _OFFSET.fullmatch(text)
+    if match is None:
         raise BadRequest("offset: send one from an earlier response, -1 for the beginning, or now")
-    return Break(int(found[1]), int(found[2]))
+    return Break(int(match[1]), int(match[2]))

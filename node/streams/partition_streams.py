@@ -419,5 +419,5 @@ class PartitionStreams:
 
     def _streams_of(self, invocation: InvocationId) -> list[Stream]:
         prefix = invocation_streams(invocation)
-        found = self._store.streams.scan(prefix, STREAMS_PER_INVOCATION_MAX + 1)
-        return [stream for key, stream in found if key.startswith(prefix)]
+        rows = self._store.streams.scan(prefix, STREAMS_PER_INVOCATION_MAX + 1)
+        return [stream for key, stream in rows if key.startswith(prefix)]

@@ -213,8 +213,8 @@ def decode_request(data: bytes) -> Request:
     Raises:
         msgspec.DecodeError: a later release sent it.
     """
-    found: Request = _DECODE_REQUEST(data)
-    return found
+    request: Request = _DECODE_REQUEST(data)
+    return request
 
 
 def decode_answer(data: bytes) -> Answer:
@@ -223,5 +223,5 @@ def decode_answer(data: bytes) -> Answer:
     Raises:
         msgspec.DecodeError: a later release sent it.
     """
-    found: Answer = _DECODE_ANSWER(data)
-    return found
+    response: Answer = _DECODE_ANSWER(data)
+    return response

@@ -138,8 +138,8 @@ class StreamAccess:
         else:
             numbers = [PartitionId(number) for number in range(self._count)]
         answers = await asyncio.gather(*(self._ask_leader(each, request) for each in numbers))
-        found = [summary for answer in answers for summary in answer.summaries()]
-        return sorted(found, key=lambda each: stream_key(each.name))[:limit]
+        summaries = [summary for answer in answers for summary in answer.summaries()]
+        return sorted(summaries, key=lambda each: stream_key(each.name))[:limit]
 
     async def read_growth(self, request: ReadGrowth) -> Growth:
         """Returns what has changed among the streams of a follower.
@@ -238,11 +238,11 @@ class StreamAccess:
             raise
 
     def statistics(self) -> StreamStatistics:
-        found = [streams for _, streams in self._local.values()]
+        partitions = [streams for _, streams in self._local.values()]
         return StreamStatistics(
-            sum(each.publisher.appended for each in found),
-            sum(each.publisher.appended_bytes for each in found),
-            sum(each.publisher.waiting_bytes for each in found),
+            sum(each.publisher.appended for each in partitions),
+            sum(each.publisher.appended_bytes for each in partitions),
+            sum(each.publisher.waiting_bytes for each in partitions),
             self._durations.statistics(),
             dict(self.wakes),
             self.backlogs.statistics(self._leads, self._clock.now_ms()),
@@ -294,12 +294,12 @@ class StreamAccess:
         texts: list[bytes] = []
         while answer.part is not None and room > 0:
             part = answer.part
-            found = await self.request(ReadInherited(part.stream, answer.begin, part.end, room))
-            if not found.payload or (found.begin != answer.begin and answer.begin > 0):
+            inherited = await self.request(ReadInherited(part.stream, answer.begin, part.end, room))
+            if not inherited.payload or (inherited.begin != answer.begin and answer.begin > 0):
                 return Answer(StreamResult.BAD_OFFSET)  # its source has dropped this
-            texts.append(found.payload)
-            room -= len(found.payload)
-            at = Break(answer.at.number, found.at.position)
+            texts.append(inherited.payload)
+            room -= len(inherited.payload)
+            at = Break(answer.at.number, inherited.at.position)
             answer = await self._ask_leader(partition, Read(request.name, at, max(room, 1)))
             if not answer.is_done:
                 return answer

@@ -105,16 +105,16 @@ class StreamFollowers:
 
     def on_change(self, key: bytes, stream: Stream | None) -> None:
         """Notifies the followers of a stream. ``stream``: None if it was deleted."""
-        found = self._known.get(key)
-        if found is None:
+        followers = self._known.get(key)
+        if followers is None:
             name = stream.spec.name if stream is not None else free_stream_name(key)
-            found = self._find_followers(key, name)
-        if not found:
+            followers = self._find_followers(key, name)
+        if not followers:
             return
         self._number += 1
         self._numbers.pop(key, None)
         self._numbers[key] = self._number
-        for follower in found:
+        for follower in followers:
             if not follower.is_notified:
                 self._tell(follower)
 
@@ -130,14 +130,14 @@ class StreamFollowers:
         follower.is_notified = False
         if request.feed != self._feed or request.after:
             return self._list(follower.followed, request)
-        found: list[GrownStream] = []
+        grown: list[GrownStream] = []
         for key, number in reversed(self._numbers.items()):
             if number <= request.number:
                 break
             stream = self._describe(key)
             if stream is not None and follower.followed.path(stream.name) is not None:
-                found.append(stream)
-        return Growth(self._feed, self._number, found)
+                grown.append(stream)
+        return Growth(self._feed, self._number, grown)
 
     def _tell(self, follower: _Follower) -> None:
         follower.is_notified = True
@@ -150,20 +150,22 @@ class StreamFollowers:
             self._known.clear()
             self._numbers.clear()
             self._feed += 1
-        found = [each for each in self._followers.values() if each.followed.path(name) is not None]
-        self._known[key] = tuple(found)
+        followers = [
+            each for each in self._followers.values() if each.followed.path(name) is not None
+        ]
+        self._known[key] = tuple(followers)
         return self._known[key]
 
     def _list(self, followed: Followed, request: ReadGrowth) -> Growth:
         """Returns all streams that a follower has here, a part at a time."""
         is_first = request.feed != self._feed
         number = self._number if is_first else request.number
-        found: list[GrownStream] = []
+        grown: list[GrownStream] = []
         if is_first:
             named = [self._describe(stream_key(followed.root + path)) for path in followed.streams]
-            found += [each for each in named if each is not None and each.end is not None]
+            grown += [each for each in named if each is not None and each.end is not None]
         if not followed.pattern:
-            return Growth(self._feed, number, found, is_list=True)
+            return Growth(self._feed, number, grown, is_list=True)
         prefix = free_streams(followed.prefix)
         lower = prefix
         if request.after and not is_first:
@@ -171,11 +173,11 @@ class StreamFollowers:
         rows = self._store.streams.scan(lower, STREAM_GROWTH_COUNT_MAX)
         for key, stream in rows:
             if not key.startswith(prefix):
-                return Growth(self._feed, number, found, is_list=True)
+                return Growth(self._feed, number, grown, is_list=True)
             if followed.path(stream.spec.name) is not None and stream.state in _KNOWN_STATES:
-                found.append(GrownStream(stream.spec.name, _end(stream)))
+                grown.append(GrownStream(stream.spec.name, _end(stream)))
         after = rows[-1][1].spec.name if len(rows) == STREAM_GROWTH_COUNT_MAX else ""
-        return Growth(self._feed, number, found, is_list=True, after=after)
+        return Growth(self._feed, number, grown, is_list=True, after=after)
 
     def _describe(self, key: bytes) -> GrownStream | None:
         """Returns a stream as it is now, or None if not even its name is known."""

@@ -124,8 +124,8 @@ class StreamLifetimes:
         """Finds all streams that end by themselves, some in each turn of the event loop."""
         if term != self._term:
             return
-        found = self._store.streams.scan(lower, _SCAN_COUNT)
-        for key, stream in found:
+        rows = self._store.streams.scan(lower, _SCAN_COUNT)
+        for key, stream in rows:
             self.watch(key, stream)
-        if len(found) == _SCAN_COUNT:
-            self._loop.call_soon(self._find_all, self._store.streams.after(found[-1][0]), term)
+        if len(rows) == _SCAN_COUNT:
+            self._loop.call_soon(self._find_all, self._store.streams.after(rows[-1][0]), term)

@@ -65,8 +65,8 @@ def _fits(part: str, segment: str) -> bool:
 def _has_in_order(segment: str, texts: Sequence[str], begin: int, kept: int) -> bool:
     """Returns whether a segment has texts one after the other, before its last characters."""
     for text in texts:
-        found = segment.find(text, begin, len(segment) - kept)
-        if found < 0:
+        index = segment.find(text, begin, len(segment) - kept)
+        if index < 0:
             return False
-        begin = found + len(text)
+        begin = index + len(text)
     return True

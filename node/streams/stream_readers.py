@@ -258,13 +258,13 @@ class StreamReaders:
     def _answer_read(self, key: bytes, request: Read, at: Break | None) -> Answer:
         stream = self._find(key)
         if stream is None or stream.state == StreamState.FORKING:
-            found = self._unpublished(request.name)
-            if found is None:
+            unpublished = self._unpublished(request.name)
+            if unpublished is None:
                 return MISSING
             if at is None or not at.position:
-                return found
+                return unpublished
             if request.rewinds:
-                return msgspec.structs.replace(found, rewound=0)
+                return msgspec.structs.replace(unpublished, rewound=0)
             return Answer(StreamResult.BAD_OFFSET)
         return self._answer_stream(stream, request, at)
 
@@ -335,13 +335,13 @@ class StreamReaders:
         lower = prefix
         if request.after:
             lower = max(prefix, self._store.streams.after(stream_key(request.after)))
-        found: list[StreamSummary] = []
+        summaries: list[StreamSummary] = []
         for key, stream in self._store.streams.scan(lower, request.limit):
             if not key.startswith(prefix):
                 break
             if stream.state in (StreamState.OPEN, StreamState.CLOSED):
-                found.append(self._summarize(key, stream))
-        return found
+                summaries.append(self._summarize(key, stream))
+        return summaries
 
     def _summarize(self, key: bytes, stream: Stream) -> StreamSummary:
         spec = stream.spec

@@ -55,10 +55,10 @@ class SubscriptionBacklogs:
         """Returns the sums, and forgets partitions that this node doesn't lead any longer."""
         for partition in [each for each in self._found if not leads(each)]:
             del self._found[partition]
-        found = [each for rows in self._found.values() for each in rows.items()]
-        since_ms = min((each.since_ms for _, each in found if each.behind_count), default=now_ms)
+        backlogs = [each for rows in self._found.values() for each in rows.items()]
+        since_ms = min((each.since_ms for _, each in backlogs if each.behind_count), default=now_ms)
         return BacklogStatistics(
-            sum(each.behind_count for _, each in found),
-            {key: each.problem for key, each in found if each.problem},
+            sum(each.behind_count for _, each in backlogs),
+            {key: each.problem for key, each in backlogs if each.problem},
             max(0, now_ms - since_ms),
         )

@@ -176,10 +176,12 @@ class SubscriptionService:
         """Returns a result that stores the subscription, and notes its backlog for metrics."""
         ports = self._opened()
         state.count_streams(ports.clock.now_ms())
-        found = state.subscription
-        url = found.spec.url
-        problem = found.problem.replace(url, without_path(url)) if found.failures else ""
-        backlog = Backlog(found.behind_count, found.behind_since_ms, problem)
+        subscription = state.subscription
+        url = subscription.spec.url
+        problem = (
+            subscription.problem.replace(url, without_path(url)) if subscription.failures else ""
+        )
+        backlog = Backlog(subscription.behind_count, subscription.behind_since_ms, problem)
         ports.access.backlogs.put(ports.access.home(key), key, backlog)
         return Reply(msgspec.json.encode(result), state.changes())
 
@@ -229,10 +231,10 @@ class SubscriptionService:
         new = [root + path for path in state.add(given.streams)]
         _check_size(state)
         await self._followers.follow(key, state.followed, former)
-        found = await asyncio.gather(*(access.request(Describe(name)) for name in new))
+        descriptions = await asyncio.gather(*(access.request(Describe(name)) for name in new))
         present = [
             GrownStream(name, answer.at)
-            for name, answer in zip(new, found, strict=True)
+            for name, answer in zip(new, descriptions, strict=True)
             if answer.is_done
         ]
         state.skip(present)
@@ -268,14 +270,14 @@ class SubscriptionService:
             state.end()
             return refuse(409, "NO_PENDING_WORK", "no stream has anything new")
         links = state.begin(self._new_id(), now_ms, given.worker)
-        found = state.subscription
-        assert found.wake is not None
+        subscription = state.subscription
+        assert subscription.wake is not None
         claimed = {
-            "wake_id": found.wake.id,
-            "generation": found.generation,
-            "token": ports.key().token(key, found.wake.id, str(found.generation)),
+            "wake_id": subscription.wake.id,
+            "generation": subscription.generation,
+            "token": ports.key().token(key, subscription.wake.id, str(subscription.generation)),
             "streams": links,
-            "lease_ttl_ms": found.spec.lease_ttl_ms,
+            "lease_ttl_ms": subscription.spec.lease_ttl_ms,
         }
         return json_answer(200, claimed)
 
@@ -417,20 +419,20 @@ class SubscriptionService:
         streams: list[GrownStream] = []
         while True:
             try:
-                found = await access.read_growth(ReadGrowth(partition, key, feed, number, after))
+                growth = await access.read_growth(ReadGrowth(partition, key, feed, number, after))
             except NotFound:  # it has lost its followers, together with other records
                 await self._followers.follow(key, state.followed)
                 feed = 0
                 after = ""
                 continue
-            if found.feed != feed:
+            if growth.feed != feed:
                 streams = []
-            streams += found.streams
-            feed = found.feed
-            number = found.number
-            after = found.after
+            streams += growth.streams
+            feed = growth.feed
+            number = growth.number
+            after = growth.after
             if not after:
-                return feed, number, streams, found.is_list
+                return feed, number, streams, growth.is_list
 
     async def _wake(self, key: str, state: SubscriptionState) -> bool:
         """Wakes a worker if an idle subscription has streams that have grown."""
@@ -444,9 +446,9 @@ class SubscriptionService:
 
     async def _send_wake(self, key: str, state: SubscriptionState, links: list[StreamLink]) -> None:
         """Has the present wake delivered. It may have been before."""
-        found = state.subscription
-        assert found.wake is not None
-        delivery = Delivery(found.wake.id, found.generation, links)
+        subscription = state.subscription
+        assert subscription.wake is not None
+        delivery = Delivery(subscription.wake.id, subscription.generation, links)
         await self._opened().calls.send(SERVICE, key, "deliver", msgspec.json.encode(delivery))
 
     async def _plan(self, key: str, state: SubscriptionState) -> None:
@@ -460,7 +462,7 @@ class SubscriptionService:
 
     def _show(self, key: str, state: SubscriptionState, status: int) -> HttpAnswer:
         """Returns the response that describes a subscription."""
-        found = state.subscription
+        subscription = state.subscription
         spec = state.subscription.spec
         shown: dict[str, object] = {
             "id": id_of(key),
@@ -470,16 +472,16 @@ class SubscriptionService:
             "streams": state.links(),
             "wake_stream": spec.wake_stream or None,
             "lease_ttl_ms": spec.lease_ttl_ms,
-            "created_at": format_time(found.created_at_ms),
-            "status": "failed" if found.failures else "active",
-            "problem": found.problem or (_FULL if state.is_full else None),
+            "created_at": format_time(subscription.created_at_ms),
+            "status": "failed" if subscription.failures else "active",
+            "problem": subscription.problem or (_FULL if state.is_full else None),
             "description": spec.description,
         }
         if spec.type == WEBHOOK:
             signing = {
                 "alg": "ed25519",
                 "kid": self._opened().key().id,
-                "jwks_url": f"{found.address.rpartition('/subscriptions/')[0]}/jwks.json",
+                "jwks_url": f"{subscription.address.rpartition('/subscriptions/')[0]}/jwks.json",
             }
             shown["webhook"] = {"url": spec.url, "signing": signing}
         return json_answer(status, shown)

@@ -132,9 +132,9 @@ class SubscriptionState:
         for key, value in state.items():
             if key.startswith(_CURSORS):
                 cursors.update(_DECODE_CURSORS(value))
-        found = SubscriptionState(decode_subscription(state[MAIN]), cursors)
-        found._stored = dict(cursors)
-        return found
+        loaded = SubscriptionState(decode_subscription(state[MAIN]), cursors)
+        loaded._stored = dict(cursors)
+        return loaded
 
     def changes(self) -> dict[str, bytes | None]:
         """Returns what has to be stored."""
@@ -144,8 +144,8 @@ class SubscriptionState:
         for path, cursor in self.cursors.items():
             if (group := _group(path)) in groups:
                 groups[group][path] = cursor
-        found = {group: _ENCODE(rows) if rows else None for group, rows in groups.items()}
-        return {MAIN: _ENCODE(self.subscription), **found}
+        encoded = {group: _ENCODE(rows) if rows else None for group, rows in groups.items()}
+        return {MAIN: _ENCODE(self.subscription), **encoded}
 
     # --- Streams --------------------------------------------------------------------------------
 
@@ -231,13 +231,13 @@ class SubscriptionState:
         return [
             StreamLink(
                 path,
-                "explicit" if each.is_explicit else "glob",
-                each.acked,
-                each.end,
-                each.is_behind,
+                "explicit" if cursor.is_explicit else "glob",
+                cursor.acked,
+                cursor.end,
+                cursor.is_behind,
             )
-            for path, each in sorted(self.cursors.items())
-            if each.is_behind or not is_behind
+            for path, cursor in sorted(self.cursors.items())
+            if cursor.is_behind or not is_behind
         ]
 
     @property

@@ -72,11 +72,11 @@ def parse_traceparent(text: str, state: str = "") -> Context | None:
 
     A ``state`` that is too long, or that no header can carry, is dropped.
     """
-    found = _TRACEPARENT.fullmatch(text.strip())
-    if found is None or (found[1] == "00" and found[5] is not None):
+    match = _TRACEPARENT.fullmatch(text.strip())
+    if match is None or (match[1] == "00" and match[5] is not None):
         return None
     kept = state if _TRACESTATE.fullmatch(state) else ""
-    return Context(int(found[2], 16), int(found[3], 16), bool(int(found[4], 16) & 1), kept)
+    return Context(int(match[2], 16), int(match[3], 16), bool(int(match[4], 16) & 1), kept)
 
 
 def trace_of(invocation: InvocationId) -> int:

@@ -214,9 +214,9 @@ def _names(invocation: InvocationId, spec: Spec) -> dict[str, Value]:
 
 
 def _caller(headers: Headers) -> Context | None:
-    found = combine(headers)
-    text = found.get(TRACEPARENT)
-    return parse_traceparent(text, found.get(TRACESTATE, "")) if text else None
+    combined = combine(headers)
+    text = combined.get(TRACEPARENT)
+    return parse_traceparent(text, combined.get(TRACESTATE, "")) if text else None
 
 
 def _recorded_caller(invocation: InvocationId, store: PartitionStore) -> Context | None:
@@ -225,6 +225,6 @@ def _recorded_caller(invocation: InvocationId, store: PartitionStore) -> Context
     if entry is None:
         return None
     headers = pb.InputCommandMessage.FromString(entry.payload).headers
-    found = {header.key.lower(): header.value for header in reversed(headers)}
-    text = found.get(TRACEPARENT)
-    return parse_traceparent(text, found.get(TRACESTATE, "")) if text else None
+    by_name = {header.key.lower(): header.value for header in reversed(headers)}
+    text = by_name.get(TRACEPARENT)
+    return parse_traceparent(text, by_name.get(TRACESTATE, "")) if text else None

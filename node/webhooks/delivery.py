@@ -109,10 +109,10 @@ class WebhookDelivery:
     def failing(self) -> dict[str, str]:
         """Returns the hooks whose last request has failed, and why."""
         hooks = self._ruleset().hooks
-        found = self._last_failures = {
+        failures = self._last_failures = {
             name: each for name, each in self._last_failures.items() if hooks.get(name) == each[0]
         }
-        return {name: problem for name, (hook, problem) in found.items() if not hook.disabled}
+        return {name: problem for name, (hook, problem) in failures.items() if not hook.disabled}
 
     def add_to(self, services: BuiltinServices) -> None:
         """Adds the service. Its objects are hooks, so each hook has a list of its deliveries."""

@@ -32,15 +32,15 @@ def read_secret(reference: str) -> Secret[str]:
     """
     kind, _, place = reference.partition(":")
     if kind == "env":
-        found = os.environ.get(place, "")
-        if not found:
+        secret = os.environ.get(place, "")
+        if not secret:
             raise ValueError(f"this node has no environment variable {place}: set it, and restart")
-        return Secret(found.strip())
+        return Secret(secret.strip())
     try:
-        found = read_utf8(Path(place)).decode().strip()
+        secret = read_utf8(Path(place)).decode().strip()
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8 text"
         raise ValueError(f"this node can't read {place}: {reason}") from error
-    if not found:
+    if not secret:
         raise ValueError(f"{place} is empty: write the secret into it")
-    return Secret(found)
+    return Secret(secret)

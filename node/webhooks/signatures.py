@@ -163,8 +163,8 @@ def _verify_standard(
     is_valid = False
     for secret in secrets:
         if secret.startswith(_PUBLIC_KEY):
-            found = [text for version, _, text in signatures if version == "v1a"]
-            is_valid |= _is_signed(secret.removeprefix(_PUBLIC_KEY), found, content)
+            candidates = [text for version, _, text in signatures if version == "v1a"]
+            is_valid |= _is_signed(secret.removeprefix(_PUBLIC_KEY), candidates, content)
             continue
         expected = b64encode(_hmac(decode_secret(secret), content, "sha256"))
         for version, _, text in signatures:
@@ -207,8 +207,8 @@ def _compare(
         code = _hmac(secret.encode(), content, digest.value)
         expected = code.hex().encode() if encoding is Encoding.HEX else b64encode(code)
         for text in signatures:
-            found = text.lower() if encoding is Encoding.HEX else text
-            is_valid |= hmac.compare_digest(expected, found.encode())
+            normalized = text.lower() if encoding is Encoding.HEX else text
+            is_valid |= hmac.compare_digest(expected, normalized.encode())
     if not is_valid:
         raise WrongSignature("the signature doesn't match the body")
 
@@ -230,10 +230,10 @@ def _check_age(timestamp: str, now_ms: int) -> None:
 
 
 def _header(headers: Mapping[str, str], name: str) -> str:
-    found = headers.get(name, "").strip()
-    if not found:
+    header = headers.get(name, "").strip()
+    if not header:
         raise WrongSignature(f"the header {name} is missing")
-    return found
+    return header
 
 
 def _standard_content(message_id: str, timestamp: str, body: bytes) -> bytes:

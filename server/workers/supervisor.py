@@ -111,9 +111,9 @@ class WorkerSupervisor:
 
     def _catch_signals(self, stack: ExitStack) -> None:
         self._wakeup = os.pipe()
-        for each in self._wakeup:
-            os.set_blocking(each, False)
-            stack.callback(os.close, each)
+        for fd in self._wakeup:
+            os.set_blocking(fd, False)
+            stack.callback(os.close, fd)
         stack.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(self._wakeup[1]))
         self._stop_signals = stop_signals()
         for number in (*self._stop_signals, *REPORT_SIGNALS, signal.SIGCHLD):
@@ -143,10 +143,10 @@ class WorkerSupervisor:
             min(max(min(times) - self._clock.monotonic(), 0.0), _WAIT_S_MAX) if times else None
         )
         pipes = {worker.pipe: worker for worker in self._workers if worker.pipe is not None}
-        found, _, _ = select.select([self._wakeup[0], *pipes], [], [], timeout)
-        for each in found:
-            if each in pipes:
-                self._read_output(pipes[each])
+        readable, _, _ = select.select([self._wakeup[0], *pipes], [], [], timeout)
+        for fd in readable:
+            if fd in pipes:
+                self._read_output(pipes[fd])
         with suppress(BlockingIOError):
             os.read(self._wakeup[0], _READ_BYTES)
 
@@ -225,9 +225,9 @@ class WorkerSupervisor:
                 signal.signal(number, signal.SIG_DFL)
             for number in REPORT_SIGNALS:  # until the node handles them
                 signal.signal(number, signal.SIG_IGN)
-            for each in (*self._wakeup, *(other.pipe for other in self._workers)):
-                if each is not None:
-                    os.close(each)
+            for fd in (*self._wakeup, *(other.pipe for other in self._workers)):
+                if fd is not None:
+                    os.close(fd)
             structured_logging.name_process(worker=worker.name)
 
             def on_ready(info: ReadyInfo) -> None:
@@ -311,15 +311,15 @@ class SharedPorts:
         """
         port = address.port
         try:
-            found = socket.getaddrinfo(
+            addresses = socket.getaddrinfo(
                 address.listen_host or None,
                 port,
                 type=socket.SOCK_STREAM,
                 flags=socket.AI_PASSIVE,
             )
             if not address.listen_host and not socket.has_dualstack_ipv6():
-                found = [each for each in found if each[0] != socket.AF_INET6]
-            for family, kind, protocol, _, where in found:
+                addresses = [each for each in addresses if each[0] != socket.AF_INET6]
+            for family, kind, protocol, _, where in addresses:
                 # Without SO_REUSEPORT this fails if another program uses the address.
                 with _bound(
                     family, kind, protocol, (str(where[0]), port), is_shared=False
@@ -334,8 +334,8 @@ class SharedPorts:
 
     def close(self) -> None:
         """Makes the addresses available to other programs."""
-        for each in self._sockets:
-            each.close()
+        for sock in self._sockets:
+            sock.close()
 
 
 def share_ports(config: Config, shared: SharedPorts) -> Config:
@@ -361,15 +361,15 @@ def share_ports(config: Config, shared: SharedPorts) -> Config:
 def _bound(
     family: int, kind: int, protocol: int, where: tuple[str, int], *, is_shared: bool
 ) -> socket.socket:
-    found = socket.socket(family, kind, protocol)
+    sock = socket.socket(family, kind, protocol)
     try:
-        found.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if is_shared:
-            found.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         if family == socket.AF_INET6:
-            found.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        found.bind(where)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        sock.bind(where)
     except OSError:
-        found.close()
+        sock.close()
         raise
-    return found
+    return sock

@@ -109,8 +109,8 @@ def prepare_workers(config: Config, count: int, entropy: Entropy) -> list[Config
     if worker_count(base) is None:
         _make_secret(base, entropy)
         OsDisk(base).replace(MARKER, msgspec.json.encode(_Marker(_FORMAT, count)))
-    for each in configs:
-        make_durable_folder(base / each.node_name)
+    for worker_config in configs:
+        make_durable_folder(base / worker_config.node_name)
     return configs
 
 

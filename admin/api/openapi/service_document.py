@@ -73,7 +73,7 @@ def _paths(service: Service, handler: Handler) -> Document:
     else:
         base = f"/restate/invocation/{where}/{{idempotencyKey}}"
         identified = [*parameters, _parameter("idempotencyKeyPath")]
-    found: Document = {
+    responses: Document = {
         "200": _success(handler),
         "404": _response("InvocationNotFoundError"),
         "default": _response("GenericError"),
@@ -82,13 +82,13 @@ def _paths(service: Service, handler: Handler) -> Document:
         "operationId": _id(service, name, "Attach"),
         "deprecated": True,
         "parameters": identified,
-        "responses": found,
+        "responses": responses,
     }
     output: Document = {
         "operationId": _id(service, name, "Output"),
         "deprecated": True,
         "parameters": identified,
-        "responses": {**found, "470": _response("InvocationNotReadyError")},
+        "responses": {**responses, "470": _response("InvocationNotReadyError")},
     }
     return {
         f"/restate/call/{where}": {"post": call},
@@ -100,10 +100,10 @@ def _paths(service: Service, handler: Handler) -> Document:
 
 def _id(service: Service, name: str, verb: str) -> str:
     """An operation's id, unlike the name of any handler."""
-    found = f"{name}{verb}"
-    while found in service.handlers:
-        found += "_"
-    return found
+    operation_id = f"{name}{verb}"
+    while operation_id in service.handlers:
+        operation_id += "_"
+    return operation_id
 
 
 def _operation(operation: str, handler: Handler, parameters: list[Document]) -> Document:

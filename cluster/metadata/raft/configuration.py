@@ -75,8 +75,8 @@ def decode_quorums(value: bytes) -> Quorums:
     return msgspec.msgpack.decode(value, type=Quorums)
 
 
-def begin_move(known: Quorums | None, wanted: Quorum) -> Quorums | None:
-    """Returns the register with ``wanted`` as the next quorum, which gets the next number.
+def begin_move(known: Quorums | None, target: Quorum) -> Quorums | None:
+    """Returns the register with ``target`` as the next quorum, which gets the next number.
 
     Returns None if the metadata is moving there already: the request was repeated.
 
@@ -84,21 +84,21 @@ def begin_move(known: Quorums | None, wanted: Quorum) -> Quorums | None:
         MembershipRefused: another move is in progress, or the number of members is not allowed.
     """
     known = known if known is not None else Quorums()
-    count = len(wanted.members)
+    count = len(target.members)
     if count % 2 == 0 or count > METADATA_MEMBERS_MAX:
         raise MembershipRefused(
             f"metadata needs 1, 3 or 5 members, not {count}: an even number tolerates no more "
             "failures than one less, and more than 5 are slow"
         )
     if known.following is not None:
-        if (known.following.members, known.following.disks) == (wanted.members, wanted.disks):
+        if (known.following.members, known.following.disks) == (target.members, target.disks):
             return None
         names = ", ".join(known.following.members)
         raise MembershipRefused(
             f"the metadata is moving to {names}: wait until this move is complete"
         )
     following = msgspec.structs.replace(
-        wanted, number=known.number + 1, restored_at_ms=known.restored_at_ms, fenced=known.fenced
+        target, number=known.number + 1, restored_at_ms=known.restored_at_ms, fenced=known.fenced
     )
     return Quorums(known.current, following)
 
@@ -114,20 +114,20 @@ def finish_move(known: Quorums | None, number: int) -> Quorums | None:
 
 
 def make_restored_quorum(
-    wanted: Quorum, seen: Iterable[Quorums], now_ms: int, nodes: Collection[str] = ()
+    target: Quorum, seen: Iterable[Quorums], now_ms: int, nodes: Collection[str] = ()
 ) -> Quorum:
-    """Returns ``wanted`` as a quorum that starts with a copy of the registers.
+    """Returns ``target`` as a quorum that starts with a copy of the registers.
 
     Its number is higher than all in ``seen``, with room for moves that ``seen`` doesn't include.
     ``nodes`` has the names of the cluster's nodes according to the copy, which are never fenced.
     """
-    numbers, restored, fenced = [FIRST], [0], set(wanted.fenced)
+    numbers, restored, fenced = [FIRST], [0], set(target.fenced)
     for known in seen:
         numbers += [known.number, known.following.number if known.following is not None else FIRST]
         restored.append(known.restored_at_ms)
         fenced.update(known.fenced)
     return msgspec.structs.replace(
-        wanted,
+        target,
         number=(max(numbers) // _RESTORED_NUMBER_STEP + 1) * _RESTORED_NUMBER_STEP,
         restored_at_ms=max(now_ms, max(restored) + 1),
         fenced=tuple(sorted(fenced.difference(nodes))),

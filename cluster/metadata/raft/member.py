@@ -387,10 +387,10 @@ def check_files(folder: Path) -> None:
     """Raises UnauditedLibrary if the files in ``folder`` are not those of the audited version."""
     for name, expected in AUDITED.items():
         path = folder / name
-        found = hashlib.sha256(path.read_bytes()).hexdigest()[:16] if path.is_file() else "nothing"
-        if found != expected:
+        actual = hashlib.sha256(path.read_bytes()).hexdigest()[:16] if path.is_file() else "nothing"
+        if actual != expected:
             raise UnauditedLibrary(
-                f"pysyncobj/{name} is {found}, not the audited {expected}: "
+                f"pysyncobj/{name} is {actual}, not the audited {expected}: "
                 "install pysyncobj==0.3.17"
             )
 

@@ -286,10 +286,10 @@ def _parse(content: bytes, position: int, salt: int) -> tuple[int, bytes] | None
 def _groups(content: bytes, salt: int) -> Iterator[tuple[int, int, bytes]]:
     """Yields the valid groups in order: end position, sequence and payload."""
     position, expected = SECTOR_BYTES, 1
-    while (found := _parse(content, position, salt)) is not None and found[0] == expected:
-        position += -(-(_GROUP.size + len(found[1])) // SECTOR_BYTES) * SECTOR_BYTES
+    while (group := _parse(content, position, salt)) is not None and group[0] == expected:
+        position += -(-(_GROUP.size + len(group[1])) // SECTOR_BYTES) * SECTOR_BYTES
         expected += 1
-        yield position, found[0], found[1]
+        yield position, group[0], group[1]
 
 
 def _write_file(disk: Disk, entropy: Entropy, changes: list[_Change], file_bytes: int) -> None:
