@@ -11,11 +11,11 @@ import time
 from functools import partial
 
 from perdure import Embedded, Service, invocation
+from perdure.core.durations import parse_duration
 from perdure.core.errors import PerdureError
 from perdure.core.hashing import key_partition_key
 from perdure.engine.commands import PutSchedule
 from perdure.engine.tables.schedules import Definition, Times
-from perdure.node.config.durations import parse_duration
 from perdure.node.partition.gateway import Gateway
 from perdure.node.schedules.calls import PLANNED_HEADER, SCHEDULE_HEADER
 from perdure.node.schedules.intervals import read_time

@@ -10,9 +10,9 @@ from perdure.cli.node_release import check_release
 from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, identifier
 from perdure.cli.output import print_error, print_message
 from perdure.core.clock import SystemClock
+from perdure.core.durations import parse_duration
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.core.timestamps import format_time
-from perdure.node.config.durations import parse_duration
 
 
 @click.command()

@@ -13,7 +13,7 @@ from perdure.cli.invocation_timeline import Step, Timeline, time_ms
 from perdure.cli.options import CliContext, admin_options, identifier
 from perdure.cli.output import plain
 from perdure.core.clock import SystemClock
-from perdure.node.config.durations import format_duration
+from perdure.core.durations import format_duration
 
 if TYPE_CHECKING:
     from rich.console import Group

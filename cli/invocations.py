@@ -32,8 +32,8 @@ from perdure.cli.options import (
 )
 from perdure.cli.output import emit_facts, emit_rows, emit_table, plain, print_error, print_message
 from perdure.cli.streams import read_stream
+from perdure.core.durations import format_duration
 from perdure.core.errors import NotFound, NotImplementedHere
-from perdure.node.config.durations import format_duration
 
 _ACCEPTED = 202
 # These commands ask for confirmation only if invocations are selected by options.

@@ -202,7 +202,7 @@ def pairs(context: click.Context, parameter: click.Parameter, value: tuple[str, 
 
 def duration(context: click.Context, parameter: click.Parameter, value: str | None) -> int | None:
     """Parses an option such as ``30s`` into milliseconds."""
-    from perdure.node.config.durations import parse_duration
+    from perdure.core.durations import parse_duration
 
     try:
         return parse_duration(value) if value is not None else None

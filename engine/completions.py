@@ -4,13 +4,13 @@ from typing import TypeGuard
 
 from perdure.core.ids import InvocationId
 from perdure.engine import notifications
+from perdure.engine.accept import start_scheduled
 from perdure.engine.admission import add_attacher, add_early_notification
 from perdure.engine.apply_context import ApplyContext, timers_of
 from perdure.engine.apply_version import EARLY_SIGNALS
 from perdure.engine.commands import Attach, Complete, Signal
 from perdure.engine.deadlines import on_deadline
 from perdure.engine.gathered_callers import note_run
-from perdure.engine.gathering import start_scheduled
 from perdure.engine.journal_writer import deliver_notification
 from perdure.engine.lifecycle import cancel, encode_completion, expire
 from perdure.engine.pools import end_retry_delay, look_again

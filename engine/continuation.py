@@ -17,7 +17,7 @@ from perdure.engine.endings import CANCELED
 from perdure.engine.invocation_streams import hand_over_streams
 from perdure.engine.journal_writer import run_session
 from perdure.engine.lifecycle import finish
-from perdure.engine.restart import write_journal
+from perdure.engine.runs import write_journal
 from perdure.engine.tables.invocations import Invoked, Prefix, Progress, Status
 from perdure.engine.tables.journal import Entry
 from perdure.proto import service_pb2 as pb

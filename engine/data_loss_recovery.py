@@ -23,6 +23,7 @@ from perdure.core.ids import (
 from perdure.core.invariant import invariant
 from perdure.core.limits import OUTBOX_ERA_COUNT
 from perdure.engine import notifications
+from perdure.engine.accept import accept_call
 from perdure.engine.actions import ScanLostCalls
 from perdure.engine.admission import ALREADY_INVOKED, add_attacher
 from perdure.engine.apply_context import ApplyContext
@@ -61,7 +62,6 @@ from perdure.engine.tables.timers import (
     result_request_key,
 )
 from perdure.engine.ticket_renewal import report_members
-from perdure.engine.unique import accept_call
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 

@@ -33,17 +33,6 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 
 
-def start_scheduled(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:
-    """Starts a scheduled invocation when its timer has fired."""
-    row = context.store.invocations.get(target)
-    if not isinstance(row, Scheduled) or row.spec.accepted_lsn != accepted_lsn:
-        return
-    if row.group:
-        start_gathered(context, target, row)
-    else:
-        start_or_queue(context, target, row.spec, row.has_attachers, Status.SCHEDULED)
-
-
 def start_gathered(context: ApplyContext, run: InvocationId, row: Scheduled) -> None:
     """Starts a run with the inputs that it has. The next call begins another one."""
     store = context.store

@@ -15,7 +15,7 @@ from perdure.engine.attempt_effects import Append
 from perdure.engine.command_effects import EFFECTS, CommandContext
 from perdure.engine.commands import Attach, Rerun
 from perdure.engine.journal_writer import JournalWriter, update_indexes
-from perdure.engine.restart import completion_ids, next_run, write_journal
+from perdure.engine.runs import completion_ids, next_run, write_journal
 from perdure.engine.tables.invocations import (
     Completed,
     HandlerKind,

@@ -8,13 +8,13 @@ code must repeat these steps. perdure's SDK changes to a new seed after them (``
 
 import msgspec
 
-from perdure.core.hashing import random_seed, random_seed_of_run
-from perdure.core.ids import InvocationId, parse_invocation_id
+from perdure.core.hashing import random_seed_of_run
 from perdure.engine.actions import Accepted, OperatorResult
 from perdure.engine.admission import start_or_queue
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.apply_version import RUNS, SEEDS_BY_TIME
 from perdure.engine.commands import Restart
+from perdure.engine.runs import completion_ids, next_run, parse_notification, write_journal
 from perdure.engine.tables.invocations import (
     Completed,
     HandlerKind,
@@ -27,24 +27,12 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import (
     Entry,
-    completion_suffix,
-    named_signal_suffix,
-    pack_notification,
-    run_suffix,
-    signal_suffix,
 )
-from perdure.engine.tables.keys import index_suffix
 from perdure.engine.unique import is_key_held, take_key
-from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
-from perdure.proto.journal_commands import COMMANDS
-from perdure.proto.runs import Retained, Run
 
 _PREFIX_VERSION_MIN = 6
-# The server doesn't know how many awakeables a run has created, so the next one skips this many.
-_AWAKEABLES_SKIPPED = 1 << 20
-_AWAKEABLE_NUMBERS = 1 << 31
 _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
 
 
@@ -124,27 +112,6 @@ def _restart_completed(
     return Accepted(0)
 
 
-def next_run(
-    context: ApplyContext, new_id: InvocationId, old_id: InvocationId, old: Spec, last_command: int
-) -> Run:
-    """Returns the identity of a run that retains the commands up to ``last_command``."""
-    seed = old.random_seed or random_seed(old.prefix.seed_of if old.prefix else old_id)
-    before = old.run or Run(0, seed)
-    retained: list[Retained] = []
-    covered = 0
-    for part in (*before.retained, Retained(last_command, before.seed, before.last_awakeable)):
-        if (end := min(part.last_command, last_command)) > covered:
-            retained.append(Retained(end, part.seed, part.last_awakeable))
-            covered = end
-    return Run(
-        before.number + 1,
-        random_seed_of_run(new_id, before.seed + context.lsn),
-        (before.last_awakeable + _AWAKEABLES_SKIPPED) % _AWAKEABLE_NUMBERS,
-        tuple(retained),
-        before.declared_input,
-    )
-
-
 def _with_completions(journal: list[Entry], length: int) -> list[Entry] | None:
     """Returns the first ``length`` entries, and later completions of their commands.
 
@@ -156,49 +123,12 @@ def _with_completions(journal: list[Entry], length: int) -> list[Entry] | None:
         if is_command(entry.type):
             pending_ids |= completion_ids(entry)
         else:
-            pending_ids.discard(_notification(entry).completion_id)
+            pending_ids.discard(parse_notification(entry).completion_id)
     late: list[Entry] = []
     for entry in suffix:
         if not is_command(entry.type) and entry.type != T.SIGNAL_NOTIFICATION:
-            completion_id = _notification(entry).completion_id
+            completion_id = parse_notification(entry).completion_id
             if completion_id in pending_ids:
                 pending_ids.discard(completion_id)
                 late.append(entry)
     return None if pending_ids else [*prefix, *late]
-
-
-def completion_ids(entry: Entry) -> set[int]:
-    """Returns the completion ids that a command announces."""
-    command = COMMANDS[entry.type]
-    message = command.message.FromString(entry.payload)
-    return {getattr(message, name) for name in command.completion_fields}
-
-
-def write_journal(context: ApplyContext, target: InvocationId, entries: list[Entry]) -> None:
-    """Writes the entries with which a run begins, and indexes their notifications."""
-    gathered: set[int] = set()
-    for index, entry in enumerate(entries):
-        # ``call`` is not copied, so that killing the new invocation doesn't kill the old children.
-        copy = Entry(entry.type, entry.payload, context.now_ms)
-        context.store.journal.put(target, index_suffix(index), copy)
-        if is_command(entry.type):
-            if entry.call is not None and entry.call.gather is not None:
-                gathered |= completion_ids(entry)
-            continue
-        message = _notification(entry)
-        if message.completion_id in gathered and message.WhichOneof("result") == "invocation_id":
-            run = parse_invocation_id(message.invocation_id)
-            context.store.notifications.put(target, run_suffix(run), 0)
-        match message.WhichOneof("id"):
-            case "signal_idx":
-                suffix = signal_suffix(message.signal_idx)
-            case "signal_name":
-                suffix = named_signal_suffix(message.signal_name)
-            case _:
-                suffix = completion_suffix(message.completion_id)
-        failed = message.WhichOneof("result") == "failure"
-        context.store.notifications.put(target, suffix, pack_notification(index, failed))
-
-
-def _notification(entry: Entry) -> pb.NotificationMessage:
-    return pb.NotificationMessage.FromString(entry.payload)

@@ -25,6 +25,7 @@ from perdure.engine import (
     streams,
     ticket_renewal,
 )
+from perdure.engine.accept import accept_call
 from perdure.engine.actions import Action, LeaderAnnounced, MessageApplied, Outcome
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.apply_version import APPLY_VERSION, FLOW_CONTROL, INVOKED_INDEX, check_known
@@ -94,7 +95,6 @@ from perdure.engine.stream_commands import (
 from perdure.engine.tables.keys import outbox_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import inbound_counter
-from perdure.engine.unique import accept_call
 
 
 class Origin(msgspec.Struct, frozen=True):

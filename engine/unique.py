@@ -11,10 +11,9 @@ from perdure.engine import notifications
 from perdure.engine.actions import Accepted, Existing, Refused
 from perdure.engine.admission import accept, describe_existing
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.apply_version import UNIQUE_KEYS
 from perdure.engine.commands import Complete, Invoke
 from perdure.engine.endings import CANCELED
-from perdure.engine.gathering import add_caller, gather_call
+from perdure.engine.gathering import add_caller
 from perdure.engine.lifecycle import cancel, encode_completion
 from perdure.engine.tables.gathering import Gather
 from perdure.engine.tables.invocations import FROM_SERVICES, Failure, Spec
@@ -26,13 +25,10 @@ from perdure.engine.tables.unique import KeyHolder, OnConflict
 CALLS_ITSELF = Failure(409, "an invocation can't wait for a call with its own unique key: use send")
 
 
-def accept_call(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refused:
-    """Accepts an invocation, or lets the call join the run of its group or unique key."""
-    options = command.gather
-    if options is None:
-        return accept(context, command)
-    if not options.on_conflict or context.store.apply_version < UNIQUE_KEYS:
-        return gather_call(context, command, options)
+def accept_unique_call(
+    context: ApplyContext, command: Invoke, options: Gather
+) -> Accepted | Existing | Refused:
+    """Accepts a call with a unique key: it takes the key, or joins or replaces its holder."""
     store = context.store
     known = store.joined.get(command.id)
     if known is None and store.invocations.get(command.id) is not None:

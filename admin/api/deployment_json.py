@@ -9,8 +9,8 @@ import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.json_types import Count, Duration, Given, Time, format_time, given
+from perdure.core.durations import format_duration
 from perdure.engine.tables.invocations import HandlerKind
-from perdure.node.config.durations import format_duration
 from perdure.node.registry import model
 from perdure.node.registry.catalogue import Defaults, effective
 

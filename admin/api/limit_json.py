@@ -6,9 +6,9 @@ import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.json_types import Count, Given, Time, format_time, given
+from perdure.core.durations import format_duration, parse_duration
 from perdure.core.errors import Unprocessable
 from perdure.engine.tables.ruleset import Membership, Rule
-from perdure.node.config.durations import format_duration, parse_duration
 from perdure.node.config.rates import format_rate, parse_rate
 
 _COUNT_MAX = (1 << 32) - 1

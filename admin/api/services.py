@@ -14,10 +14,10 @@ from perdure.admin.api.deployment_json import (
 from perdure.admin.api.json_types import Document
 from perdure.admin.api.openapi.service_document import service_document
 from perdure.admin.api.requests import Request, Response, check_deployment_id, json_response
+from perdure.core.durations import parse_duration
 from perdure.core.errors import BadRequest, ServiceNotFound, Unprocessable
 from perdure.core.structured_logging import logger
 from perdure.node.access.rights import Right
-from perdure.node.config.durations import parse_duration
 from perdure.node.registry.edits import SettingsPatch, make_latest, patch_service
 from perdure.node.registry.model import Deployment, Registry, Service
 

@@ -13,8 +13,8 @@ from typing import NamedTuple
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
 from perdure.admin.maintenance.scrub_progress import find_stuck_scrubs
 from perdure.admin.maintenance.started_node import StartedNode
+from perdure.core.durations import format_duration
 from perdure.core.limits import LONG_JOURNAL_ENTRIES, SLOW_QUEUE_MS
-from perdure.node.config.durations import format_duration
 from perdure.node.connected.processes import Process
 from perdure.node.registry.calls import HANDLER_PREFIX
 from perdure.node.runtime.base import RuntimeStatistics

@@ -11,9 +11,9 @@ from perdure.cluster.protocol.segment_chain import open_segment
 from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.table_digests import TablesComparison
 from perdure.cluster.protocol.unsafe_close import is_lost_for_good
+from perdure.core.durations import format_duration
 from perdure.core.errors import HistoryForsaken
 from perdure.core.limits import CHAIN_SEGMENTS_WARNING, REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
-from perdure.node.config.durations import format_duration
 
 _WAITS = {
     "seal_quorum": "too few replicas are responding to find the end of its log",

@@ -28,7 +28,7 @@ from perdure.cluster.protocol.leader_zones import leader_zones
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import MemberState, NodeRole, StorageState, WorkerState
 from perdure.cluster.protocol.voter_placement import choose_voters
-from perdure.node.config.durations import format_duration
+from perdure.core.durations import format_duration
 
 _SLOW_LOOP_MS = 1000
 _CLOCK_ADVICE = (

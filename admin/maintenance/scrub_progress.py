@@ -2,8 +2,8 @@
 
 from perdure.admin.maintenance.started_node import StartedNode
 from perdure.cluster.protocol.trim_policy import DurabilityMode
+from perdure.core.durations import format_duration
 from perdure.core.limits import SCRUB_DELAY_MS, SCRUB_OVERDUE_MS, SCRUB_PAUSE_MS_MAX
-from perdure.node.config.durations import format_duration
 from perdure.node.runtime.scrubber import Place
 from perdure.node.runtime.snapshot_setup import trim_policy
 

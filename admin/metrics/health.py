@@ -5,7 +5,7 @@ from perdure.admin.metrics.listener_statistics import Listener
 from perdure.admin.metrics.node_statistics import NodeStatistics
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.membership import MemberState, StorageState
-from perdure.node.config.durations import format_duration
+from perdure.core.durations import format_duration
 
 _ROLES = ["http-ingress", "admin", "worker", "log-server", "metadata-server"]
 _NAMES = {

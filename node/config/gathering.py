@@ -4,12 +4,12 @@ from collections.abc import Iterable
 
 import msgspec
 
+from perdure.core.durations import format_duration, parse_duration
 from perdure.core.errors import BadRequest, PerdureError, Unprocessable
 from perdure.core.limits import GATHERED_COUNT_MAX, GATHERING_MS_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.gathering import Gathering
 from perdure.engine.tables.invocations import HandlerKind
-from perdure.node.config.durations import format_duration, parse_duration
 from perdure.node.registry.gathering import GatherRule
 from perdure.node.registry.model import Handler, Registry, Service, declaring
 from perdure.node.registry.templates import Template

@@ -2,8 +2,8 @@
 
 import re
 
+from perdure.core.durations import format_duration, parse_duration
 from perdure.core.errors import Unprocessable
-from perdure.node.config.durations import format_duration, parse_duration
 
 _RATE = re.compile(r"\s*([0-9]{1,10})\s*/\s*(.+)", re.ASCII)
 _RATE_SYNTAX = "expected a number of starts per period, such as 300/1m"

@@ -5,7 +5,8 @@
 
 from inspect import cleandoc
 
-from perdure.node.config import durations, values
+from perdure.core import durations
+from perdure.node.config import values
 from perdure.node.config.model import TABLES, Setting, settings
 from perdure.node.config.modes import ALL_NODES, PLACES, Applies, describe_conditions
 from perdure.node.config.restate_keys import CONSEQUENCES, TRANSLATIONS

@@ -15,9 +15,10 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from perdure.core import durations
 from perdure.core.http_urls import check_host, check_http_url
 from perdure.core.secret import Secret
-from perdure.node.config import durations, values
+from perdure.node.config import values
 from perdure.node.config.values import Address
 
 T = TypeVar("T")

@@ -6,6 +6,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from perdure.core.durations import format_duration, parse_duration
 from perdure.core.errors import BadRequest
 from perdure.core.limits import (
     SCHEDULE_CATCH_UP_MAX,
@@ -18,7 +19,6 @@ from perdure.core.limits import (
 from perdure.engine.scopes import ScopeError, parse_flow
 from perdure.engine.tables.invocations import Flow
 from perdure.engine.tables.schedules import Definition, Overlap, Times
-from perdure.node.config.durations import format_duration, parse_duration
 from perdure.node.schedules.planned_times import read_times
 
 OverlapName = Literal["skip", "queue-one", "queue-all", "cancel", "kill", "allow"]

@@ -60,7 +60,7 @@ from perdure.engine.commands import (
 from perdure.engine.erasure import object_selector
 from perdure.engine.erasure_commands import Erase, EraseState
 from perdure.engine.notifications import CANCEL_SIGNAL, input_entry
-from perdure.engine.restart import completion_ids
+from perdure.engine.runs import completion_ids
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.gathering import Gather
 from perdure.engine.tables.invocations import (

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from perdure.node.config.durations import DURATION_MS_MAX, format_duration, parse_duration
+from perdure.core.durations import DURATION_MS_MAX, format_duration, parse_duration
 
 SECOND, MINUTE, HOUR, DAY = 1_000, 60_000, 3_600_000, 86_400_000
 
