@@ -42,7 +42,7 @@ def public_status(
     ``is_delayed``: the invocation is queued until the end of a retry delay.
     """
     if stored is Status.INVOKED and session is not None:
-        is_delayed = session.is_backing_off or session.is_misfit
+        is_delayed = session.is_backing_off or session.is_incompatible
         if session.is_running:
             return "running"
     return "backing-off" if is_delayed else _PUBLIC[stored]

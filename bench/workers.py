@@ -26,7 +26,7 @@ from statistics import median
 from bench.loadgen import Generator, Load
 from bench.processes import ROOT, BenchFailed, SystemUnavailable
 from bench.systems.restate_sdk import Perdure, node_command
-from perdure.core.limits import WORKER_PORTS_EACH
+from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 
 STEPS = 3
 CLIENTS = (50, 200)  # of all workers together
@@ -43,7 +43,7 @@ class PerdureWorkers(Perdure):
     workers = 1
 
     def command(self) -> tuple[list[str], dict[str, str]]:
-        base = _free_ports(WORKER_PORTS_EACH * self.workers)
+        base = _free_ports(PORTS_PER_ENGINE_PROCESS * self.workers)
         ports = (self.port, self.admin_port, base)
         arguments = node_command(
             ["up", "--workers", str(self.workers)], self.folder / "data", ports

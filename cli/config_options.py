@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from perdure.core.limits import WORKERS_MAX
+from perdure.core.limits import ENGINE_PROCESSES_MAX
 from perdure.node.config.loader import load
 from perdure.node.config.resolution import (
     DEFAULT,
@@ -96,7 +96,7 @@ def engine_processes_option(command: Command) -> Command:
         "--workers",
         "engine_processes",
         metavar="N",
-        type=click.IntRange(1, WORKERS_MAX),
+        type=click.IntRange(1, ENGINE_PROCESSES_MAX),
         help="Number of engine processes to run on this machine. Each uses one CPU core. To "
         "set the number of workers, use --processes (--workers is a former name of this "
         "option).  "

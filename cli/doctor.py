@@ -26,12 +26,12 @@ from perdure.core.errors import (
     PerdureError,
     UnexpectedAnswer,
 )
-from perdure.core.limits import WORKERS_MAX
+from perdure.core.limits import ENGINE_PROCESSES_MAX
 from perdure.node.config.ignored_settings import find_ignored, server_mode
 from perdure.node.config.model import Config, advertised
 from perdure.node.config.resolution import Loaded
 from perdure.server.machine_config import needed_processes
-from perdure.server.workers.worker_config import process_configs, worker_count
+from perdure.server.workers.worker_config import engine_process_count, process_configs
 
 _CLUSTER = "/perdure/cluster"
 _UNAUTHORIZED = 401
@@ -54,7 +54,7 @@ _COLOURS = {Level.CRITICAL: "red", Level.WARNING: "yellow", Level.OK: "green"}
     "--workers",
     "workers",
     metavar="N",
-    type=click.IntRange(1, WORKERS_MAX),
+    type=click.IntRange(1, ENGINE_PROCESSES_MAX),
     help="Number of engine processes that the node runs with.  [default: from the data directory]",
 )
 @settings_options
@@ -98,7 +98,7 @@ def _processes(config: Config, workers: int | None) -> list[Config]:
     Raises:
         InvalidConfiguration: the data directory was made for another number of workers.
     """
-    count = workers or worker_count(config.base_dir) or config.engine_processes
+    count = workers or engine_process_count(config.base_dir) or config.engine_processes
     if workers is None and config.is_clustered:  # the node may have been started with the option
         count = max(count, needed_processes(config))
     return process_configs(config, count)

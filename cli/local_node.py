@@ -37,9 +37,9 @@ def socket_in(base_dir: Path, node_name: str) -> Path | None:
     """Returns the socket of a running node. The first worker does for all, unless one is named."""
     path = base_dir / node_name / ADMIN_SOCKET
     if not os.path.lexists(path) and (base_dir / "workers.json").exists():
-        from perdure.server.workers.worker_config import worker_name
+        from perdure.server.workers.worker_config import engine_name
 
-        path = base_dir / worker_name(1) / ADMIN_SOCKET
+        path = base_dir / engine_name(1) / ADMIN_SOCKET
     if not os.path.lexists(path):
         return None
     try:

@@ -12,7 +12,7 @@ from perdure.cli.local_node import find_socket
 from perdure.cli.options import client_options, open_client
 from perdure.cli.output import plain, print_error, print_message
 from perdure.core.errors import NotFound, NoWorkers, ReloadFailed
-from perdure.core.limits import HANDLER_READY_MS, HANDLER_READY_MS_MAX, WORKERS_MAX
+from perdure.core.limits import ENGINE_PROCESSES_MAX, HANDLER_READY_MS, HANDLER_READY_MS_MAX
 
 
 @click.command()
@@ -75,5 +75,6 @@ def _reload_node(admin_url: str | None, ca_file: Path | None, timeout_s: int) ->
             "POST",
             "/perdure/workers/reload",
             query={"timeout": str(timeout_s)},
-            timeout_s=(timeout_s + 1) * WORKERS_MAX,  # engine processes reload one at a time
+            # engine processes reload one at a time
+            timeout_s=(timeout_s + 1) * ENGINE_PROCESSES_MAX,
         ).document

@@ -31,7 +31,11 @@ from perdure.server.handler_processes import HandlerOptions
 from perdure.server.lock_wait import wait_until_unlocked
 from perdure.server.process import run
 from perdure.server.ready_info import ReadyInfo
-from perdure.server.workers.worker_config import prepare_workers, process_configs, worker_count
+from perdure.server.workers.worker_config import (
+    engine_process_count,
+    prepare_engine_processes,
+    process_configs,
+)
 from perdure.storage.data_directory import lock_folder
 
 if TYPE_CHECKING:  # only machines with several engine processes load it
@@ -75,7 +79,7 @@ def serve(
 def _creates_data(config: Config, mode: Mode) -> bool:
     """Returns whether this start creates a new node or cluster, as far as it can tell."""
     if mode is Mode.PROCESSES:
-        return worker_count(config.base_dir) is None
+        return engine_process_count(config.base_dir) is None
     first = config.cluster.members[0][0] if config.cluster.members else None
     return (mode is Mode.SINGLE or first == config.node_name) and not has_data(config)
 
@@ -98,7 +102,7 @@ def _serve_divided(
         try:
             # A refusal must come before the directory is divided, which can't be undone.
             config = share_ports(config, shared)
-            configs = prepare_workers(config, config.engine_processes, SystemEntropy())
+            configs = prepare_engine_processes(config, config.engine_processes, SystemEntropy())
             return _supervise(configs, on_ready, handlers, None)
         finally:
             lock.release()
@@ -125,7 +129,7 @@ def _supervise(
     machine: "MachineStatus | None",
 ) -> int:
     """Runs the engine processes. Each has a share of the program's workers, at least one."""
-    from perdure.server.workers.supervisor import WorkerSupervisor
+    from perdure.server.workers.supervisor import EngineSupervisor
 
     if handlers is not None:
         share = max(handlers.process_count // len(configs), 1)
@@ -136,7 +140,7 @@ def _supervise(
     names = [each.node_name for each in configs]
     work = partial(_run_worker, names=names, handlers=handlers, machine=machine)
     grace_s = handlers.worker.grace_s if handlers is not None else 0
-    return WorkerSupervisor(configs, work, SystemClock(), grace_s, machine).run(on_ready)
+    return EngineSupervisor(configs, work, SystemClock(), grace_s, machine).run(on_ready)
 
 
 def _run_worker(

@@ -164,10 +164,10 @@ def restore(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: b
     from perdure.node.snapshots.restore import Target, find_set
     from perdure.node.snapshots.restore import restore as restore_set
     from perdure.node.snapshots.saved_registers import PORTS_CLOSED
-    from perdure.server.workers.worker_config import check_not_for_workers
+    from perdure.server.workers.worker_config import check_not_for_engine_processes
 
     config = loaded.config
-    check_not_for_workers(config.base_dir)  # a single node couldn't start there
+    check_not_for_engine_processes(config.base_dir)  # a single node couldn't start there
     document = find_set(store, set_name or config.cluster.restore_set)
     target = Target(
         folder=config.base_dir / config.node_name,

@@ -135,7 +135,7 @@ SCHEDULE_JITTER_MS_MAX = 24 * 3600 * 1000
 SCHEDULE_PLANS_PER_RECORD_MAX = 16
 SCHEDULE_BYTES_PER_RECORD = 1 * MIB
 # Computing the next times takes turns with other work after this time.
-SCHEDULE_TURN_MS = 2.0
+SCHEDULE_TIME_SLICE_MS = 2.0
 # A run that is later than this was missed, and is subject to `catch_up`.
 SCHEDULE_LATE_MS = 10_000
 # Missed times that run at most, and runs of one request for old times.
@@ -157,12 +157,12 @@ SCHEDULE_PREVIEW_MAX = 100
 
 # --- Gathered calls -----------------------------------------------------------------------------
 # Inputs that one run gets, by their number and by their size together.
-GATHERED_COUNT_MAX = 1_000
-GATHERED_BYTES_MAX = 1 * MIB
+COALESCED_COUNT_MAX = 1_000
+COALESCED_BYTES_MAX = 1 * MIB
 # A call waits at most so long for others.
-GATHERING_MS_MAX = 3_600_000
+COALESCING_MS_MAX = 3_600_000
 # Handlers that operators have set to gather calls. All nodes have their settings in memory.
-GATHERINGS_MAX = 1_000
+COALESCING_RULES_MAX = 1_000
 
 # --- Subscriptions ------------------------------------------------------------------------------
 # Connections and subscriptions are in one register with the rules of the cluster.
@@ -189,7 +189,7 @@ PARKED_SHOWN_MAX = 100
 # It reads no further after so many bytes, because records of outboxes are stored whole.
 PARKED_READ_BYTES = 32 * MIB
 # Parts of a source are looked up this often, for new ones.
-SOURCE_PARTS_REFRESH_MS = 30_000
+SOURCE_PARTITIONS_REFRESH_MS = 30_000
 # A node that reads no part of a subscription looks for new ones this often, and else disconnects.
 SOURCE_IDLE_MS = 300_000
 # Messages of a Kafka partition that wait in memory. With more, its broker isn't asked for others.
@@ -246,7 +246,7 @@ POOLS_SHOWN_MAX = 1_000
 # Invocations that one log record starts after a change of rules. Further ones follow in the next.
 POOL_STARTS_PER_RECORD_MAX = 1_000
 # During a longer retry delay, an invocation leaves its places in a scope to others.
-RETRY_DELAY_KEEPS_PLACES_MS = 2_000
+RETRY_DELAY_KEEPS_SLOTS_MS = 2_000
 # Pools with waiting invocations that one log record looks at.
 POOLS_PER_RECORD_MAX = 1_000
 # Pause after such a record was rejected.
@@ -299,7 +299,7 @@ REPLICA_STAGED_BYTES_MAX = 128 * MIB
 # Latest records of a segment that are kept in memory until the follower on this node has read them.
 RECENT_BYTES_MAX = 256 * KIB
 # A follower waits this long after a commit, to read several at once. Nothing waits for a follower.
-READER_GATHER_MS = 50
+READER_BATCH_MS = 50
 # Timeout for reading records from a replica before another one is tried.
 READER_SOURCE_MS = 500
 # How often a follower asks other replicas for the end of the log, in case it missed a message.
@@ -511,11 +511,11 @@ FABRIC_HANDSHAKE_MS = 5_000
 FABRIC_SECRET_BYTES_MIN = 16
 FABRIC_SECRET_BYTES_MAX = 4 * KIB
 # Nodes that refuse each other try again every two seconds. That is logged once per interval.
-FABRIC_REFUSED_LOG_INTERVAL_MS = 60_000
+FABRIC_REJECTED_LOG_INTERVAL_MS = 60_000
 # A refusal is shown as a current problem until this long after the last one.
-FABRIC_REFUSED_ACTIVE_MS = 30_000
+FABRIC_REJECTED_ACTIVE_MS = 30_000
 # Peers whose refusals are remembered. An attacker could use a new address each time.
-FABRIC_REFUSED_PEERS_MAX = 1_024
+FABRIC_REJECTED_PEERS_MAX = 1_024
 # Nodes may refuse a new member for this long before it is logged: their lists are updated by then.
 FABRIC_NEW_MEMBER_GRACE_MS = 5_000
 # A node that starts may be too busy for handshakes. So those that end without a reason are reported
@@ -537,13 +537,13 @@ REGISTER_REFRESH_MS = 10_000
 REGISTRY_ANNOUNCEMENT_MS = 2_000
 # With more changed registers than this, all are read at once. Each single read is a round of the
 # metadata quorum, and after the loss of a member every register counts as changed.
-REGISTER_HINTS_MAX = 16
+REGISTER_NOTIFICATIONS_MAX = 16
 # Pause after the metadata could not be reached.
 REGISTER_RETRY_MS = 500
 # Attempts to change a register while other nodes change it.
 REGISTER_EDIT_ROUNDS_MAX = 16
 # Pause after a log has refused a change of the rules that its partition goes by.
-BOOK_RETRY_MS = 500
+RULE_SET_RETRY_MS = 500
 
 # --- Hooks --------------------------------------------------------------------------------------
 # Each event is compared with all hooks of its kind.
@@ -564,7 +564,7 @@ WEBHOOKS_MAX = 1_000
 WEBHOOK_AGE_MS_MAX = 5 * 60 * 1000
 # A refused webhook is reported for so long. Many senders repeat it meanwhile. A stranger that knows
 # the URL doesn't raise an alarm for good.
-WEBHOOK_REFUSAL_SHOWN_MS = 24 * 3600 * 1000
+WEBHOOK_REJECTION_SHOWN_MS = 24 * 3600 * 1000
 
 # --- Leadership of partitions -------------------------------------------------------------------
 # How long a controller's nomination of a leader is valid.
@@ -748,7 +748,7 @@ BACKING_OFF_MAX = 2_000
 SESSIONS_WITHOUT_WORKER_MAX = 100
 # Sessions that a partition starts from its backlog in one iteration of the event loop. Filling all
 # slots at once would keep other calls waiting for half a second.
-SESSIONS_PER_TURN_MAX = 16
+SESSIONS_PER_ITERATION_MAX = 16
 # Invocations of one handler's backlog that a partition reads from its tables at a time.
 BACKLOG_WINDOW_COUNT = 128
 # The status reports a handler once one of its invocations has queued for a slot for this long.
@@ -915,7 +915,7 @@ OUTPUT_LINE_BYTES_MAX = 256 * KIB
 OUTPUT_FLUSH_MS = 2_000
 HANDLER_PROCESSES_MAX = 64
 # A client has to connect again after this many responses that refuse its credentials.
-REFUSED_PER_CONNECTION_MAX = 10
+REJECTED_PER_CONNECTION_MAX = 10
 # What an HTTP/2 peer may send ahead, on a stream and on a connection. No more can arrive per round
 # trip.
 STREAM_WINDOW_BYTES = 2 * MIB
@@ -1104,8 +1104,8 @@ BATCH_DEPLOYMENTS_MAX = 1_000
 INSPECTION_PAGE_MAX = 1_000
 INSPECTION_ROWS_MAX = 20_000
 # Rows of invocations, and bytes of journal entries, that are read before other tasks may run.
-INSPECTION_ROWS_PER_TURN = 256
-INSPECTION_BYTES_PER_TURN = 1 * MIB
+INSPECTION_ROWS_PER_ITERATION = 256
+INSPECTION_BYTES_PER_ITERATION = 1 * MIB
 # A list of the newest invocations ends after this time, as a shorter page.
 INSPECTION_MS_MAX = 60
 # Timeout for following a chain of waiting invocations through other nodes.
@@ -1125,7 +1125,7 @@ OVERVIEW_SHARED_MS = 2_000
 DEPLOYMENTS_SHARED_MS = 10_000
 # Hits of a search by one word, and services or handlers that are looked at for it.
 FIND_HITS_MAX = 50
-FIND_LOOKS_MAX = 5_000
+FIND_CANDIDATES_MAX = 5_000
 # Hits of one kind, so that a thousand schedules hide no hook.
 FIND_KIND_MAX = 10
 # Names of each kind that a search compares in a partition, after those that begin with its word.
@@ -1186,9 +1186,9 @@ HISTORY_STEPS_MAX = 256
 # Pages that watch a node, and hints that wait for one of them. Hints are gathered before they are
 # sent; without any, a comment keeps proxies from closing the stream.
 WATCH_STREAMS_MAX = 64
-HINTS_PENDING_MAX = 1_000
-HINTS_GATHERED_MS = 250
-HINTS_PAUSE_MS = 500
+NOTIFICATIONS_PENDING_MAX = 1_000
+NOTIFICATIONS_BATCH_MS = 250
+NOTIFICATIONS_PAUSE_MS = 500
 WATCH_COMMENT_MS = 15_000
 # State of one object in a response. If there is more, the largest values are left out.
 STATE_SHOWN_BYTES_MAX = 8 * MIB
@@ -1209,18 +1209,18 @@ GRANT_PATTERNS_MAX = 64
 API_KEY_NAME_MAX = 64
 # The last use of a key is known to the minute, and written once an hour. After this time without
 # use, a key is a finding.
-KEY_USE_LOOK_MS = 60_000
+KEY_USE_POLL_MS = 60_000
 KEY_USE_WRITE_MS = 3_600_000
 KEY_UNUSED_MS = 90 * 86_400_000
 # Keys that expire within this time are a finding, so that they are rolled before.
 API_KEY_EXPIRES_SOON_MS = 14 * 86_400_000
 # Callers without credentials that an open port remembers, by address and program.
-STRANGERS_MAX = 256
-STRANGER_PROGRAM_BYTES_MAX = 200
+UNAUTHENTICATED_CALLERS_MAX = 256
+CALLER_USER_AGENT_BYTES_MAX = 200
 # So many requests with wrong credentials from one address are a finding, for this time after the
 # last one: a client with an old key, or an attack.
-REFUSED_NOTED = 100
-REFUSED_NOTED_MS = 3_600_000
+REJECTED_NOTED = 100
+REJECTED_NOTED_MS = 3_600_000
 # A browser stays signed in for a working day. The keys that sign its cookie change daily.
 SESSION_MS = 12 * 3_600_000
 # A link of `perdure auth login` is clicked at once.
@@ -1245,7 +1245,7 @@ ISSUER_RETRY_MS = 30_000
 ISSUER_KEYS_USED_MS = 24 * 3_600_000
 # Timeout for both documents of an issuer, and the size of each.
 ISSUER_TIMEOUT_MS = 10_000
-ISSUER_ANSWER_BYTES_MAX = 1 * MIB
+ISSUER_RESPONSE_BYTES_MAX = 1 * MIB
 ISSUER_KEYS_MAX = 64
 # Issuers in the register `access`, and rules for their callers and others. With as many API keys,
 # they still fit into one register.
@@ -1267,11 +1267,11 @@ AUDIT_RESERVE_BYTES = 64 * KIB
 # The end of the log is published so long after a new line, together with those of this time.
 AUDIT_PUBLISH_MS = 200
 # Lines that stand for many are written at this interval.
-AUDIT_GATHER_MS = 60_000
+AUDIT_AGGREGATION_MS = 60_000
 # A node that stops waits this long to publish it.
 AUDIT_CLOSE_MS = 1_000
 # Refusals of a caller for the same reason, and readers of the same service, have a line each time.
-AUDIT_REFUSAL_MS = 60_000
+AUDIT_REJECTION_MS = 60_000
 AUDIT_READ_MS = 3_600_000
 # Callers and reasons that have lines of their own.
 AUDIT_KINDS_MAX = 1_000
@@ -1340,7 +1340,7 @@ STREAM_EVENTS_MS = 60_000
 STREAM_EVENT_PAUSE_MS = 20
 # Appends of a partition are gathered for this long, up to this size of a record. A reader sees no
 # difference, and a record with its sync costs as much as 50 appends.
-STREAM_GATHER_MS = 10
+STREAM_BATCH_MS = 10
 STREAM_RECORD_BYTES_MAX = 256 * KIB
 # Appends of a partition that wait for the log. Further ones are refused with 429.
 STREAM_WAITING_BYTES_MAX = 8 * MIB
@@ -1386,8 +1386,8 @@ TRACE_CONTEXTS_MAX = 10_000
 # --- Worker processes ---------------------------------------------------------------------------
 # Workers of one machine, and ports that are reserved for each: its own, for other nodes, and for
 # its metadata.
-WORKERS_MAX = 64
-WORKER_PORTS_EACH = 10
+ENGINE_PROCESSES_MAX = 64
+PORTS_PER_ENGINE_PROCESS = 10
 # How often an engine process in a cluster publishes its status to the others of its machine, and
 # how long it may be silent before they report it as unresponsive: longer than a busy loop stalls.
 ENGINE_REPORT_MS = 500
@@ -1395,10 +1395,10 @@ ENGINE_SILENCE_MS = 10_000
 # How long a scrape waits for another engine process. Prometheus gives up after ten seconds.
 ENGINE_SCRAPE_MS = 5_000
 # Pauses before a worker that has died is restarted.
-WORKER_RESTART_MS_INITIAL = 100
-WORKER_RESTART_MS_MAX = 10_000
+ENGINE_RESTART_MS_INITIAL = 100
+ENGINE_RESTART_MS_MAX = 10_000
 # Time for a worker to stop, in addition to the setting ``shutdown-timeout``.
-WORKER_STOP_MS = 30_000
+ENGINE_STOP_MS = 30_000
 
 # --- perdure doctor: thresholds for warnings ----------------------------------------------------
 # Used part of the disk with the data directory. There is no warning while this much space is free.
@@ -1452,7 +1452,7 @@ assert FABRIC_FRAME_BYTES_TARGET + FABRIC_CHUNK_BYTES_MAX + 64 <= FABRIC_FRAME_B
 assert RECORD_BYTES_MAX < FABRIC_MESSAGE_BYTES_MAX < FABRIC_QUEUE_BYTES_MAX
 assert WINDOW_BYTES_MAX <= FABRIC_QUEUE_BYTES_HIGH < FABRIC_QUEUE_BYTES_MAX
 assert 3 * FABRIC_ADDRESS_MS < FABRIC_CONNECT_MS
-assert FABRIC_NEW_MEMBER_GRACE_MS < FABRIC_REFUSED_ACTIVE_MS < FABRIC_REFUSED_LOG_INTERVAL_MS
+assert FABRIC_NEW_MEMBER_GRACE_MS < FABRIC_REJECTED_ACTIVE_MS < FABRIC_REJECTED_LOG_INTERVAL_MS
 # Leadership. A leader must stop acting before others can declare it dead. Three ticks are
 # subtracted: its last heartbeat may be one tick old, the count may be one tick ahead, and one is a
 # reserve.

@@ -5,24 +5,24 @@ debounces or batches, may share an invocation with other calls instead.
 """
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Accepted, Existing, Refused
+from perdure.engine.actions import Accepted, Existing, Rejected
 from perdure.engine.admission import accept, start_or_queue
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.apply_version import UNIQUE_KEYS
 from perdure.engine.commands import Invoke
-from perdure.engine.gathering import gather_call, start_gathered
+from perdure.engine.gathering import coalesce_call, start_coalesced
 from perdure.engine.tables.invocations import Scheduled, Status
 from perdure.engine.unique import accept_unique_call
 
 
-def accept_call(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refused:
+def accept_call(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
     """Creates an invocation for the call, or adds the call to an existing one."""
-    options = command.gather
+    options = command.coalescing
     if options is None:
         return accept(context, command)
     if options.on_conflict and context.store.apply_version >= UNIQUE_KEYS:
         return accept_unique_call(context, command, options)
-    return gather_call(context, command, options)
+    return coalesce_call(context, command, options)
 
 
 def start_scheduled(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:
@@ -31,6 +31,6 @@ def start_scheduled(context: ApplyContext, target: InvocationId, accepted_lsn: i
     if not isinstance(row, Scheduled) or row.spec.accepted_lsn != accepted_lsn:
         return
     if row.group:
-        start_gathered(context, target, row)
+        start_coalesced(context, target, row)
     else:
         start_or_queue(context, target, row.spec, row.has_attachers, Status.SCHEDULED)

@@ -143,14 +143,14 @@ class HookCalled(msgspec.Struct, frozen=True):
     event: str
 
 
-class RunGathered(msgspec.Struct, frozen=True):
+class RunCoalesced(msgspec.Struct, frozen=True):
     """A run has started with what ``count`` calls have gathered. Only for statistics."""
 
     target: Target
     count: int
 
 
-class CallRefused(msgspec.Struct, frozen=True):
+class CallRejected(msgspec.Struct, frozen=True):
     """A client's call was refused, because rule ``pattern`` lets no further one wait.
 
     Only for statistics.
@@ -163,7 +163,7 @@ class SubscriptionsChanged(msgspec.Struct, frozen=True):
     """Subscriptions, or the systems that they read from, have changed."""
 
 
-class PartChanged(msgspec.Struct, frozen=True):
+class SourcePartitionChanged(msgspec.Struct, frozen=True):
     """Invocations of a part have ended, so that it may have room for more."""
 
     key: bytes
@@ -173,7 +173,7 @@ class CallDecided(msgspec.Struct, frozen=True):
     """A shared pool has decided about a client's call that it could refuse."""
 
     id: InvocationId
-    refusal: "Refused | None"
+    refusal: "Rejected | None"
 
 
 Action = (
@@ -195,10 +195,10 @@ Action = (
     | ScheduleChanged
     | RunCounted
     | HookCalled
-    | RunGathered
-    | CallRefused
+    | RunCoalesced
+    | CallRejected
     | SubscriptionsChanged
-    | PartChanged
+    | SourcePartitionChanged
     | CallDecided
 )
 
@@ -242,7 +242,7 @@ class Existing(msgspec.Struct, frozen=True):
     run: InvocationId | None = None
 
 
-class Refused(msgspec.Struct, frozen=True):
+class Rejected(msgspec.Struct, frozen=True):
     """The call would have to wait in ``pool``, where rule ``pattern`` lets no further one wait.
 
     Nothing was stored. ``retry_after_ms``: until the next start, as far as its rate says.
@@ -292,7 +292,7 @@ class Ingested(msgspec.Struct, frozen=True):
 Outcome = (
     Accepted
     | Existing
-    | Refused
+    | Rejected
     | Recorded
     | Stale
     | NoOutput

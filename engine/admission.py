@@ -6,13 +6,13 @@ from perdure.core.hashing import random_seed_of_run
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
 from perdure.engine import notifications
-from perdure.engine.actions import Accepted, CallRefused, Existing, Refused
+from perdure.engine.actions import Accepted, CallRejected, Existing, Rejected
 from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
 from perdure.engine.apply_version import LABELS, SEEDS_BY_TIME, UNIQUE_KEYS
 from perdure.engine.commands import Complete, Invoke
 from perdure.engine.invocation_streams import expect_end
 from perdure.engine.journal_writer import JournalWriter, run_session, update_indexes
-from perdure.engine.shared_pools import ask_first_pool
+from perdure.engine.shared_pools import request_first_slot
 from perdure.engine.tables.invocations import (
     CallerSink,
     Completed,
@@ -40,7 +40,7 @@ from perdure.proto.frames import MessageType
 ALREADY_INVOKED = Failure(409, "the workflow method was already invoked")
 
 
-def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refused:
+def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
     """Creates the invocation, or returns the existing one with its id.
 
     A call from a client is rejected if it would have to wait in a full queue.
@@ -48,13 +48,13 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refu
     known = context.store.invocations.get(command.id)
     if known is not None:
         return _handle_existing(context, command, known)
-    if command.flow is not None and (refusal := _find_refusal(context, command)) is not None:
-        return refusal
+    if command.flow is not None and (rejection := _find_rejection(context, command)) is not None:
+        return rejection
     has_seed = context.store.apply_version >= SEEDS_BY_TIME
     group = unique = b""
-    if (gather := command.gather) is not None:
-        is_unique = gather.on_conflict and context.store.apply_version >= UNIQUE_KEYS
-        group, unique = (b"", gather.group) if is_unique else (gather.group, b"")
+    if (coalescing := command.coalescing) is not None:
+        is_unique = coalescing.on_conflict and context.store.apply_version >= UNIQUE_KEYS
+        group, unique = (b"", coalescing.group) if is_unique else (coalescing.group, b"")
     spec = Spec(
         context.lsn,
         command.target,
@@ -87,7 +87,7 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Refu
     return Accepted(command.execute_at_ms)
 
 
-def _find_refusal(context: ApplyContext, command: Invoke) -> Refused | None:
+def _find_rejection(context: ApplyContext, command: Invoke) -> Rejected | None:
     """Returns why a client's call must be rejected, or None if it can be accepted.
 
     Calls from handlers are never rejected, because the caller can't undo the work that led to them.
@@ -105,8 +105,8 @@ def _find_refusal(context: ApplyContext, command: Invoke) -> Refused | None:
     if full_queue is None:
         return None
     pool, pattern, retry_after_ms = full_queue
-    context.actions.append(CallRefused(pattern))
-    return Refused(pool.decode(), pattern, retry_after_ms)
+    context.actions.append(CallRejected(pattern))
+    return Rejected(pool.decode(), pattern, retry_after_ms)
 
 
 def start_or_queue(
@@ -152,7 +152,7 @@ def _start_or_queue_in_scope(
     flow, store = spec.flow, context.store
     assert flow is not None
     tree, queue = context.pool_tree(), queue_of(flow, spec.target)
-    if tree.take_place(pools_of(flow), queue, is_new=True):
+    if tree.take_slot(pools_of(flow), queue, is_new=True):
         if spec.target.kind == HandlerKind.EXCLUSIVE:
             context.take_lock(spec, target)
         start(context, target, spec, has_attachers, before)
@@ -176,7 +176,7 @@ def start(
     if spec.flow is not None and spec.flow.pools:
         context.store.invocations.put(target, Inboxed(spec, has_attachers, 0, context.now_ms))
         update_indexes(context.store, target, spec, before, Status.INBOXED)
-        ask_first_pool(context, target, spec, is_new=True)
+        request_first_slot(context, target, spec, is_new=True)
     else:
         run_first_session(context, target, spec, has_attachers, before)
 

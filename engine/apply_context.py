@@ -6,7 +6,7 @@ command. Messages to other partitions go through the outbox.
 
 from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
 from perdure.core.invariant import invariant
-from perdure.engine.actions import Action, Refused, SendMessage, SetTimer
+from perdure.engine.actions import Action, Rejected, SendMessage, SetTimer
 from perdure.engine.commands import (
     Attach,
     Complete,
@@ -86,7 +86,7 @@ class ApplyContext:
         self.local_messages: list[Message] = []
         self.hashed_groups: list[bytes] = []
         self.pools: PoolTree | None = None
-        self.refusal: Refused | None = None
+        self.refusal: Rejected | None = None
 
     def send(self, target: InvocationId, message: Message) -> None:
         """Sends a message to the partition of an invocation."""

@@ -41,12 +41,12 @@ SCHEDULES = 3
 """Schedules start invocations."""
 STREAMS = 3
 """Streams store what services publish."""
-BOOK = 3
+RULE_SET = 3
 """Partitions know the cluster's rules, hooks and key by ``AdoptRules``."""
 
 SHARED_POOLS = 4
 """Handlers share pools. Pools have rates, urgencies, weights and bounded queues."""
-GATHERING = 4
+COALESCING = 4
 """Calls gather until one run takes them."""
 SOURCES = 4
 """Subscriptions turn records of other systems into invocations."""

@@ -130,24 +130,24 @@ def make_child(
         call.journal_retention_ms,
         notifications.input_entry(headers, message.parameter),
         call.flow if call.flow is not None else parse_flow(message.scope, message.limit_key),
-        _gather(caller, spec, call, message),
+        _coalesce(caller, spec, call, message),
         labels=merge_labels(spec.labels, call.labels) if call.labels else spec.labels,
         deadline_ms=call.deadline_ms,
     )
 
 
-def _gather(
+def _coalesce(
     caller: InvocationId,
     spec: Spec,
     call: CallInfo,
     message: pb.CallCommandMessage | pb.OneWayCallCommandMessage,
 ) -> Gather | None:
     """Returns how the call joins others. The caller then learns the id of the run later."""
-    if call.gather is None:
+    if call.coalescing is None:
         return None
     completion_id = message.invocation_id_notification_idx
     sink = CallerSink(caller, spec.accepted_lsn, completion_id, T.CALL_INVOCATION_ID_COMPLETION)
-    return msgspec.structs.replace(call.gather, notified=sink)
+    return msgspec.structs.replace(call.coalescing, notified=sink)
 
 
 # --- Effects ------------------------------------------------------------------------------------
@@ -254,7 +254,7 @@ def _invoke_child(
     call = command.call
     invariant(call is not None, "calls are resolved by the leader", id=invocation.id)
     assert call is not None
-    if call.gather is None:
+    if call.coalescing is None:
         completion_id = message.invocation_id_notification_idx
         payload = notifications.invocation_id(completion_id, format_invocation_id(call.child))
         invocation.journal.complete(T.CALL_INVOCATION_ID_COMPLETION, completion_id, payload)

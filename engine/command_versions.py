@@ -7,14 +7,14 @@ from collections.abc import Iterable
 from typing import get_args
 
 from perdure.engine.apply_version import (
-    BOOK,
+    COALESCING,
     COMPARES_TABLES,
     ERASURE,
     FLOW_CONTROL,
-    GATHERING,
     LABELS,
     OPERATORS_COMPLETE_PROMISES,
     POOL_HOLDS,
+    RULE_SET,
     RUNS,
     SCHEDULES,
     SHARED_POOLS,
@@ -47,9 +47,9 @@ from perdure.engine.stream_commands import Publish, StreamCommand
 _SINCE: dict[type[Command], int] = {
     CompareTables: COMPARES_TABLES,
     CompletePromise: OPERATORS_COMPLETE_PROMISES,
-    AdoptRules: BOOK,
+    AdoptRules: RULE_SET,
     RefreshPools: FLOW_CONTROL,
-    LeaveRun: GATHERING,
+    LeaveRun: COALESCING,
     Move: STICKY_HOSTS,
     Rerun: RUNS,
     **dict.fromkeys(get_args(PoolMessage), SHARED_POOLS),
@@ -66,10 +66,10 @@ def needed_version(command: Command) -> int:
     for call in _calls_in(command):
         if call.labels or call.deadline_ms:
             return LABELS
-        if call.gather is not None and call.gather.on_conflict:
+        if call.coalescing is not None and call.coalescing.on_conflict:
             return UNIQUE_KEYS
-    if isinstance(command, Invoke) and command.gather is not None:
-        return GATHERING
+    if isinstance(command, Invoke) and command.coalescing is not None:
+        return COALESCING
     if isinstance(command, Publish) and command.extensions:
         return STREAM_WRITERS
     if isinstance(command, Invoke | PatchState) and command.flow is not None:

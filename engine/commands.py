@@ -44,7 +44,7 @@ class Announce(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
 class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     """Accepts an invocation. ``input``: payload of its Input entry. ``execute_at_ms`` 0: now.
 
-    ``gather``: joins other calls. The invocation may then have the id of the first one.
+    ``coalescing``: joins other calls. The invocation may then have the id of the first one.
     """
 
     id: InvocationId
@@ -57,7 +57,7 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     journal_retention_ms: int
     input: bytes
     flow: Flow | None = None
-    gather: Gather | None = None
+    coalescing: Gather | None = None
     labels: Labels = ()
     deadline_ms: int = 0
 
@@ -472,10 +472,12 @@ def encode_stored_command(command: Command, apply_version: int) -> bytes:
 
 
 def _former_fields(call: Invoke) -> tuple[object, ...]:
-    fields = msgspec.structs.astuple(call)[: Invoke.__struct_fields__.index("gather")]
+    fields = msgspec.structs.astuple(call)[: Invoke.__struct_fields__.index("coalescing")]
     count = Gather.__struct_fields__.index("takes_lists") + 1
-    gather = None if call.gather is None else msgspec.structs.astuple(call.gather)[:count]
-    return Invoke.__struct_config__.tag, *fields, gather
+    coalescing = (
+        None if call.coalescing is None else msgspec.structs.astuple(call.coalescing)[:count]
+    )
+    return Invoke.__struct_config__.tag, *fields, coalescing
 
 
 def decode_command(payload: bytes) -> Command:

@@ -13,7 +13,7 @@ from perdure.engine.deadlines import on_deadline
 from perdure.engine.gathered_callers import note_run
 from perdure.engine.journal_writer import deliver_notification
 from perdure.engine.lifecycle import cancel, encode_completion, expire
-from perdure.engine.pools import end_retry_delay, look_again
+from perdure.engine.pools import end_retry_delay, wake_rate_limited
 from perdure.engine.schedules import end_run
 from perdure.engine.sources import end_sample
 from perdure.engine.tables.invocations import (
@@ -118,7 +118,7 @@ def fire_timers(context: ApplyContext, keys: list[bytes]) -> None:
             case TimerKind.FORGET_CALL:
                 context.store.joined.delete(target)
             case TimerKind.POOLS_DUE:
-                look_again(context, at_ms)
+                wake_rate_limited(context, at_ms)
             case TimerKind.RETRY:
                 end_retry_delay(context, target, accepted_lsn)
             case TimerKind.RENEW_TICKETS:

@@ -177,7 +177,7 @@ def _requests_of(context: ApplyContext, caller: InvocationId) -> Iterable[Reques
     return _missing_results(context, caller, row.spec) if awaits_results(row) else ()
 
 
-def answer_result_request(context: ApplyContext, command: RequestResult) -> None:
+def handle_result_request(context: ApplyContext, command: RequestResult) -> None:
     """Sends a result to a caller that asks for it again, unless it will get it anyway."""
     row, sink = context.store.invocations.get(command.id), command.sink
     if sink.type == MessageType.CALL_INVOCATION_ID_COMPLETION:
@@ -209,7 +209,7 @@ def answer_result_request(context: ApplyContext, command: RequestResult) -> None
 
 def _has_input(context: ApplyContext, call: Invoke, run: InvocationId) -> bool:
     """Returns whether a run has the input of a call. If it was lost, it may have restarted."""
-    if call.gather is None or call.sink is None:
+    if call.coalescing is None or call.sink is None:
         return True
     suffix = attacher_suffix(call.sink.caller, call.sink.completion_id)
     return context.store.attachers.get(run, suffix) is not None
@@ -271,7 +271,7 @@ def _id_request(caller: InvocationId, spec: Spec, entry: Entry) -> RequestResult
     The answer comes after all messages that aren't lost. So it only counts if the id is lost, and
     is that of the call then.
     """
-    if entry.call is None or entry.call.gather is None:
+    if entry.call is None or entry.call.coalescing is None:
         return None
     is_call = entry.type == MessageType.CALL_COMMAND
     kind = pb.CallCommandMessage if is_call else pb.OneWayCallCommandMessage

@@ -17,7 +17,7 @@ QUEUE_FULL = Failure(429, "too many calls wait for a limit")
 _CANCELLED = ("canceled", "cancelled", DEADLINE_MESSAGE)
 
 
-def ending_of(code: int, message: str) -> Literal["failed", "cancelled", "killed"]:
+def outcome_of(code: int, message: str) -> Literal["failed", "cancelled", "killed"]:
     """Returns how an invocation ended, from the code and message of its failure."""
     if code == CANCELED.code and message.lower() in _CANCELLED:
         return "cancelled"

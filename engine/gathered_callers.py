@@ -45,7 +45,7 @@ def run_of_call(
 
     ``id_completion``: the completion with the id.
     """
-    return info.child if info.gather is None else reported_callee(store, caller, id_completion)
+    return info.child if info.coalescing is None else reported_callee(store, caller, id_completion)
 
 
 def reported_callee(

@@ -9,15 +9,15 @@ import msgspec
 
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.invariant import invariant
-from perdure.core.limits import GATHERED_BYTES_MAX
+from perdure.core.limits import COALESCED_BYTES_MAX
 from perdure.engine import notifications
-from perdure.engine.actions import Accepted, Existing, Refused, RunGathered
+from perdure.engine.actions import Accepted, Existing, Rejected, RunCoalesced
 from perdure.engine.admission import accept, add_attacher, describe_existing, start_or_queue
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.apply_version import LABELS, RUNS
 from perdure.engine.commands import Complete, Invoke
 from perdure.engine.journal_writer import relabel
-from perdure.engine.tables.gathering import Gather, GatheredInput, OpenGroup
+from perdure.engine.tables.gathering import CoalescedInput, Gather, OpenGroup
 from perdure.engine.tables.invocations import (
     CallerSink,
     Scheduled,
@@ -33,15 +33,15 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 
 
-def start_gathered(context: ApplyContext, run: InvocationId, row: Scheduled) -> None:
+def start_coalesced(context: ApplyContext, run: InvocationId, row: Scheduled) -> None:
     """Starts a run with the inputs that it has. The next call begins another one."""
     store = context.store
-    group = store.gathering.get(row.group)
+    group = store.coalescing_groups.get(row.group)
     invariant(group is not None and group.run == run, "a run has its group until it starts", id=run)
     assert group is not None
     join_inputs(context, run)
     forget_group(context, run, row)
-    context.actions.append(RunGathered(row.spec.target, group.count))
+    context.actions.append(RunCoalesced(row.spec.target, group.count))
     due_ms = min(row.spec.execute_at_ms, context.now_ms)  # a full batch starts early
     spec = msgspec.structs.replace(row.spec, execute_at_ms=due_ms)
     start_or_queue(context, run, spec, row.has_attachers, Status.SCHEDULED)
@@ -49,7 +49,7 @@ def start_gathered(context: ApplyContext, run: InvocationId, row: Scheduled) -> 
 
 def join_inputs(context: ApplyContext, run: InvocationId) -> None:
     """Makes the array of all its calls' inputs the input of a batch. Other runs keep theirs."""
-    inputs = [row.value for _, row in context.store.gathered.scan(run)]
+    inputs = [row.value for _, row in context.store.coalesced_inputs.scan(run)]
     if inputs:
         entry = context.store.journal.get(run, index_suffix(0))
         assert entry is not None
@@ -61,13 +61,13 @@ def join_inputs(context: ApplyContext, run: InvocationId) -> None:
 
 def forget_group(context: ApplyContext, run: InvocationId, row: Scheduled) -> None:
     """Deletes what was gathered for a run that starts, or that was cancelled."""
-    context.store.gathering.delete(row.group)
-    context.store.gathered.clear(run)
+    context.store.coalescing_groups.delete(row.group)
+    context.store.coalesced_inputs.clear(run)
 
 
-def gather_call(
+def coalesce_call(
     context: ApplyContext, command: Invoke, options: Gather
-) -> Accepted | Existing | Refused:
+) -> Accepted | Existing | Rejected:
     """Adds a call to the run of its group, or begins a new run."""
     store = context.store
     if store.invocations.get(command.id) is not None:
@@ -75,8 +75,8 @@ def gather_call(
     if (joined := store.joined.get(command.id)) is not None:
         return _repeat(context, command, joined)
     body = _item(command, options) if options.count else b""
-    group = store.gathering.get(options.group)
-    if group is not None and options.count and group.bytes + len(body) > GATHERED_BYTES_MAX:
+    group = store.coalescing_groups.get(options.group)
+    if group is not None and options.count and group.bytes + len(body) > COALESCED_BYTES_MAX:
         _start_now(context, group)
         group = None
     if group is None:
@@ -90,15 +90,15 @@ def gather_call(
         due_ms = _join(context, command, options, group)
     call = add_caller(context, group.run, command.sink or options.notified)
     if options.count:
-        item = GatheredInput(body, call)
-        store.gathered.put(group.run, index_suffix(group.next_number), item, len(body))
+        item = CoalescedInput(body, call)
+        store.coalesced_inputs.put(group.run, index_suffix(group.next_number), item, len(body))
     group = msgspec.structs.replace(
         group,
         count=group.count + 1,
         bytes=group.bytes + len(body),
         next_number=group.next_number + 1,
     )
-    store.gathering.put(options.group, group)
+    store.coalescing_groups.put(options.group, group)
     if options.notified is not None:
         sink = options.notified
         payload = notifications.invocation_id(sink.completion_id, format_invocation_id(group.run))
@@ -195,14 +195,14 @@ def take_out(context: ApplyContext, run: InvocationId, group: bytes, calls: set[
     A run that gets the last input keeps it, because earlier ones are gone.
     """
     store, size = context.store, 0
-    for suffix, item in store.gathered.scan(run):
+    for suffix, item in store.coalesced_inputs.scan(run):
         if item.call in calls:
-            store.gathered.delete(run, suffix)
+            store.coalesced_inputs.delete(run, suffix)
             size += len(item.value)
-    open_group = store.gathering.get(group)
+    open_group = store.coalescing_groups.get(group)
     assert open_group is not None
     count = open_group.count - len(calls)
-    store.gathering.put(
+    store.coalescing_groups.put(
         group, msgspec.structs.replace(open_group, count=count, bytes=open_group.bytes - size)
     )
 
@@ -219,7 +219,7 @@ def _start_now(context: ApplyContext, group: OpenGroup) -> None:
     assert isinstance(row, Scheduled)
     key = timer_key(row.spec.execute_at_ms, TimerKind.START, group.run, 0)
     context.store.timers.delete(key)
-    start_gathered(context, group.run, row)
+    start_coalesced(context, group.run, row)
 
 
 def _put_entry(context: ApplyContext, run: InvocationId, payload: bytes) -> None:

@@ -20,7 +20,7 @@ from perdure.engine.actions import HookCalled
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.attempt_effects import Attempted
 from perdure.engine.commands import Effects, Invoke
-from perdure.engine.endings import ending_of
+from perdure.engine.endings import outcome_of
 from perdure.engine.hook_events import (
     CANCELED,
     COMPLETED,
@@ -53,7 +53,7 @@ from perdure.proto import service_pb2 as pb
 
 HOOK_HEADER = "x-perdure-hook"
 _JSON = ("content-type", "application/cloudevents+json")
-_ENDINGS = {"failed": FAILED, "cancelled": CANCELED, "killed": KILLED}
+_OUTCOMES = {"failed": FAILED, "cancelled": CANCELED, "killed": KILLED}
 
 
 def on_ended(context: ApplyContext, invocation: InvocationId, spec: Spec, result: Result) -> None:
@@ -61,7 +61,7 @@ def on_ended(context: ApplyContext, invocation: InvocationId, spec: Spec, result
     if isinstance(result, Success):
         _call_hooks(context, invocation, spec, COMPLETED, None, result.value)
     else:
-        event = _ENDINGS[ending_of(result.code, result.message)]
+        event = _OUTCOMES[outcome_of(result.code, result.message)]
         _call_hooks(context, invocation, spec, event, result, None)
 
 

@@ -17,7 +17,7 @@ from perdure.engine.actions import JournalGrew, StartAttempt
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.apply_version import INVOKED_INDEX
 from perdure.engine.await_tree import Arrival, Lookup, evaluate_notification, node_count
-from perdure.engine.shared_pools import ask_first_pool
+from perdure.engine.shared_pools import request_first_slot
 from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import (
     Invoked,
@@ -212,7 +212,7 @@ def start_session(
         return
     if flow.scope:
         tree, queue = context.pool_tree(), queue_of(flow, spec.target)
-        if not tree.take_place(pools_of(flow), queue, is_new=False):
+        if not tree.take_slot(pools_of(flow), queue, is_new=False):
             position = tree.enqueue(queue, line_of(flow, is_new=False), target)
             store.invocations.put(target, Queued(spec, row.progress, position, 0, *counters))
             update_indexes(store, target, spec, before, Status.QUEUED)
@@ -237,7 +237,7 @@ def enter_shared_pools(
         return
     context.store.invocations.put(target, Queued(row.spec, row.progress, 0, 0, *counters))
     update_indexes(context.store, target, row.spec, before, Status.QUEUED)
-    ask_first_pool(context, target, row.spec, is_new=False)
+    request_first_slot(context, target, row.spec, is_new=False)
 
 
 def run_session(

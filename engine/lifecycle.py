@@ -13,11 +13,11 @@ from perdure.engine import hooks, notifications
 from perdure.engine.actions import (
     AbortAttempt,
     CallDecided,
-    CallRefused,
+    CallRejected,
     FinishAttempt,
     InvocationEnded,
     OperatorResult,
-    Refused,
+    Rejected,
     StartAttempt,
     WorkflowDropped,
 )
@@ -32,7 +32,7 @@ from perdure.engine.endings import (
     ERASED,
     KILLED,
     QUEUE_FULL,
-    ending_of,
+    outcome_of,
 )
 from perdure.engine.gathering import forget_group
 from perdure.engine.invocation_streams import close_streams, drop_streams
@@ -176,9 +176,9 @@ def end_with_output(
             if result is None:
                 return False
             if entry.payload[0] == ENDING_TAG[0] and context.store.apply_version >= RUNS:
-                ending = notifications.output_ending(entry.payload)
-                if ending and ending.continuation and isinstance(result, Success):
-                    return ending.continuation, result.value
+                outcome = notifications.output_ending(entry.payload)
+                if outcome and outcome.continuation and isinstance(result, Success):
+                    return outcome.continuation, result.value
             has_type = context.store.apply_version >= RESULTS_HAVE_TYPES
             if isinstance(result, Success) and has_type and end.content_type is not None:
                 is_typed = bool(result.value) or end.is_empty_typed
@@ -193,7 +193,7 @@ def cancel(context: ApplyContext, target: InvocationId) -> OperatorResult:
     row = context.store.invocations.get(target)
     match row:
         case None | Completed():
-            return _refusal_for(row)
+            return _rejection_for(row)
         case Scheduled() | Inboxed():
             _remove_unstarted(context, target, row, CANCELED)
             return OperatorResult.DONE
@@ -224,7 +224,7 @@ def deliver_cancel(context: ApplyContext, target: InvocationId, row: Started) ->
         retry_now(context, target, queued)
 
 
-def kill(context: ApplyContext, target: InvocationId, ending: Failure = KILLED) -> OperatorResult:
+def kill(context: ApplyContext, target: InvocationId, outcome: Failure = KILLED) -> OperatorResult:
     """Kills an invocation immediately, along with every invocation that it called.
 
     With ``ERASED``, the erasure takes care of the children.
@@ -232,12 +232,12 @@ def kill(context: ApplyContext, target: InvocationId, ending: Failure = KILLED) 
     row = context.store.invocations.get(target)
     match row:
         case None | Completed():
-            return _refusal_for(row)
+            return _rejection_for(row)
         case Scheduled() | Inboxed():
-            _remove_unstarted(context, target, row, ending)
+            _remove_unstarted(context, target, row, outcome)
         case _:
             if row.progress.pin is not None:
-                for child in () if ending is ERASED else children(context, target, row.progress):
+                for child in () if outcome is ERASED else children(context, target, row.progress):
                     context.send(child, Kill(child))
                 for run in joined_runs(context, target):
                     context.send(run, LeaveRun(run, target, 0))
@@ -245,11 +245,11 @@ def kill(context: ApplyContext, target: InvocationId, ending: Failure = KILLED) 
             context.actions.append(AbortAttempt(target, row.progress.steps, lock_of(row.spec)))
             if isinstance(row, Queued):
                 leave_queue(context, target, row)
-            finish(context, target, row.spec, row.progress, ending, STATUS_OF[type(row)])
+            finish(context, target, row.spec, row.progress, outcome, STATUS_OF[type(row)])
     return OperatorResult.DONE
 
 
-def apply_answer(context: ApplyContext, command: AnswerPlace) -> None:
+def apply_slot_decision(context: ApplyContext, command: AnswerPlace) -> None:
     """Applies a shared pool's response to an invocation's request for a slot."""
     store, target = context.store, command.id
     ticket, row = store.pool_tickets.get(target), store.invocations.get(target)
@@ -259,13 +259,13 @@ def apply_answer(context: ApplyContext, command: AnswerPlace) -> None:
     assert isinstance(row, Inboxed | Queued)
     if command.is_granted:
         take_granted(context, target, row, ticket)
-    elif not command.refused_by:
-        store.pool_tickets.put(target, msgspec.structs.replace(ticket, may_refuse=False))
+    elif not command.rejected_by:
+        store.pool_tickets.put(target, msgspec.structs.replace(ticket, may_reject=False))
         context.actions.append(CallDecided(target, None))
     elif isinstance(row, Inboxed):
-        refusal = Refused(command.pool, command.refused_by, command.retry_after_ms)
-        context.refusal = refusal
-        context.actions += (CallRefused(refusal.pattern), CallDecided(target, refusal))
+        rejection = Rejected(command.pool, command.rejected_by, command.retry_after_ms)
+        context.refusal = rejection
+        context.actions += (CallRejected(rejection.pattern), CallDecided(target, rejection))
         _remove_unstarted(context, target, row, QUEUE_FULL)
 
 
@@ -427,7 +427,7 @@ def _is_cancelled_by_deadline(
     context: ApplyContext, target: InvocationId, spec: Spec, result: Result
 ) -> bool:
     is_cancelled = (
-        isinstance(result, Failure) and ending_of(result.code, result.message) == "cancelled"
+        isinstance(result, Failure) and outcome_of(result.code, result.message) == "cancelled"
     )
     # The deadline's timer is deleted when it fires, so its absence means that the deadline has
     # passed.
@@ -439,14 +439,14 @@ def _find_started(context: ApplyContext, target: InvocationId) -> Started | Oper
     row = context.store.invocations.get(target)
     match row:
         case None | Completed():
-            return _refusal_for(row)
+            return _rejection_for(row)
         case Scheduled() | Inboxed():
             return OperatorResult.NOT_STARTED
         case _:
             return row
 
 
-def _refusal_for(row: Completed | None) -> OperatorResult:
+def _rejection_for(row: Completed | None) -> OperatorResult:
     """Returns the reason why an unknown or completed invocation can't be changed."""
     return OperatorResult.NOT_FOUND if row is None else OperatorResult.COMPLETED
 

@@ -21,7 +21,7 @@ class RefreshPools(msgspec.Struct, frozen=True, array_like=True, tag=25, gc=Fals
 class AcquirePlace(msgspec.Struct, frozen=True, array_like=True, tag=26, gc=False):
     """Message to the home of a shared pool: an invocation wants to run, and needs a place.
 
-    ``is_new``: it hasn't started, so that the pool's rate counts it. ``may_refuse``: it needn't
+    ``is_new``: it hasn't started, so that the pool's rate counts it. ``may_reject``: it needn't
     wait if the queue is full. ``is_held``: it has the place already, and reports it again after a
     loss of records.
     """
@@ -30,9 +30,9 @@ class AcquirePlace(msgspec.Struct, frozen=True, array_like=True, tag=26, gc=Fals
     ticket: int
     pool: str
     service: str
-    urgency: int
+    priority: int
     is_new: bool
-    may_refuse: bool
+    may_reject: bool
     is_held: bool = False
 
 
@@ -54,7 +54,7 @@ class AnswerPlace(msgspec.Struct, frozen=True, array_like=True, tag=28, gc=False
     ticket: int
     pool: str
     is_granted: bool = True
-    refused_by: str = ""
+    rejected_by: str = ""
     retry_after_ms: int = 0
 
 

@@ -18,7 +18,7 @@ from perdure.core.limits import POOLS_PER_RECORD_MAX
 from perdure.engine.apply_version import FLOW_CONTROL
 from perdure.engine.pool_rates import after_start, latest_arrival_us, next_start_ms
 from perdure.engine.pool_rules import rule_of
-from perdure.engine.tables.invocations import URGENCY_DEFAULT, URGENCY_LAST
+from perdure.engine.tables.invocations import PRIORITY_DEFAULT, PRIORITY_LOWEST
 from perdure.engine.tables.keys import sequence_suffix
 from perdure.engine.tables.objects import Lock, WaitingQueue
 from perdure.engine.tables.partition_store import PartitionStore
@@ -71,18 +71,18 @@ class PoolTree:
 
     # --- Places -----------------------------------------------------------------------------------
 
-    def take_place(self, pools: tuple[bytes, ...], queue: bytes, is_new: bool) -> bool:
+    def take_slot(self, pools: tuple[bytes, ...], queue: bytes, is_new: bool) -> bool:
         """Lets an invocation run if there is room in all its pools, and no other one comes first.
 
         An exclusive call that hasn't started also needs the free lock of its object.
         """
-        if not self._has_place(pools, queue, is_new, may_overtake=False):
+        if not self._has_slot(pools, queue, is_new, may_overtake=False):
             return False
         for pool in pools:
             self._occupy(pool, self._store.pools.get(pool) or EMPTY, is_new)
         return True
 
-    def keep_place(self, pools: tuple[bytes, ...]) -> None:
+    def keep_slot(self, pools: tuple[bytes, ...]) -> None:
         """Counts an invocation that runs already, even if there is no room."""
         for pool in pools:
             self._occupy(pool, self._store.pools.get(pool) or EMPTY, is_new=False)
@@ -109,14 +109,14 @@ class PoolTree:
             if matched is None or matched[1].queue is None:
                 continue
             row = self._store.pools.get(pool) or EMPTY
-            if row.waiting >= matched[1].queue and not self._has_place(
+            if row.waiting >= matched[1].queue and not self._has_slot(
                 pools, queue, is_new=True, may_overtake=True
             ):
                 due_ms = max(next_start_ms(row.arrival_us, matched[1]), row.held_until_ms)
                 return pool, matched[0], max(due_ms - self._now_ms, 0)
         return None
 
-    def _has_place(
+    def _has_slot(
         self, pools: tuple[bytes, ...], queue: bytes, is_new: bool, may_overtake: bool
     ) -> bool:
         """Returns whether an invocation can run now.
@@ -131,7 +131,7 @@ class PoolTree:
                 return False
             matched = rule_of(store.ruleset, pool)
             if matched is not None:
-                if not _has_room(row, matched[1]):
+                if not _has_capacity(row, matched[1]):
                     return False
                 if is_new and matched[1].rate is not None:
                     is_due = next_start_ms(row.arrival_us, matched[1]) <= self._now_ms
@@ -190,7 +190,7 @@ class PoolTree:
                 if is_pool(pool):
                     self._occupy(pool, store.pools.get(pool) or EMPTY, is_new)
             for branch in reversed(path[1:]):
-                self._end_turn(branch, line.number >> 1)
+                self._rotate_branch(branch, line.number >> 1)
             return value
         return None
 
@@ -211,10 +211,10 @@ class PoolTree:
                 return
             for number in held:
                 if number not in startable:
-                    self._take_turn(parent, key, number)
+                    self._dequeue_branch(parent, key, number)
             for number in startable:
                 if number not in held:
-                    self._give_turn(parent, key, number)
+                    self._enqueue_branch(parent, key, number)
             key = parent
 
     # --- Rates ------------------------------------------------------------------------------------
@@ -227,7 +227,7 @@ class PoolTree:
         self._rated[pool] = None
         self.refresh(pool)
 
-    def look_again(self, at_ms: int) -> bool:
+    def wake_rate_limited(self, at_ms: int) -> bool:
         """Gives pools their turns again whose rates allow a start now.
 
         ``at_ms``: time of the timer. If the clock went back since, its pools get another one.
@@ -261,7 +261,7 @@ class PoolTree:
         self.refresh(pool)
         self.open[root_of(pool)] = None
 
-    def plan_looks(self) -> list[int]:
+    def plan_wakeups(self) -> list[int]:
         """Stores when pools with a rate have to be looked at next. Returns the new times."""
         store = self._store
         times = []
@@ -296,11 +296,11 @@ class PoolTree:
             numbers = self._startable(root, row)
             if not numbers:
                 return None
-            urgency = self._choose_urgency(root, row, numbers)
+            priority = self._choose_priority(root, row, numbers)
             path = [root]
             is_valid = True
             while is_valid and not is_queue(path[-1]):
-                line = _next_line(row, urgency, numbers)
+                line = _next_line(row, priority, numbers)
                 key = self._first(path[-1], line)
                 path.append(key)
                 row = store.pools.get(key) or EMPTY
@@ -310,7 +310,7 @@ class PoolTree:
                     numbers = (line.number,)
             if is_valid:
                 # Invocations that ran before go first. Their line has the lower number.
-                return path, next(each for each in row.lines if each.number >> 1 == urgency)
+                return path, next(each for each in row.lines if each.number >> 1 == priority)
             self.refresh(path[-1])  # a rule has changed, or a rate
         return None
 
@@ -322,28 +322,28 @@ class PoolTree:
             # If the lock is held, its holder may still wait here to continue.
             lines = [line.number for line in row.lines if not row.is_parked or not line.number & 1]
             if self._store.apply_version == FLOW_CONTROL:  # the only one with a single line
-                return (URGENCY_DEFAULT,) if lines else ()
+                return (PRIORITY_DEFAULT,) if lines else ()
             return tuple(sorted(map(branch_line, lines)))
         numbers = tuple([line.number for line in row.lines])
         matched = rule_of(self._store.ruleset, key) if is_pool(key) else None
         if matched is None:
             return numbers
-        if not _has_room(row, matched[1]):
+        if not _has_capacity(row, matched[1]):
             return ()
         if matched[1].rate is not None and self._now_ms < next_start_ms(row.arrival_us, matched[1]):
             self._rated[key] = None
             return tuple([number for number in numbers if number >= STARTED])
         return numbers
 
-    def _choose_urgency(self, root: bytes, row: Pool, numbers: tuple[int, ...]) -> int:
+    def _choose_priority(self, root: bytes, row: Pool, numbers: tuple[int, ...]) -> int:
         """Returns the lowest number, which is the most urgent, or sometimes one of the others."""
         if len(numbers) == 1:
-            return numbers[0] & URGENCY_LAST
-        urgencies = sorted({number & URGENCY_LAST for number in numbers})
+            return numbers[0] & PRIORITY_LOWEST
+        priorities = sorted({number & PRIORITY_LOWEST for number in numbers})
         turn, is_other = divmod(row.starts, _URGENT_STARTS + 1)
-        if len(urgencies) == 1 or is_other < _URGENT_STARTS:
-            return urgencies[0]
-        return urgencies[-1 - turn % (len(urgencies) - 1)]
+        if len(priorities) == 1 or is_other < _URGENT_STARTS:
+            return priorities[0]
+        return priorities[-1 - turn % (len(priorities) - 1)]
 
     def _park(self, queue: bytes) -> None:
         """Puts a queue into the inbox of its object, whose lock is held."""
@@ -361,27 +361,27 @@ class PoolTree:
 
     # --- Turns and lines --------------------------------------------------------------------------
 
-    def _end_turn(self, key: bytes, urgency: int) -> None:
+    def _rotate_branch(self, key: bytes, priority: int) -> None:
         """Puts a branch behind the others. It loses the turns that it can't use now."""
         parent = parent_of(key)
         row = self._store.pools.get(key) or EMPTY
         assert parent is not None
         startable = self._startable(key, row)
         held = _held(row)
-        if startable == held and self._is_alone(parent, urgency):
+        if startable == held and self._is_alone(parent, priority):
             return
         stays = self._stays_first(key, row)
         for number in held:
-            if number not in startable or (number & URGENCY_LAST == urgency and not stays):
-                self._take_turn(parent, key, number)
+            if number not in startable or (number & PRIORITY_LOWEST == priority and not stays):
+                self._dequeue_branch(parent, key, number)
         for number in startable:
-            if number not in held or (number & URGENCY_LAST == urgency and not stays):
-                self._give_turn(parent, key, number)
+            if number not in held or (number & PRIORITY_LOWEST == priority and not stays):
+                self._enqueue_branch(parent, key, number)
 
-    def _is_alone(self, parent: bytes, urgency: int) -> bool:
+    def _is_alone(self, parent: bytes, priority: int) -> bool:
         """Returns whether only one branch of a pool has something of this urgency."""
         lines = (self._store.pools.get(parent) or EMPTY).lines
-        counts = [line.count for line in lines if line.number & URGENCY_LAST == urgency]
+        counts = [line.count for line in lines if line.number & PRIORITY_LOWEST == priority]
         return counts == [1]
 
     def _stays_first(self, key: bytes, row: Pool) -> bool:
@@ -393,19 +393,19 @@ class PoolTree:
             self._store.pools.put(key, replace(row, starts=starts))
         return starts > 0
 
-    def _give_turn(self, parent: bytes, key: bytes, number: int) -> None:
+    def _enqueue_branch(self, parent: bytes, key: bytes, number: int) -> None:
         above, position = self._append(parent, self._store.pools.get(parent) or EMPTY, number, key)
         self._store.pools.put(parent, above)
         row = self._store.pools.get(key) or EMPTY
-        if number == URGENCY_DEFAULT:
+        if number == PRIORITY_DEFAULT:
             row = replace(row, turn=position + 1)
         else:
             row = replace(row, turns=(*row.turns, (number, position)))
         self._store.pools.put(key, row)
 
-    def _take_turn(self, parent: bytes, key: bytes, number: int) -> None:
+    def _dequeue_branch(self, parent: bytes, key: bytes, number: int) -> None:
         row = self._store.pools.get(key) or EMPTY
-        if number == URGENCY_DEFAULT:
+        if number == PRIORITY_DEFAULT:
             position = row.turn - 1
             row = replace(row, turn=0)
         else:
@@ -447,7 +447,7 @@ class PoolTree:
         for current in row.lines:
             if current.number == number:
                 line = current
-            if (current.number ^ number) & URGENCY_LAST == 0:
+            if (current.number ^ number) & PRIORITY_LOWEST == 0:
                 tail = max(tail, current.tail)
         head, count = (line.head, line.count) if line is not None else (tail, 0)
         self._store.pool_turns.put(turn_key(key, number, tail), value)
@@ -472,7 +472,7 @@ class PoolTree:
         return value
 
 
-def _has_room(row: Pool, rule: Rule) -> bool:
+def _has_capacity(row: Pool, rule: Rule) -> bool:
     return rule.concurrency is None or row.usage < rule.concurrency
 
 
@@ -484,17 +484,17 @@ def _is_free(store: PartitionStore, lock: bytes | None) -> bool:
 def _held(row: Pool) -> tuple[int, ...]:
     """Returns the lines of its parent in which a branch has a turn."""
     if not row.turns:
-        return (URGENCY_DEFAULT,) if row.turn else ()
+        return (PRIORITY_DEFAULT,) if row.turn else ()
     numbers = [number for number, _ in row.turns]
-    return tuple(sorted([*numbers, URGENCY_DEFAULT] if row.turn else numbers))
+    return tuple(sorted([*numbers, PRIORITY_DEFAULT] if row.turn else numbers))
 
 
-def _next_line(row: Pool, urgency: int, numbers: tuple[int, ...]) -> Line:
+def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> Line:
     """Returns the line of an urgency whose first branch has waited longest, among some lines."""
     lines = [
         line
         for line in row.lines
-        if line.number & URGENCY_LAST == urgency and line.number in numbers
+        if line.number & PRIORITY_LOWEST == priority and line.number in numbers
     ]
     return lines[0] if len(lines) == 1 else min(lines, key=_head)
 

@@ -19,7 +19,7 @@ from perdure.engine.journal_writer import (
 from perdure.engine.objects import apply_mutation
 from perdure.engine.pool_commands import RefreshPools
 from perdure.engine.pool_queue import FREE, PoolTree
-from perdure.engine.shared_pools import ask_next_pool, grant_next
+from perdure.engine.shared_pools import grant_next, request_next_slot
 from perdure.engine.tables.invocations import (
     HandlerKind,
     Inboxed,
@@ -108,9 +108,9 @@ def start_waiting(context: ApplyContext, tree: PoolTree) -> None:
         _start_in(context, tree, next(iter(tree.open)))
 
 
-def plan_looks(context: ApplyContext, tree: PoolTree) -> None:
+def plan_wakeups(context: ApplyContext, tree: PoolTree) -> None:
     """Sets timers for pools whose rates let nothing start now."""
-    for at_ms in tree.plan_looks():
+    for at_ms in tree.plan_wakeups():
         context.set_timer(at_ms, TimerKind.POOLS_DUE, _NO_INVOCATION, 0)
 
 
@@ -118,7 +118,7 @@ def take_granted(
     context: ApplyContext, target: InvocationId, row: Inboxed | Queued, ticket: PoolTicket
 ) -> None:
     """Starts an invocation to which a shared pool has given a place, or asks the next pool."""
-    if ask_next_pool(context, target, row.spec, ticket, is_new=isinstance(row, Inboxed)):
+    if request_next_slot(context, target, row.spec, ticket, is_new=isinstance(row, Inboxed)):
         return
     if isinstance(row, Inboxed):
         run_first_session(context, target, row.spec, row.has_attachers, Status.INBOXED)
@@ -127,9 +127,9 @@ def take_granted(
         run_session(context, target, running, Status.QUEUED, (row.retries, row.failures))
 
 
-def look_again(context: ApplyContext, at_ms: int) -> None:
+def wake_rate_limited(context: ApplyContext, at_ms: int) -> None:
     """Starts what rates of pools allow now, when the timer for ``at_ms`` has fired."""
-    if context.pool_tree().look_again(at_ms):
+    if context.pool_tree().wake_rate_limited(at_ms):
         context.set_timer(max(context.now_ms, at_ms), TimerKind.POOLS_DUE, _NO_INVOCATION, 0)
 
 

@@ -57,7 +57,7 @@ def write_journal(context: ApplyContext, target: InvocationId, entries: list[Ent
         copy = Entry(entry.type, entry.payload, context.now_ms)
         context.store.journal.put(target, index_suffix(index), copy)
         if is_command(entry.type):
-            if entry.call is not None and entry.call.gather is not None:
+            if entry.call is not None and entry.call.coalescing is not None:
                 gathered |= completion_ids(entry)
             continue
         message = parse_notification(entry)

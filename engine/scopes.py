@@ -2,7 +2,7 @@
 
 import re
 
-from perdure.engine.tables.invocations import URGENCY_LAST, Flow
+from perdure.engine.tables.invocations import PRIORITY_LOWEST, Flow
 
 _NAME = "[A-Za-z0-9_.-]{1,36}"
 _SCOPE = re.compile(_NAME)
@@ -33,14 +33,14 @@ def parse_flow(scope: str, limit_key: str) -> Flow | None:
     return Flow(scope, limit_key.removesuffix("/"))
 
 
-def parse_urgency(text: str) -> int:
+def parse_priority(text: str) -> int:
     """Returns an urgency, from 0 (first) to 7.
 
     Raises:
         ScopeError: it is another text.
     """
-    if len(text) != 1 or not "0" <= text <= str(URGENCY_LAST):
-        raise ScopeError(f"urgency {text!r} is invalid: use 0 (first) to {URGENCY_LAST}")
+    if len(text) != 1 or not "0" <= text <= str(PRIORITY_LOWEST):
+        raise ScopeError(f"urgency {text!r} is invalid: use 0 (first) to {PRIORITY_LOWEST}")
     return int(text)
 
 

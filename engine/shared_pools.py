@@ -40,7 +40,9 @@ from perdure.engine.tables.timers import POOL_TICKET_COUNTER
 # --- On the side of the invocation ----------------------------------------------------------------
 
 
-def ask_first_pool(context: ApplyContext, target: InvocationId, spec: Spec, is_new: bool) -> None:
+def request_first_slot(
+    context: ApplyContext, target: InvocationId, spec: Spec, is_new: bool
+) -> None:
     """Asks the first shared pool of an invocation for a place. ``is_new``: it hasn't started."""
     store, flow = context.store, spec.flow
     assert flow is not None
@@ -48,18 +50,18 @@ def ask_first_pool(context: ApplyContext, target: InvocationId, spec: Spec, is_n
     is_request = (
         is_new and spec.accepted_lsn == context.lsn and spec.source.kind == SourceKind.INGRESS
     )
-    may_refuse = is_request and any(
+    may_reject = is_request and any(
         (matched := rule_of(store.ruleset, pool)) is not None and matched[1].queue is not None
         for name in flow.pools
         for pool in path_of(name)
     )
     ticket = PoolTicket(
-        new_number(store), 0, context.now_ms, may_refuse, order if order != flow.pools else ()
+        new_number(store), 0, context.now_ms, may_reject, order if order != flow.pools else ()
     )
-    ask(context, target, spec, ticket, is_new)
+    request_slot(context, target, spec, ticket, is_new)
 
 
-def ask_next_pool(
+def request_next_slot(
     context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket, is_new: bool
 ) -> bool:
     """Asks the next shared pool after one has granted a place. Returns False if that was the last.
@@ -69,11 +71,11 @@ def ask_next_pool(
     assert spec.flow is not None
     granted = ticket.granted + 1
     if granted < len(spec.flow.pools):
-        changed = replace(ticket, granted=granted, asked_at_ms=context.now_ms)
-        ask(context, target, spec, changed, is_new)
+        changed = replace(ticket, granted=granted, requested_at_ms=context.now_ms)
+        request_slot(context, target, spec, changed, is_new)
         return True
-    context.store.pool_tickets.put(target, replace(ticket, granted=granted, may_refuse=False))
-    if ticket.may_refuse:
+    context.store.pool_tickets.put(target, replace(ticket, granted=granted, may_reject=False))
+    if ticket.may_reject:
         context.actions.append(CallDecided(target, None))
     return False
 
@@ -104,7 +106,7 @@ def entry_order(ruleset: RuleTable, pools: tuple[str, ...]) -> tuple[str, ...]:
     )
 
 
-def ask(
+def request_slot(
     context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket, is_new: bool
 ) -> None:
     """Asks the next pool of a ticket for a place."""
@@ -113,7 +115,7 @@ def ask(
     context.store.pool_tickets.put(target, ticket)
     pool, service = ticket.pools(flow)[ticket.granted], spec.target.service
     request = AcquirePlace(
-        target, ticket.number, pool, service, flow.urgency, is_new, ticket.may_refuse
+        target, ticket.number, pool, service, flow.priority, is_new, ticket.may_reject
     )
     context.send_by_key(home_key(pool), request)
 
@@ -128,7 +130,7 @@ def request_hold(context: ApplyContext, spec: Spec, effect: HoldBack) -> None:
 # --- At the home of the pool ----------------------------------------------------------------------
 
 
-def acquire_place(context: ApplyContext, command: AcquirePlace) -> None:
+def acquire_slot(context: ApplyContext, command: AcquirePlace) -> None:
     """Gives an invocation a place, or puts it into a queue of the pool."""
     tree, store = context.pool_tree(), context.store
     id, ticket, pool = command.id, command.ticket, command.pool
@@ -137,27 +139,27 @@ def acquire_place(context: ApplyContext, command: AcquirePlace) -> None:
     if (known := store.pool_members.get(key)) is not None:
         remove_member(context, key, known)  # its release was lost
     if command.is_held:
-        tree.keep_place(pools)
+        tree.keep_slot(pools)
         store.pool_members.put(key, PoolMember(ticket, queue, True, 0, 0, context.now_ms))
         return
-    if tree.take_place(pools, queue, command.is_new):
+    if tree.take_slot(pools, queue, command.is_new):
         store.pool_members.put(key, PoolMember(ticket, queue, True, 0, 0, context.now_ms))
         context.send(id, AnswerPlace(id, ticket, pool))
         return
-    if command.may_refuse:
+    if command.may_reject:
         full = tree.find_full_queue(pools, queue)
         if full is not None:
             _, pattern, retry_after_ms = full
             context.send(id, AnswerPlace(id, ticket, pool, False, pattern, retry_after_ms))
             return
         context.send(id, AnswerPlace(id, ticket, pool, is_granted=False))
-    line = 2 * command.urgency + command.is_new
+    line = 2 * command.priority + command.is_new
     position = tree.enqueue(queue, line, id)
     member = PoolMember(ticket, queue, False, line, position, context.now_ms)
     store.pool_members.put(key, member)
 
 
-def release_place(context: ApplyContext, command: ReleasePlace) -> None:
+def release_slot(context: ApplyContext, command: ReleasePlace) -> None:
     """Frees the place of an invocation, or takes it out of its queue."""
     key = member_key(path_of(command.pool)[0], command.id)
     member = context.store.pool_members.get(key)

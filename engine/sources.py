@@ -9,7 +9,12 @@ back to the part, and the leader estimates from them how many have not ended.
 
 import msgspec
 
-from perdure.engine.actions import Ingested, OperatorResult, PartChanged, SubscriptionsChanged
+from perdure.engine.actions import (
+    Ingested,
+    OperatorResult,
+    SourcePartitionChanged,
+    SubscriptionsChanged,
+)
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands import Ingest, ReleaseParked, SourceCommand
 from perdure.engine.tables.invocations import CallerSink, SinkType
@@ -17,11 +22,11 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Subscription
 from perdure.engine.tables.sources import (
     ParkedRecord,
-    SourcePart,
+    SourcePartition,
     parked_suffix,
-    part_address,
-    part_key,
-    split_part_address,
+    source_partition_address,
+    source_partition_key,
+    split_source_partition_address,
     subscription_prefix,
 )
 
@@ -37,9 +42,9 @@ def apply_command(context: ApplyContext, command: SourceCommand) -> Ingested | O
 
 def ingest(context: ApplyContext, command: Ingest) -> Ingested:
     """Starts the invocations of records that were read, unless the part has moved meanwhile."""
-    key, store = part_key(command.subscription, command.part), context.store
+    key, store = source_partition_key(command.subscription, command.part), context.store
     subscription = store.ruleset.subscriptions.get(command.subscription)
-    row = store.sources.get(key) or SourcePart(b"", 0)
+    row = store.sources.get(key) or SourcePartition(b"", 0)
     if (
         subscription is None
         or subscription.version != command.version
@@ -76,14 +81,14 @@ def _count_samples(command: Ingest, era: int) -> int:
     return sum(call.sink is not None and call.sink.completion_id == era for call in command.calls)
 
 
-def is_stopped(row: SourcePart, subscription: Subscription) -> bool:
+def is_stopped(row: SourcePartition, subscription: Subscription) -> bool:
     """Returns whether reading has stopped until an operator changes the subscription."""
     return row.stop_version == subscription.version
 
 
 def release_parked(context: ApplyContext, command: ReleaseParked) -> OperatorResult:
     """Deletes parked records, and starts invocations for those that can have one now."""
-    key, store = part_key(command.subscription, command.part), context.store
+    key, store = source_partition_key(command.subscription, command.part), context.store
     row = store.sources.get(key)
     if row is None:
         return OperatorResult.NOT_FOUND
@@ -125,14 +130,19 @@ def _forget(store: PartitionStore, subscription: str) -> None:
 # --- Samples --------------------------------------------------------------------------------------
 
 
-def sample_sink(subscription: str, part: str, created: int, era: int) -> CallerSink:
+def sample_sink(subscription: str, source_partition: str, created: int, era: int) -> CallerSink:
     """Returns the address for the end of a sample. ``created``: version of the subscription."""
-    return CallerSink(part_address(subscription, part), created, era, SinkType.SUBSCRIPTION)
+    return CallerSink(
+        source_partition_address(subscription, source_partition),
+        created,
+        era,
+        SinkType.SUBSCRIPTION,
+    )
 
 
 def end_sample(context: ApplyContext, sink: CallerSink) -> None:
     """Notes that a sample has ended, unless the count has been reset since."""
-    key, store = split_part_address(sink.caller), context.store
+    key, store = split_source_partition_address(sink.caller), context.store
     row = store.sources.get(key)
     if row is None or row.era != sink.completion_id or not row.open_count:
         return
@@ -140,7 +150,7 @@ def end_sample(context: ApplyContext, sink: CallerSink) -> None:
     if subscription is not None and subscription.created == sink.accepted_lsn:
         changed = msgspec.structs.replace(row, open_count=row.open_count - 1)
         store.sources.put(key, changed, len(row.position))
-        context.actions.append(PartChanged(key))
+        context.actions.append(SourcePartitionChanged(key))
 
 
 def forget_samples(context: ApplyContext) -> None:

@@ -30,7 +30,7 @@ from perdure.engine.tables.meta import META_KEY, Meta
 from perdure.engine.tables.objects import ObjectNames
 from perdure.engine.tables.pools import root_of
 from perdure.engine.tables.schedules import SCHEDULE_COUNTER
-from perdure.engine.tables.sources import part_partition_key
+from perdure.engine.tables.sources import partition_key_of_source
 from perdure.engine.tables.streams import (
     FREE_STREAM_COUNT,
     STREAM_COUNTER,
@@ -141,9 +141,9 @@ def _schedule(key: bytes) -> int:
     return key_partition_key(key.partition(b"\0")[0].decode())
 
 
-def _source_part(key: bytes) -> int:
+def _source_partition(key: bytes) -> int:
     subscription, part, _ = key.split(b"\0", 2)
-    return part_partition_key(subscription.decode(), part.decode())
+    return partition_key_of_source(subscription.decode(), part.decode())
 
 
 def _by_object(split: Split, table: TableId) -> Iterator[ChildRow]:
@@ -282,8 +282,8 @@ DIVISIONS: dict[int, Division] = {
     TableId.STREAMS: _divide_streams,
     TableId.STREAM_ITEMS: _by_stream_number,
     TableId.STREAM_WRITERS: _by_stream_number,
-    TableId.SOURCES: _by(_source_part),
-    TableId.PARKED: _by(_source_part),
+    TableId.SOURCES: _by(_source_partition),
+    TableId.PARKED: _by(_source_partition),
     TableId.INVOKED_ORDER: _by(_trailing_invocation),
     TableId.INVOKED_COUNTS: _count_invoked,
     TableId.GATHERING: _by_run,

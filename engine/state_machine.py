@@ -138,7 +138,7 @@ class StateMachine:
         if isinstance(command, RaiseApplyVersion):
             check_known(self._partition, command.version, command.release, self._known_version)
         if lsn != store.applied_lsn + 1 or epoch < store.applied_epoch:
-            _refuse_order(store, lsn, epoch)
+            _reject_order(store, lsn, epoch)
         # Leaders' clocks may differ, but the partition's time never goes backwards. The exception
         # is after a clock that was far ahead, because keeping its time would extend the retention
         # of all later invocations.
@@ -185,7 +185,7 @@ class StateMachine:
         return True
 
 
-def _refuse_order(store: PartitionStore, lsn: int, epoch: int) -> None:
+def _reject_order(store: PartitionStore, lsn: int, epoch: int) -> None:
     invariant(lsn == store.applied_lsn + 1, "records are applied in order", lsn=lsn)
     invariant(epoch >= store.applied_epoch, "epochs never decrease", epoch=epoch)
 
@@ -200,7 +200,7 @@ def _start_waiting(context: ApplyContext, tree: PoolTree) -> None:
         applied += 1
         if applied == len(messages):
             pools.start_waiting(context, tree)
-    pools.plan_looks(context, tree)
+    pools.plan_wakeups(context, tree)
 
 
 def _dispatch(context: ApplyContext, command: Command) -> Outcome:
@@ -264,11 +264,11 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case RefreshPools():
             pools.refresh_pools(context, command)
         case AcquirePlace():
-            shared_pools.acquire_place(context, command)
+            shared_pools.acquire_slot(context, command)
         case ReleasePlace():
-            shared_pools.release_place(context, command)
+            shared_pools.release_slot(context, command)
         case AnswerPlace():
-            lifecycle.apply_answer(context, command)
+            lifecycle.apply_slot_decision(context, command)
         case HoldPool():
             context.pool_tree().hold(command.pool.encode(), command.duration_ms)
         case ForgetMembers():
@@ -292,7 +292,7 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case RequestResults():
             data_loss_recovery.request_results(context, command)
         case RequestResult():
-            data_loss_recovery.answer_result_request(context, command)
+            data_loss_recovery.handle_result_request(context, command)
         case _:
             assert_never(command)
     return None

@@ -47,7 +47,7 @@ class StreamAppend(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Appends ``count`` messages or bytes to the stream with a key and a number, or closes it.
 
     ``sequence``: a text that has to be greater than that of the last append with one. ``attempt``:
-    the one that writes, for streams of invocations. ``piece``: what it
+    the one that writes, for streams of invocations. ``chunk``: what it
     writes. ``tries``: how often it has begun that. ``edition``: the name of the try, which may go
     on in the next attempt. ``opens``: the stream may not exist
     yet, and ``number`` is 0.
@@ -61,7 +61,7 @@ class StreamAppend(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sequence: str = ""
     closes: bool = False
     attempt: int = 0
-    piece: str = ""
+    chunk: str = ""
     tries: int = 0
     edition: str = ""
     opens: Opening | None = None

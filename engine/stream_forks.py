@@ -44,10 +44,10 @@ def fork(context: ApplyContext, command: ForkStream) -> None:
     source = context.store.streams.get(key)
     result = _check(source, command)
     name = command.origin.source
-    answer = ForkAnswer(command.fork, command.number, name, int(result))
+    response = ForkAnswer(command.fork, command.number, name, int(result))
     if source is not None and result is StreamResult.DONE:
         end = fork_end(source, command)
-        answer = ForkAnswer(
+        response = ForkAnswer(
             command.fork,
             command.number,
             name,
@@ -63,7 +63,7 @@ def fork(context: ApplyContext, command: ForkStream) -> None:
             context.store.stream_writers.put(group, suffix, StreamWriter(0, 0))
             counted = msgspec.structs.replace(source, fork_count=source.fork_count + 1)
             context.store.streams.put(key, counted)
-    context.send_by_key(stream_partition_key(command.fork), answer)
+    context.send_by_key(stream_partition_key(command.fork), response)
 
 
 def fork_end(source: Stream, command: ForkStream) -> int:
@@ -139,7 +139,7 @@ def decide(context: ApplyContext, command: ForkAnswer) -> None:
     context.actions.append(ForkDecided(key, result))
 
 
-def _open(context: ApplyContext, known: Stream, answer: ForkAnswer) -> Stream:
+def _open(context: ApplyContext, known: Stream, response: ForkAnswer) -> Stream:
     store, group = context.store, stream_group(known.spec.number)
     first_item = store.stream_items.get(group, position_suffix(0))
     store.stream_items.delete(group, position_suffix(0))
@@ -147,13 +147,13 @@ def _open(context: ApplyContext, known: Stream, answer: ForkAnswer) -> Stream:
     has_own_lifetime = spec.lifetime_ms or spec.expires_at_ms
     spec = msgspec.structs.replace(
         spec,
-        content_type=answer.content_type,
-        lifetime_ms=spec.lifetime_ms if has_own_lifetime else answer.lifetime_ms,
-        expires_at_ms=spec.expires_at_ms if has_own_lifetime else answer.expires_at_ms,
-        inherited=answer.inherited,
+        content_type=response.content_type,
+        lifetime_ms=spec.lifetime_ms if has_own_lifetime else response.lifetime_ms,
+        expires_at_ms=spec.expires_at_ms if has_own_lifetime else response.expires_at_ms,
+        inherited=response.inherited,
     )
-    end = answer.inherited[-1].end if answer.inherited else 0
-    stream = Stream(spec, answer.breaks, end, end, 0, context.now_ms)
+    end = response.inherited[-1].end if response.inherited else 0
+    stream = Stream(spec, response.breaks, end, end, 0, context.now_ms)
     if first_item is not None and first_item.count:
         stream = extend(context, stream, first_item)
     return stream

@@ -16,7 +16,7 @@ from perdure.engine.tables.streams import (
     Break,
     Stream,
     StreamWriter,
-    piece_suffix,
+    chunk_suffix,
     position_suffix,
     producer_suffix,
     stream_group,
@@ -63,7 +63,7 @@ def standing(stream: Stream, at: Break) -> int:
 
 def is_outdated(context: ApplyContext, stream: Stream, append: StreamAppend) -> bool:
     """Returns whether a later try has written the piece of an append."""
-    group, suffix = stream_group(stream.spec.number), piece_suffix(append.piece)
+    group, suffix = stream_group(stream.spec.number), chunk_suffix(append.chunk)
     known = context.store.stream_writers.get(group, suffix)
     if known is None or (known.edition and known.edition == append.edition):
         return False
@@ -75,10 +75,10 @@ def knows_writers(store: PartitionStore) -> bool:
     return store.apply_version != STREAMS
 
 
-def claim_piece(context: ApplyContext, stream: Stream, append: StreamAppend) -> Stream:
+def claim_chunk(context: ApplyContext, stream: Stream, append: StreamAppend) -> Stream:
     """Assigns a piece to the current try, and removes what earlier tries wrote to it."""
     writers = context.store.stream_writers
-    group, suffix = stream_group(stream.spec.number), piece_suffix(append.piece)
+    group, suffix = stream_group(stream.spec.number), chunk_suffix(append.chunk)
     known = writers.get(group, suffix)
     if known is not None:
         if (known.epoch, known.tries, known.edition) == (
@@ -88,7 +88,7 @@ def claim_piece(context: ApplyContext, stream: Stream, append: StreamAppend) -> 
         ):
             return stream
         if not known.edition or known.edition != append.edition:
-            stream = _take_back(context, stream, append.piece, known.sequence)
+            stream = _take_back(context, stream, append.chunk, known.sequence)
             if known.edition and knows_writers(context.store):  # its writer has no say any longer
                 writers.delete(group, producer_suffix(0, known.edition))
             known = None
@@ -98,11 +98,11 @@ def claim_piece(context: ApplyContext, stream: Stream, append: StreamAppend) -> 
     return stream
 
 
-def _take_back(context: ApplyContext, stream: Stream, piece: str, begin: int) -> Stream:
+def _take_back(context: ApplyContext, stream: Stream, chunk: str, begin: int) -> Stream:
     """Removes the items of a piece, which begins at ``begin``. Later items move up."""
     store, group = context.store, stream_group(stream.spec.number)
     rows = store.stream_items.scan_from(group, position_suffix(begin + 1), _SCAN_COUNT)
-    removed = next((at for at, (_, item) in enumerate(rows) if item.piece == piece), None)
+    removed = next((at for at, (_, item) in enumerate(rows) if item.chunk == chunk), None)
     if removed is None:
         return stream
     cut = int.from_bytes(rows[removed][0]) - rows[removed][1].count
@@ -111,10 +111,10 @@ def _take_back(context: ApplyContext, stream: Stream, piece: str, begin: int) ->
     tail, size = cut, stream.size
     begins: dict[str, int] = {}
     for _, item in rows[removed:]:
-        if item.piece == piece:
+        if item.chunk == chunk:
             size -= item.size
             continue
-        begins.setdefault(item.piece, tail)
+        begins.setdefault(item.chunk, tail)
         tail += item.count
         store.stream_items.put(group, position_suffix(tail), item, len(item.payload))
     for name, position in begins.items():
@@ -123,10 +123,10 @@ def _take_back(context: ApplyContext, stream: Stream, piece: str, begin: int) ->
     return msgspec.structs.replace(stream, tail=tail, size=size, breaks=breaks)
 
 
-def _move_begin(context: ApplyContext, group: bytes, piece: str, position: int, cut: int) -> None:
+def _move_begin(context: ApplyContext, group: bytes, chunk: str, position: int, cut: int) -> None:
     """Corrects where another piece begins, if its first item has moved."""
     writers = context.store.stream_writers
-    known = writers.get(group, piece_suffix(piece)) if piece else None
+    known = writers.get(group, chunk_suffix(chunk)) if chunk else None
     if known is not None and known.sequence >= cut:
         moved = StreamWriter(known.epoch, position, known.tries, known.edition)
-        writers.put(group, piece_suffix(piece), moved)
+        writers.put(group, chunk_suffix(chunk), moved)

@@ -25,7 +25,7 @@ from perdure.engine.stream_commands import (
     TrimStream,
 )
 from perdure.engine.stream_pieces import (
-    claim_piece,
+    claim_chunk,
     is_outdated,
     knows_writers,
     next_break,
@@ -151,11 +151,11 @@ def _append(context: ApplyContext, append: StreamAppend, open_stream: OpenStream
         return StreamOutcome(StreamResult.DELETED, stream)
     if append.attempt < stream.attempt:
         return StreamOutcome(StreamResult.STALE_ATTEMPT, stream)
-    if append.piece and is_outdated(context, stream, append):
+    if append.chunk and is_outdated(context, stream, append):
         return StreamOutcome(StreamResult.STALE_ATTEMPT, stream)
     producer = append.producer
-    if producer is not None and (refusal := _check_producer(context, stream, append, producer)):
-        return refusal
+    if producer is not None and (rejection := _check_producer(context, stream, append, producer)):
+        return rejection
     if stream.state == StreamState.CLOSED:
         is_repeat = append.closes and not append.count and producer is None
         return StreamOutcome(StreamResult.DUPLICATE if is_repeat else StreamResult.CLOSED, stream)
@@ -165,13 +165,13 @@ def _append(context: ApplyContext, append: StreamAppend, open_stream: OpenStream
         stream = note_loss(context, stream)
     if producer is not None:
         suffix = producer_suffix(0 if append.edition else append.attempt, producer.name)
-        piece = append.piece if knows_writers(store) else ""
-        writer = StreamWriter(producer.epoch, producer.sequence, 0, piece)
+        chunk = append.chunk if knows_writers(store) else ""
+        writer = StreamWriter(producer.epoch, producer.sequence, 0, chunk)
         store.stream_writers.put(stream_group(stream.spec.number), suffix, writer)
-    if append.piece:
-        stream = claim_piece(context, stream, append)
+    if append.chunk:
+        stream = claim_chunk(context, stream, append)
     if append.count:
-        stream = extend(context, stream, StreamItem(append.payload, append.count, append.piece))
+        stream = extend(context, stream, StreamItem(append.payload, append.count, append.chunk))
     stream = Stream(
         stream.spec,
         stream.breaks,

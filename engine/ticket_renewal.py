@@ -13,12 +13,12 @@ from perdure.engine.apply_context import ApplyContext
 from perdure.engine.apply_version import SHARED_POOLS
 from perdure.engine.pool_commands import AcquirePlace, ForgetMembers, ReleasePlace
 from perdure.engine.shared_pools import (
-    ask,
-    ask_first_pool,
     entry_order,
     last_number,
     new_number,
     remove_member,
+    request_first_slot,
+    request_slot,
 )
 from perdure.engine.tables.invocations import Inboxed, Spec
 from perdure.engine.tables.pools import PoolTicket, home_key
@@ -101,7 +101,7 @@ def _enter_in_order(
     if ticket.granted < len(pools) and entry_order(context.store.ruleset, pools) != pools:
         context.leave_shared_pools(target, spec.flow)
         _accept(context, target, ticket)
-        ask_first_pool(context, target, spec, is_new)
+        request_first_slot(context, target, spec, is_new)
 
 
 def _report(
@@ -114,13 +114,13 @@ def _report(
 ) -> None:
     assert spec.flow is not None
     pools = ticket.pools(spec.flow)
-    asked = pools[: ticket.granted + 1]
-    homes = {partition_of(home_key(pool), context.partition_count) for pool in asked}
+    requested = pools[: ticket.granted + 1]
+    homes = {partition_of(home_key(pool), context.partition_count) for pool in requested}
     if homes.isdisjoint(_partitions_to_inform(context, lost)):
         return
-    for pool in asked:  # also in pools that have lost nothing: the number of the ticket changes
+    for pool in requested:  # also in pools that have lost nothing: the number of the ticket changes
         context.send_by_key(home_key(pool), ReleasePlace(target, ticket.number, pool))
-    renewed = replace(ticket, number=new_number(context.store), may_refuse=False)
+    renewed = replace(ticket, number=new_number(context.store), may_reject=False)
     context.store.pool_tickets.put(target, renewed)
     _accept(context, target, ticket)
     service = spec.target.service
@@ -128,10 +128,10 @@ def _report(
         held = AcquirePlace(target, renewed.number, pool, service, 0, is_new, False, is_held=True)
         context.send_by_key(home_key(pool), held)
     if ticket.granted < len(pools):
-        ask(context, target, spec, renewed, is_new)
+        request_slot(context, target, spec, renewed, is_new)
 
 
 def _accept(context: ApplyContext, target: InvocationId, ticket: PoolTicket) -> None:
     """Answers the client of a call, if a pool could have refused it until now."""
-    if ticket.may_refuse:
+    if ticket.may_reject:
         context.actions.append(CallDecided(target, None))

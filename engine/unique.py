@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine import notifications
-from perdure.engine.actions import Accepted, Existing, Refused
+from perdure.engine.actions import Accepted, Existing, Rejected
 from perdure.engine.admission import accept, describe_existing
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands import Complete, Invoke
@@ -27,7 +27,7 @@ CALLS_ITSELF = Failure(409, "an invocation can't wait for a call with its own un
 
 def accept_unique_call(
     context: ApplyContext, command: Invoke, options: Gather
-) -> Accepted | Existing | Refused:
+) -> Accepted | Existing | Rejected:
     """Accepts a call with a unique key: it takes the key, or joins or replaces its holder."""
     store = context.store
     known = store.joined.get(command.id)
@@ -39,7 +39,7 @@ def accept_unique_call(
     if holder is None:
         run = command.id
         outcome = accept(context, replace(command, sink=None))
-        if isinstance(outcome, Refused):
+        if isinstance(outcome, Rejected):
             return outcome
         store.unique.put(options.group, KeyHolder(run))
     elif command.sink is not None and _is_from(command, holder.run):

@@ -128,7 +128,7 @@ class SocketApplication:
         try:
             self._gate.admit(exchange)
         except PerdureError as error:
-            _refuse(exchange, error)
+            _reject(exchange, error)
 
     def on_exchange(self, exchange: Exchange) -> None:
         if self.scrape is not None and self._is_scrape(exchange):
@@ -140,7 +140,7 @@ class SocketApplication:
         try:
             self._connect().on_exchange(exchange, self._gate)
         except PerdureError as error:
-            _refuse(exchange, error)
+            _reject(exchange, error)
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
         self._admin.on_oversize(exchange, is_declared)
@@ -149,8 +149,8 @@ class SocketApplication:
         return self.scrape is not None and exchange.target == "/metrics"
 
 
-def _refuse(exchange: Exchange, error: PerdureError) -> None:
-    response = responses.refusal(error)
+def _reject(exchange: Exchange, error: PerdureError) -> None:
+    response = responses.rejection(error)
     exchange.respond(response.status, response.headers, response.body)
 
 

@@ -16,7 +16,7 @@ from perdure.admin.api.context import Context
 from perdure.admin.api.leader_forwarding import LeaderForwarder
 from perdure.admin.maintenance.handler_problems import (
     HandlerFindings,
-    find_misfits,
+    find_incompatibilities,
     find_missing_hosts,
 )
 from perdure.admin.maintenance.part_problems import count_worker_problems
@@ -29,7 +29,7 @@ from perdure.admin.metrics.process_stats import read_process
 from perdure.admin.metrics.removed_names import without_removed
 from perdure.admin.sql.query_service import QueryLimits, QueryService
 from perdure.node.partition.pool_statistics import read_pools
-from perdure.node.registry.versions import count_processes
+from perdure.node.registry.versions import count_workers
 from perdure.node.webhooks.statistics import WebhookStatistics
 from perdure.server.listeners import HttpListeners
 
@@ -62,14 +62,14 @@ class Administration:
         )
         self.application = AdminApplication(context)
         self._tasks = (
-            node.supervisor.start("admin.totals", self.application.follow_totals()),
-            node.supervisor.start("admin.versions", version_retirement.follow(context)),
+            node.supervisor.start("admin.totals", self.application.poll_totals()),
+            node.supervisor.start("admin.versions", version_retirement.poll_forever(context)),
             node.supervisor.start("admin.workers", node.workers.run()),
         )
         if node.audit is not None:
-            node.supervisor.start("audit", node.audit.follow())
-            known = node.doors.store
-            following = node.doors.use.follow(lambda: known.table.by_digest)
+            node.supervisor.start("audit", node.audit.run())
+            known = node.authenticators.store
+            following = node.authenticators.use.run(lambda: known.table.by_digest)
             node.supervisor.start("access.use", following)
 
     def statistics(self) -> NodeStatistics:
@@ -79,7 +79,7 @@ class Administration:
         status = self._maintenance.status()
         statistics = NodeStatistics(
             pools=read_pools(node.runtime.partitions, node.runtime.clock.now_ms()),
-            refused_calls=node.activity.refused_calls,
+            rejected_calls=node.activity.rejected_calls,
             cluster=self._maintenance.statistics(status),
             problems=tuple(problems(status)),
             cluster_name=node.config.cluster_name,
@@ -92,7 +92,7 @@ class Administration:
             admin=self.application.statistics(),
             client=node.client.statistics(),
             listeners=self._listeners.statistics(),
-            ports=node.doors.statistics(),
+            ports=node.authenticators.statistics(),
             deployment_count=len(registry.deployments),
             service_count=len(registry.latest),
             process=read_process(),
@@ -103,8 +103,8 @@ class Administration:
                 received=node.webhooks.receiver.outcomes,
             ),
             snapshots=node.snapshotter.statistics() if node.snapshotter is not None else None,
-            gathered_calls=node.activity.gathered_calls,
-            gathered_runs=node.activity.gathered_runs,
+            coalesced_calls=node.activity.coalesced_calls,
+            coalesced_runs=node.activity.coalesced_runs,
             service_processes=self._count_processes(),
             service_waiting=self._count_waiting(),
             worker_problems={
@@ -130,7 +130,7 @@ class Administration:
         """Returns how many processes get new calls of each service that connects by itself."""
         registry = self._node.registry
         processes = Counter(each.deployment for each in self._node.processes())
-        return count_processes(registry.registry, registry.presence, processes)
+        return count_workers(registry.registry, registry.presence, processes)
 
     def _count_waiting(self) -> dict[str, int]:
         """Returns how many invocations wait for each service whose workers connect."""
@@ -143,7 +143,7 @@ class Administration:
         invokers = (local.leader.invoker for local in self._node.runtime.partitions)
         sessions = [session for invoker in invokers for session in invoker.sessions()]
         return HandlerFindings(
-            self._count_processes(), find_misfits(sessions), find_missing_hosts(sessions)
+            self._count_processes(), find_incompatibilities(sessions), find_missing_hosts(sessions)
         )
 
     async def aclose(self) -> None:

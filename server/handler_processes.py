@@ -17,7 +17,7 @@ from perdure.core.worker_group import WorkerGroup, WorkerOptions
 from perdure.core.worker_process import Show, WorkerProcess
 
 if TYPE_CHECKING:
-    from perdure.node.connected.processes import ConnectedProcesses, Process
+    from perdure.node.connected.processes import ConnectedWorkers, WorkerInfo
     from perdure.server.node import Node
 
 PROCESSES_MAX = 4
@@ -57,14 +57,14 @@ class LocalWorkers:
         self.options = options
         # Both are None until the node has started, because the workers need its socket.
         self.group: WorkerGroup | None = None
-        self._connected: ConnectedProcesses | None = None
+        self._connected: ConnectedWorkers | None = None
 
-    def start(self, group: WorkerGroup, connected: "ConnectedProcesses") -> None:
+    def start(self, group: WorkerGroup, connected: "ConnectedWorkers") -> None:
         """Starts the workers in ``group``, which appear in ``connected`` once they are up."""
         self.group, self._connected = group, connected
         group.start()
 
-    def owns(self, process: "Process") -> bool:
+    def owns(self, process: "WorkerInfo") -> bool:
         """Returns whether a connected process is one of these workers."""
         pids = (worker.child.pid for worker in self.group.workers) if self.group else ()
         return not process.is_relayed and process.pid in pids
@@ -94,7 +94,7 @@ def start_beside(node: "Node", workers: LocalWorkers, clock: Clock) -> None:
     )
     programs = node.programs.processes
 
-    def on_new(process: "Process") -> None:
+    def on_new(process: "WorkerInfo") -> None:
         if workers.owns(process):
             deployment = node.components.registry.registry.deployments[process.deployment]
             options.on_connected(sorted(deployment.services))

@@ -147,7 +147,7 @@ class HttpListeners:
         return url
 
     def _checks(self, name: Listener, application: Application) -> list[OnHead]:
-        checks: list[OnHead] = [_refuse_plain] if self._tls_config.required else []
+        checks: list[OnHead] = [_reject_plain] if self._tls_config.required else []
         on_head: OnHead | None = getattr(application, "on_head", None)  # See ``Guarded``.
         if on_head is not None:
             checks.append(_behind(self.gates.get(name), on_head))
@@ -186,7 +186,7 @@ class HttpListeners:
 
         make_codec = partial(make_server_codec, self._http_core)
         limits = ServerLimits(idle_ms=self._idle_ms)
-        return HttpServer(application, make_codec, self._clock, limits, _in_turn(*checks))
+        return HttpServer(application, make_codec, self._clock, limits, _chain_checks(*checks))
 
     def stop_accepting(self) -> None:
         """Accepts no further connections. Open ones stay."""
@@ -293,7 +293,7 @@ def _behind(gate: Gate | None, on_head: OnHead) -> OnHead:
     return check
 
 
-def _in_turn(*checks: OnHead) -> OnHead | None:
+def _chain_checks(*checks: OnHead) -> OnHead | None:
     """Returns one check that calls all of them, until one has responded; None if there are none."""
     if len(checks) < 2:  # calls of the ingress need no further function
         return checks[0] if checks else None
@@ -306,8 +306,8 @@ def _in_turn(*checks: OnHead) -> OnHead | None:
     return check
 
 
-def _refuse_plain(exchange: Exchange) -> None:
+def _reject_plain(exchange: Exchange) -> None:
     """Refuses requests without TLS."""
     is_plain = exchange.get_extra_info("ssl_object") is None
     if is_plain and exchange.target.partition("?")[0] not in _HEALTH_PATHS:
-        exchange.refuse(400, "this port requires TLS: use https:// instead of http://")
+        exchange.reject(400, "this port requires TLS: use https:// instead of http://")

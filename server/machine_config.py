@@ -10,7 +10,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from perdure.core.errors import InvalidConfiguration
-from perdure.core.limits import WORKER_PORTS_EACH, WORKERS_MAX
+from perdure.core.limits import ENGINE_PROCESSES_MAX, PORTS_PER_ENGINE_PROCESS
 from perdure.node.bootstrap.advertised_address import advertised_cluster_address, check_ports
 from perdure.node.config.model import Config
 from perdure.node.config.value_types import NAME
@@ -51,7 +51,7 @@ def _process_name(config: Config, number: int) -> str:
 
 
 def _derive(first: Config, advertised: Address, number: int) -> Config:
-    name, offset = _process_name(first, number), (number - 1) * WORKER_PORTS_EACH
+    name, offset = _process_name(first, number), (number - 1) * PORTS_PER_ENGINE_PROCESS
     try:
         NAME.parse(name)
     except ValueError:
@@ -79,7 +79,7 @@ def _shift(address: Address, offset: int, key: str) -> Address:
     if address.port + offset > PORT_MAX:
         raise InvalidConfiguration(
             f"{key} {address} is too high: each additional engine process adds "
-            f"{WORKER_PORTS_EACH} to the port number. Choose a lower port"
+            f"{PORTS_PER_ENGINE_PROCESS} to the port number. Choose a lower port"
         )
     return Address(address.host, address.port + offset if address.port else 0)
 
@@ -100,7 +100,7 @@ def _check_overlap(configs: list[Config]) -> None:
                 if address.port and address.port == other.port and address.overlaps(other):
                     raise InvalidConfiguration(
                         f"engine process {config.node_name} needs {address}, which is used by "
-                        f"{user}: each process uses the ports {WORKER_PORTS_EACH} above the "
+                        f"{user}: each process uses the ports {PORTS_PER_ENGINE_PROCESS} above the "
                         "bind-address and cluster.bind-address of the previous one"
                     )
             used.append((config.node_name, address))
@@ -121,7 +121,7 @@ def _check_omitted(config: Config, count: int) -> None:
 
 
 def _find_needed(config: Config) -> dict[int, str]:
-    names = {number: _process_name(config, number) for number in range(2, WORKERS_MAX + 1)}
+    names = {number: _process_name(config, number) for number in range(2, ENGINE_PROCESSES_MAX + 1)}
     return {number: name for number, name in names.items() if _is_needed(config.base_dir / name)}
 
 

@@ -101,19 +101,23 @@ class Node:
         administration = self.administration
         if administration is None:
             return
-        doors, metrics, engine = components.doors, components.metrics, components.engine_process
+        authenticators, metrics, engine = (
+            components.authenticators,
+            components.metrics,
+            components.engine_process,
+        )
         if self._host_process.has_operators:
             from perdure.server.admin_socket import SocketApplication
 
             admin = administration.application
             application = SocketApplication(
-                admin, admin.on_head, lambda: self.programs.endpoint, doors.admin
+                admin, admin.on_head, lambda: self.programs.endpoint, authenticators.admin
             )
             if engine is not None and metrics is not None:
                 application.scrape = metrics.scrape_alone
             await self._listeners.open_socket(application, self._startup.folder)
         if metrics is not None:
-            metrics.serve_metrics(administration.statistics, doors.metrics)
+            metrics.serve_metrics(administration.statistics, authenticators.metrics)
             self._health.mark_started(administration)
         if engine is not None:
             engine.context = administration.context
@@ -155,7 +159,7 @@ class Node:
             webhooks=components.webhooks,
             client=client,
             discovery=components.discovery,
-            doors=components.doors,
+            authenticators=components.authenticators,
             ingress=components.ingress,
             ingress_url=components.ingress_url,
             snapshotter=snapshots.scheduler if snapshots is not None else None,
@@ -234,7 +238,7 @@ class Node:
             log.info("node.draining")
         wait_ms = await self._stop_workers(components.ingress, is_clean=is_clean)
         self._listeners.stop_accepting()
-        components.activity.hints.close()
+        components.activity.change_feed.close()
         if is_clean:
             await self._listeners.retire()
             await components.ingress.drain(wait_ms)

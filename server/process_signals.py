@@ -44,8 +44,8 @@ def _log_configuration(config: Config) -> None:
 
 def _log_tasks() -> None:
     """Logs what the tasks of the event loop wait for. Tasks at the same place share an event."""
-    places = Counter((_name(task), _place(task)) for task in asyncio.all_tasks())
-    for (name, place), count in sorted(places.items()):
+    locations = Counter((_name(task), _source_location(task)) for task in asyncio.all_tasks())
+    for (name, place), count in sorted(locations.items()):
         log.report("process.tasks", name=name, at=place, count=count)
 
 
@@ -56,7 +56,7 @@ def _name(task: asyncio.Task[Any]) -> str:
     return getattr(coroutine, "__qualname__", name) if name.startswith("Task-") else name
 
 
-def _place(task: asyncio.Task[Any]) -> str:
+def _source_location(task: asyncio.Task[Any]) -> str:
     """Returns file and line where a task waits."""
     stack = task.get_stack()
     if not stack:

@@ -37,7 +37,7 @@ def report_ready(
     folder: Path,
     took_ms: int,
     runtime: Runtime,
-    doors: Doors,
+    authenticators: Doors,
     fixed_settings: dict[str, str],
 ) -> ReadyInfo:
     """Logs the start, and what an operator should know of it."""
@@ -60,7 +60,7 @@ def report_ready(
         records_replayed=info.records_replayed,
         took_ms=info.started_in_ms,
     )
-    for gate in doors.gates:
+    for gate in authenticators.gates:
         if gate.is_exposed:
             advice = (
                 "create API keys, then require authentication: `perdure auth close "

@@ -35,7 +35,7 @@ from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.compactor import CompactionPorts
-from perdure.node.runtime.door_setup import make_doors
+from perdure.node.runtime.door_setup import make_authenticators
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.interfaces import RuntimePorts
 from perdure.node.runtime.options import runtime_options
@@ -60,7 +60,7 @@ if TYPE_CHECKING:  # These are imported only by nodes that use them.
     from perdure.node.access.audit_log import AuditLog
     from perdure.node.bootstrap.cluster_bootstrap import BootstrapResult
     from perdure.node.connected.other_nodes import OtherNodes
-    from perdure.node.connected.processes import Process
+    from perdure.node.connected.processes import WorkerInfo
     from perdure.node.runtime.connected_setup import ConnectedPrograms
     from perdure.node.runtime.snapshot_setup import NodeSnapshots
     from perdure.node.tracing.export import Tracing
@@ -83,7 +83,7 @@ class CoreComponents(msgspec.Struct, frozen=True, kw_only=True):
     # None unless the node is one of several engine processes of a machine in a cluster.
     engine_process: "EngineProcess | None"
     metadata: "NodeMetadata"
-    doors: Doors
+    authenticators: Doors
     registry: RegistryStore
     rule_store: RuleStore
     webhooks: NodeWebhooks
@@ -118,7 +118,7 @@ class NodeMetadata(msgspec.Struct, frozen=True):
 class _Stores(msgspec.Struct, frozen=True):
     """The components that are loaded from the metadata."""
 
-    doors: Doors
+    authenticators: Doors
     registry: RegistryStore
     rule_store: RuleStore
     webhooks: NodeWebhooks
@@ -139,10 +139,10 @@ class LazyPrograms:
             self._programs = self._make()
         return self._programs
 
-    def processes(self) -> "list[Process]":
+    def processes(self) -> "list[WorkerInfo]":
         return self._programs.processes.all() if self._programs else []
 
-    def unresponsive(self) -> "list[Process]":
+    def unresponsive(self) -> "list[WorkerInfo]":
         return self._programs.processes.unresponsive() if self._programs else []
 
     def crash_loops(self, now_ms: int) -> dict[str, str]:
@@ -211,7 +211,7 @@ class Startup:
             metrics=metrics,
             engine_process=engine_process,
             metadata=metadata,
-            doors=stores.doors,
+            authenticators=stores.authenticators,
             registry=stores.registry,
             rule_store=stores.rule_store,
             webhooks=stores.webhooks,
@@ -235,7 +235,12 @@ class Startup:
             log.warning("node.read_only", advice="restart without `read-only` to resume")
         fixed = _fixed_settings(components.metadata, components.snapshots)
         return report_ready(
-            self._listeners.urls, self.folder, took_ms, components.runtime, components.doors, fixed
+            self._listeners.urls,
+            self.folder,
+            took_ms,
+            components.runtime,
+            components.authenticators,
+            fixed,
         )
 
     def partitions(self) -> Sequence[LocalPartition]:
@@ -342,28 +347,34 @@ class Startup:
             metadata.registers, to_defaults(self._config), self._builtin.services, self._clock
         )
         # These run concurrently, because each read may take two round trips between zones.
-        doors = asyncio.ensure_future(self._open_doors(metadata))
+        authenticators = asyncio.ensure_future(self._load_access(metadata))
         rules = asyncio.ensure_future(self._load_registry_and_rules(registry, metadata))
         snapshots = asyncio.ensure_future(self._open_snapshots(disk, metadata))
-        await run_together(doors, rules, snapshots)
+        await run_together(authenticators, rules, snapshots)
         rule_store, webhooks = rules.result()
         return _Stores(
-            doors.result(), registry, rule_store, webhooks, snapshots.result(), streams, activity
+            authenticators.result(),
+            registry,
+            rule_store,
+            webhooks,
+            snapshots.result(),
+            streams,
+            activity,
         )
 
-    async def _open_doors(self, metadata: NodeMetadata) -> Doors:
+    async def _load_access(self, metadata: NodeMetadata) -> Doors:
         """Loads the access settings and API keys, and follows them if others can change them."""
-        doors = make_doors(
+        authenticators = make_authenticators(
             self._config,
             metadata.registers,
             self._clock,
             self.entropy,
             partial(self._supervisor.start, "access.issuers"),
         )
-        await self._wait_until_read(doors.store.load, "the API keys")
+        await self._wait_until_read(authenticators.store.load, "the API keys")
         if metadata.cluster is not None or self._config.auth.access_file is not None:
-            self._supervisor.start("access", doors.store.follow())
-        return doors
+            self._supervisor.start("access", authenticators.store.follow())
+        return authenticators
 
     async def _load_registry_and_rules(
         self, registry: RegistryStore, metadata: NodeMetadata
@@ -485,7 +496,7 @@ class Startup:
                 ports,
                 options,
                 stores.snapshots.add_snapshot_ports(metadata.cluster.ports(self._supervisor)),
-                (stores.registry, stores.doors.store, stores.rule_store),
+                (stores.registry, stores.authenticators.store, stores.rule_store),
                 accept=lambda process, is_local: programs.get().accept(process, is_local),
             )
         programs: LazyPrograms = LazyPrograms(
@@ -520,7 +531,7 @@ class Startup:
             process=(self._clock, self.entropy),
             socket=self._listeners.socket_address,
             audit=lambda: self._audit,
-            cluster=(others, stores.doors.ingress),
+            cluster=(others, stores.authenticators.ingress),
             workers=workers,
             zone=self._config.cluster.zone or "",
         )
@@ -549,7 +560,7 @@ class Startup:
     ) -> tuple[IngressApplication, str]:
         """Opens the ingress, and returns it with its URL."""
         config = self._config.ingress
-        doors, registry, webhooks = stores.doors, stores.registry, stores.webhooks
+        authenticators, registry, webhooks = stores.authenticators, stores.registry, stores.webhooks
         options = IngressOptions(
             body_bytes_max=config.request_bytes_max,
             concurrent_requests_max=config.concurrent_requests_max,
@@ -563,15 +574,18 @@ class Startup:
             runtime.clock,
             self.entropy,
             options,
-            doors.ingress,
-            doors.headers,
+            authenticators.ingress,
+            authenticators.headers,
             tracer,
             stores.streams.open(runtime, metadata.transport, webhooks, registry, stores.rule_store),
             webhooks=webhooks.receiver,
             connect=lambda: programs.get().endpoint,
             audit=lambda: self._audit,
         )
-        self._listeners.gates = {Listener.INGRESS: doors.ingress, Listener.ADMIN: doors.admin}
+        self._listeners.gates = {
+            Listener.INGRESS: authenticators.ingress,
+            Listener.ADMIN: authenticators.admin,
+        }
         url = await self._listeners.open(
             Listener.INGRESS, lambda: ingress, config.bind_address, config.advertised_address
         )

@@ -192,7 +192,7 @@ class S3Store:
         try:
             return operation(self._client(attempts))
         except ClientError as error:
-            self._raise_refused(error, cast(dict[str, Any], error.response))
+            self._raise_rejected(error, cast(dict[str, Any], error.response))
         except BotoCoreError as error:
             if type(error).__name__ in _UNCONFIGURED:
                 raise ObjectStoreRefused(f"{error}: see docs/backup.md") from error
@@ -200,7 +200,7 @@ class S3Store:
         except OSError as error:
             raise self._unavailable(error) from error
 
-    def _raise_refused(self, error: Exception, response: dict[str, Any]) -> NoReturn:
+    def _raise_rejected(self, error: Exception, response: dict[str, Any]) -> NoReturn:
         code = str(response.get("Error", {}).get("Code", ""))
         status = int(response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
         if code in _MISSING:

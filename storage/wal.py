@@ -327,19 +327,19 @@ class Wal:
                 still be flushed, which allows log files to be recycled.
         """
         with self._files_lock:
-            if self._lacks_blocks and not self._has_room(0):
-                raise self._no_room()
+            if self._lacks_blocks and not self._has_capacity(0):
+                raise self._disk_full_error()
             self._lacks_blocks = False
             if len(self._spares) < _SPARES_MAX:
                 try:
                     name, file = self._create_spare()
                 except DiskFullError:
-                    if self._has_room_in_last_file():
+                    if self._fits_in_last_file():
                         return
                     raise
                 self._spares.append((name, file.size()))
                 file.close()
-            if not self._disk.exists(RESERVE) and self._has_room(self._sizes.reserve):
+            if not self._disk.exists(RESERVE) and self._has_capacity(self._sizes.reserve):
                 try:
                     self._disk.allocate(RESERVE, self._sizes.reserve)
                 except DiskFullError:
@@ -445,21 +445,21 @@ class Wal:
         log.debug("wal.file.rolled", seq=file.seq)
         return file
 
-    def _has_room(self, size: int) -> bool:
+    def _has_capacity(self, size: int) -> bool:
         return self._disk.free_bytes() >= size + max(self._sizes.free_min, self.keep_free_bytes)
 
-    def _has_room_in_last_file(self) -> bool:
+    def _fits_in_last_file(self) -> bool:
         """Returns whether small records, such as purges, can do without a new file for now."""
         return not self._waiting_bytes and not self.must_roll(self._sizes.small_file // 8)
 
     def _next_file_bytes(self) -> int:
         """Returns the size of a new file. A small one may use the reserve: purging needs a log."""
         sizes, size_min = self._sizes, self._waiting_bytes
-        if self._has_room(sizes.file):
+        if self._has_capacity(sizes.file):
             return sizes.file
         size = max(sizes.small_file, size_min + -size_min % SECTOR_BYTES)
         if size >= sizes.file or self._disk.free_bytes() < size + sizes.small_file // 2:
-            raise self._no_room()
+            raise self._disk_full_error()
         return size
 
     def _create_spare(self) -> tuple[str, File]:
@@ -474,7 +474,7 @@ class Wal:
         if self._disk.exists(RESERVE):
             self._disk.remove(RESERVE)
 
-    def _no_room(self) -> DiskFullError:
+    def _disk_full_error(self) -> DiskFullError:
         return DiskFullError(errno.ENOSPC, f"{self._disk.free_bytes()} bytes free")
 
     def _header(self, seq: int, size: int) -> FileHeader:

@@ -13,7 +13,7 @@ import pytest
 import yaml
 from tests.namespaces.compose import read_image
 
-from perdure.core.limits import WORKER_STOP_MS
+from perdure.core.limits import ENGINE_STOP_MS
 from perdure.node.config.model import Config
 from perdure.node.config.resolution import resolve
 from perdure.server.workers.worker_config import process_configs
@@ -153,7 +153,7 @@ def test_health_check_of_image_asks_all_ports(is_ready: bool) -> None:
 
 def test_nodes_have_time_to_hand_over() -> None:
     """The hand-over comes after the running requests, which may take all of the time-out."""
-    needed = (Config().shutdown_timeout_ms + WORKER_STOP_MS) / 1000
+    needed = (Config().shutdown_timeout_ms + ENGINE_STOP_MS) / 1000
     for name, item in composed_services().items():
         if name.startswith("node-"):
             (period,) = re.findall(r"^(\d+)m$", item["stop_grace_period"])

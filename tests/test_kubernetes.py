@@ -13,7 +13,7 @@ import yaml
 from tests.test_deploy import PORTS, config_of
 
 import perdure
-from perdure.core.limits import WORKER_STOP_MS
+from perdure.core.limits import ENGINE_STOP_MS
 from perdure.node.config.model import Config
 
 KUBERNETES = Path(__file__).resolve().parent.parent / "deploy" / "kubernetes"
@@ -150,7 +150,7 @@ def test_ports_have_names_that_exist() -> None:
 def test_nodes_have_time_to_hand_over() -> None:
     pod = nodes()["spec"]["template"]["spec"]
     (pause,) = pod["containers"][0]["lifecycle"]["preStop"]["exec"]["command"][1:]
-    needed = (Config().shutdown_timeout_ms + WORKER_STOP_MS) / 1000
+    needed = (Config().shutdown_timeout_ms + ENGINE_STOP_MS) / 1000
     assert pod["terminationGracePeriodSeconds"] >= needed + int(pause)
 
 

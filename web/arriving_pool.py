@@ -52,20 +52,20 @@ class ConnectedNow(msgspec.Struct, frozen=True):
 class ArrivingPool(Pool):
     """The connections that the processes of an origin have opened.
 
-    ``on_processes`` is called with the origin and its processes when they change.
+    ``on_workers_changed`` is called with the origin and its processes when they change.
     """
 
     def __init__(
         self,
         origin: Origin,
         context: PoolContext,
-        on_processes: Callable[[Origin, ConnectedNow], None],
+        on_workers_changed: Callable[[Origin, ConnectedNow], None],
     ) -> None:
         limits = replace(context.limits, is_kept=True, keep_alive_interval_ms=CONNECTED_PING_MS)
         super().__init__(origin, replace(context, limits=limits))
         hurried = replace(limits, delivery_ms_max=RELAY_ARRIVAL_MS_MAX)
         self._relayed_context = replace(context, limits=hurried)
-        self._on_processes = on_processes
+        self._on_workers_changed = on_workers_changed
         self._now = ConnectedNow(0)
         self._arrived: list[ClientConnection] = []  # oldest first
         self._rotation = deque[list[ClientConnection]]()  # the connections of each process
@@ -84,16 +84,16 @@ class ArrivingPool(Pool):
         connection.process, connection.is_reserve = arrival.process, arrival.is_reserve
         connection.is_draining, connection.is_distant = arrival.is_draining, arrival.is_distant
         self._arrived.append(connection)
-        self._group_by_process()
+        self._group_by_worker()
         # Announcing the process starts attempts, so the caller has to register it first.
-        asyncio.get_running_loop().call_soon(self._count_processes)
+        asyncio.get_running_loop().call_soon(self._count_workers)
         self.on_capacity(connection)
         return connection
 
-    def submit_to(self, process: str, stream: RequestStream) -> None:
+    def submit_to(self, worker_id: str, stream: RequestStream) -> None:
         """Opens the stream on a connection of one particular process, or fails it."""
         for connection in self._ready:
-            if connection.process == process and connection.has_room():
+            if connection.process == worker_id and connection.has_capacity():
                 connection.open(stream, self._authority)
                 return
         failure = StreamFailure("refused", "the worker has no connection that can take a request")
@@ -102,25 +102,25 @@ class ArrivingPool(Pool):
     def on_capacity(self, connection: ClientConnection) -> None:
         super().on_capacity(connection)
         if not connection.codec.is_reusable():  # the process takes nothing new on it
-            self._count_processes()
+            self._count_workers()
 
     def on_closed(self, connection: ClientConnection) -> None:
         is_lost = connection.codec.is_reusable()
         super().on_closed(connection)
-        self._group_by_process()
-        self._count_processes(is_lost=is_lost)
+        self._group_by_worker()
+        self._count_workers(is_lost=is_lost)
 
-    def _drop_silent(self, process: str) -> None:
+    def _drop_silent(self, worker_id: str) -> None:
         """Drops a worker's connections that still miss pings after it has opened a new one.
 
         Its event loop is evidently running, so they are broken, even if a proxy keeps them open.
         """
         delay, loop = OVERDUE_PING_MS / 1000, asyncio.get_running_loop()
         for connection in self._connections:
-            if connection.process == process and not connection.is_responsive:
+            if connection.process == worker_id and not connection.is_responsive:
                 loop.call_later(delay, connection.drop_if_silent, connection.received_bytes)
 
-    def _count_processes(self, *, is_lost: bool = False) -> None:
+    def _count_workers(self, *, is_lost: bool = False) -> None:
         reusable = (each for each in self._connections if each.codec.is_reusable())
         usable = [each for each in reusable if not each.is_draining]
         own = {each.process for each in usable if not each.is_reserve}
@@ -128,9 +128,11 @@ class ArrivingPool(Pool):
         connected = ConnectedNow(len(present), bool(present) and not own)
         if connected != self._now:
             self._now = connected
-            self._on_processes(self.origin, replace(connected, is_lost=is_lost and not present))
+            self._on_workers_changed(
+                self.origin, replace(connected, is_lost=is_lost and not present)
+            )
 
-    def _group_by_process(self) -> None:
+    def _group_by_worker(self) -> None:
         self._arrived = [each for each in self._arrived if each in self._connections]
         groups: dict[str, list[ClientConnection]] = {}
         for connection in self._arrived:

@@ -98,7 +98,7 @@ class ClientConnection(asyncio.Protocol):
     def can_open(self) -> bool:
         return self.is_responsive and not self.is_retired() and self.codec.can_open()
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Returns whether another stream can be opened, even if the peer is slow to respond."""
         return not self.is_retired() and self.codec.can_open()
 

@@ -58,7 +58,7 @@ class HttpClient:
             resolve,
         )
         self._pools: dict[Origin, Pool] = {}
-        self.on_processes: Callable[[Origin, ConnectedNow], None] = _ignore
+        self.on_workers_changed: Callable[[Origin, ConnectedNow], None] = _ignore
         """As for ``ArrivingPool``."""
 
     def open(
@@ -69,11 +69,11 @@ class HttpClient:
         headers: Headers,
         listener: StreamListener,
         may_resume: Callable[[], bool] | None = None,
-        process: str = "",
+        worker_id: str = "",
     ) -> RequestStream:
         """Begins a request; its body may be written until ``end``.
 
-        ``may_resume``: as for ``RequestStream``. ``process``: the only one that may receive the
+        ``may_resume``: as for ``RequestStream``. ``worker_id``: the only one that may receive the
         request, among those that have connected for this origin.
         """
         server = self._in_process.get(origin.host)
@@ -83,8 +83,8 @@ class HttpClient:
         if pool is None:
             pool = self._add_pool(origin)
         stream = RequestStream((method.encode(), target.encode(), headers), listener, may_resume)
-        if process:
-            cast("ArrivingPool", pool).submit_to(process, stream)
+        if worker_id:
+            cast("ArrivingPool", pool).submit_to(worker_id, stream)
         else:
             pool.submit(stream)
         return stream
@@ -108,7 +108,7 @@ class HttpClient:
         if origin.is_connected:
             from perdure.web.arriving_pool import ArrivingPool
 
-            pool = ArrivingPool(origin, self._context, lambda *args: self.on_processes(*args))
+            pool = ArrivingPool(origin, self._context, lambda *args: self.on_workers_changed(*args))
         else:
             pool = Pool(origin, self._context)
         self._pools[origin] = pool

@@ -148,7 +148,7 @@ class Exchange:
             self.release()
             self._connection.respond(self._stream, status, headers, body)
 
-    def refuse(self, status: int, message: str) -> None:
+    def reject(self, status: int, message: str) -> None:
         """Responds with an error to a request that the application never sees."""
         body = f'{{"code":{status},"message":"{message}"}}'.encode()
         self.respond(status, [_JSON], body)

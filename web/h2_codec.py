@@ -32,7 +32,7 @@ from perdure.web.codec_interface import (
     check_fields,
     check_size,
 )
-from perdure.web.refusals import HEAD_TOO_LARGE, JSON_TYPE, refusal_body
+from perdure.web.refusals import HEAD_TOO_LARGE, JSON_TYPE, rejection_body
 from perdure.web.send_buffer import SendBuffer
 
 _STREAM_MAX = 2**31 - 1
@@ -408,7 +408,7 @@ class Server(_Http2):
         self._open.add(event.stream_id)
         self._receiving.add(event.stream_id)
         if _size(event) > HEADER_LIST_BYTES_MAX:
-            body = refusal_body(HEAD_TOO_LARGE)
+            body = rejection_body(HEAD_TOO_LARGE)
             self.respond(event.stream_id, HEAD_TOO_LARGE.status, [JSON_TYPE], body)
         else:
             events.append(_request(event))

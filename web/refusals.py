@@ -22,11 +22,11 @@ _STATUS = b"\x08\x03%d"
 _TYPE = b"\x0f\x10\x10application/json"
 
 
-def http1_refusal(broken: Broken) -> bytes:
+def http1_rejection(broken: Broken) -> bytes:
     """Returns a complete HTTP/1.1 response, after which the connection closes."""
     from http import HTTPStatus  # few nodes ever need it
 
-    body = refusal_body(broken)
+    body = rejection_body(broken)
     return (
         b"HTTP/1.1 %d %s\r\ncontent-type: application/json\r\ncontent-length: %d\r\n"
         b"connection: close\r\n\r\n%s"
@@ -34,15 +34,15 @@ def http1_refusal(broken: Broken) -> bytes:
     )
 
 
-def http2_refusal(broken: Broken, stream: int) -> bytes:
+def http2_rejection(broken: Broken, stream: int) -> bytes:
     """Returns the frames of a complete HTTP/2 response."""
     head = _STATUS % broken.status + _TYPE
     return _frame(_HEADERS, _END_HEADERS, stream, head) + _frame(
-        _DATA, _END_STREAM, stream, refusal_body(broken)
+        _DATA, _END_STREAM, stream, rejection_body(broken)
     )
 
 
-def refusal_body(broken: Broken) -> bytes:
+def rejection_body(broken: Broken) -> bytes:
     """Returns the JSON document that says what is wrong."""
     return json.dumps({"code": broken.status, "message": broken.reason}).encode()
 

@@ -40,7 +40,7 @@ class Relay:
         if service.is_closing() or node.is_closing():
             near.abort()
             return
-        self._look()
+        self._poll()
         self._pairs[near] = number
         if self._timer is None:
             self._arm()
@@ -59,7 +59,7 @@ class Relay:
     def _was_paused(self) -> bool:
         return (self._clock.monotonic() - self._running_at) * 1000 > RELAY_PAUSE_MS_MAX
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Notes that this process runs. After a pause, closes the pairs with unread data."""
         if self._was_paused():
             for pair in list(self._pairs):
@@ -68,7 +68,7 @@ class Relay:
         self._running_at = self._clock.monotonic()
 
     def _on_timer(self) -> None:
-        self._look()
+        self._poll()
         self._timer = None
         if self._pairs:
             self._arm()

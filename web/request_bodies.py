@@ -102,8 +102,8 @@ class IncomingBodies:
         for stream in list(self._incoming):
             self.remove(stream)
 
-    def refuse_stalled(self, since: float) -> None:
+    def reject_stalled(self, since: float) -> None:
         """Refuses the requests whose body has not grown since this time."""
         for incoming in self.all():
             if incoming.progress_at < since:
-                incoming.exchange.refuse(408, "timeout while receiving the request's body")
+                incoming.exchange.reject(408, "timeout while receiving the request's body")

@@ -192,7 +192,7 @@ class HttpServer:
         for incoming in sorted(coming, key=lambda one: one.size, reverse=True):
             if self.receiving_bytes <= self.limits.buffered_bytes_max:
                 return
-            incoming.exchange.refuse(503, "the server is receiving too much data: try again later")
+            incoming.exchange.reject(503, "the server is receiving too much data: try again later")
 
     def stop_accepting(self) -> None:
         """Closes the listener; open connections go on.

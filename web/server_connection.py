@@ -24,7 +24,7 @@ from perdure.web.codec_interface import (
 )
 from perdure.web.codec_selection import detect_version
 from perdure.web.exchange import Exchange
-from perdure.web.refusals import http1_refusal
+from perdure.web.refusals import http1_rejection
 from perdure.web.request_bodies import IncomingBodies
 from perdure.web.server_state import ServerState
 from perdure.web.socket_options import acknowledge, configure, dont_delay, reset_on_close
@@ -62,7 +62,7 @@ class ServerConnection(asyncio.Protocol):
         self._unconsumed_bytes = 0  # of streamed bodies that the application hasn't processed
         self._unsent = _UnsentBytes(server)
         self._unflushed_bytes = 0  # given to the codec, but not yet to the transport
-        self._refused_count = 0  # responses with status 401
+        self._rejected_count = 0  # responses with status 401
         self._idle_since = self._loop.time()
         self._head_since: float | None = None
 
@@ -158,8 +158,8 @@ class ServerConnection(asyncio.Protocol):
         self._idle_since = self._loop.time()
         self._unflushed_bytes += len(body)
         if status == _UNAUTHORIZED:
-            self._refused_count += 1
-            if self._refused_count == limits.REFUSED_PER_CONNECTION_MAX:
+            self._rejected_count += 1
+            if self._rejected_count == limits.REJECTED_PER_CONNECTION_MAX:
                 codec.shut_down()
         added = [server.date()]
         if status in _BODILESS:
@@ -313,7 +313,7 @@ class ServerConnection(asyncio.Protocol):
             self.abort()
             return
         oldest = now - self._limits.request_stall_ms / 1000
-        self.incoming.refuse_stalled(oldest)
+        self.incoming.reject_stalled(oldest)
         idle = now - self._idle_since
         if not self.exchanges and not self._unsent.size and idle > self._limits.idle_ms / 1000:
             if idle > 2 * self._limits.idle_ms / 1000:
@@ -445,7 +445,7 @@ class ServerConnection(asyncio.Protocol):
         self._disconnect_all()
         self._flush()
         if not self.is_http2 and not self._is_lingering and self._transport is not None:
-            self._transport.write(http1_refusal(event))
+            self._transport.write(http1_rejection(event))
         self._linger()
 
     def _release(self) -> None:

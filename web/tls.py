@@ -47,13 +47,13 @@ class ServerTls(msgspec.Struct, frozen=True):
     """The use of TLS by a server.
 
     ``context`` is called for each connection, so that certificates can be replaced.
-    ``refuse_plain`` gets the transport and first bytes of a client without TLS, may write a
+    ``reject_plain`` gets the transport and first bytes of a client without TLS, may write a
     response, and the connection is closed. None: such clients are served, too. ``on_failed`` gets
     the client's address and the reason if a handshake fails.
     """
 
     context: Callable[[], ssl.SSLContext]
-    refuse_plain: Callable[[asyncio.Transport, bytes], None] | None = None
+    reject_plain: Callable[[asyncio.Transport, bytes], None] | None = None
     on_failed: Callable[[Any, str], None] | None = None
     handshakes: HandshakeQueue = msgspec.field(default_factory=HandshakeQueue)
 
@@ -146,8 +146,8 @@ class TlsProtocol(asyncio.Protocol):
     # --- Private ----------------------------------------------------------------------------------
 
     def _serve_plain(self, transport: asyncio.Transport, data: bytes) -> None:
-        if self._tls.refuse_plain is not None:
-            self._tls.refuse_plain(transport, data)
+        if self._tls.reject_plain is not None:
+            self._tls.reject_plain(transport, data)
             transport.close()
             return
         transport.set_protocol(self._protocol)

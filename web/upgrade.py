@@ -54,12 +54,12 @@ async def send_alone(
     if (path := socket_path(url)) is not None:
         request = SingleRequest(method, "localhost", target, headers, body)
         return await request.send(await _connect_unix(*_follow_link(path)))
-    place = urlsplit(url)
-    host = place.netloc.rpartition("@")[2]
-    request = SingleRequest(method, host, place.path.rstrip("/") + target, headers, body)
-    name, port = place.hostname or "", place.port or DEFAULT_PORTS[place.scheme]
-    has_tls = place.scheme == "https"
-    if (proxy := find_proxy(place.scheme, name, port, os.environ)) is not None:
+    url_parts = urlsplit(url)
+    host = url_parts.netloc.rpartition("@")[2]
+    request = SingleRequest(method, host, url_parts.path.rstrip("/") + target, headers, body)
+    name, port = url_parts.hostname or "", url_parts.port or DEFAULT_PORTS[url_parts.scheme]
+    has_tls = url_parts.scheme == "https"
+    if (proxy := find_proxy(url_parts.scheme, name, port, os.environ)) is not None:
         return await request.send(await _tunnel(proxy, name, port, has_tls))
     return await request.send(await _connect(name, port, has_tls))
 
@@ -71,18 +71,21 @@ async def upgrade_to_websocket(
     from perdure.web import websocket  # most connections use the plain upgrade
 
     handshake = websocket.request_headers(subprotocol)
-    answer = await send_alone(url, "GET", target, [*handshake, *headers])
-    if answer.transport is None:
-        return answer
-    if not websocket.is_accepted(handshake, answer.headers):
-        answer.transport.abort()
+    response = await send_alone(url, "GET", target, [*handshake, *headers])
+    if response.transport is None:
+        return response
+    if not websocket.is_accepted(handshake, response.headers):
+        response.transport.abort()
         raise ConnectionAbortedError("the response to the WebSocket handshake is invalid")
-    transport, early = websocket.WebSocketTransport(answer.transport, is_client=True), _EarlyData()
+    transport, early = (
+        websocket.WebSocketTransport(response.transport, is_client=True),
+        _EarlyData(),
+    )
     transport.set_protocol(early)
-    transport.data_received(answer.data)
+    transport.data_received(response.data)
     if transport.is_closing():
         raise ConnectionResetError("the server has closed the connection")
-    return replace(answer, transport=transport, data=early.data)
+    return replace(response, transport=transport, data=early.data)
 
 
 def socket_path(url: str) -> str | None:
@@ -124,17 +127,17 @@ class SingleRequest(asyncio.Protocol):
         try:
             transport.set_protocol(self)
             self.connection_made(transport)
-            answer = await self.answer
+            response = await self.answer
         except BaseException:
             transport.abort()
             raise
-        if answer.transport is None:
+        if response.transport is None:
             transport.close()
-            return answer
+            return response
         if transport.is_closing():
             raise ConnectionResetError("the server has closed the connection")
         # More may have arrived while this task was waiting for its turn.
-        return replace(answer, data=self._codec.trailing_data[0])
+        return replace(response, data=self._codec.trailing_data[0])
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop doesn't subclass Transport
@@ -249,20 +252,22 @@ async def _tunnel(proxy: Proxy, host: str, port: int, has_tls: bool) -> asyncio.
         headers.append((b"proxy-authorization", proxy.authorization.reveal().encode()))
     request = SingleRequest("CONNECT", server, server, headers)
     try:
-        answer = await request.send(await _connect(proxy.host, proxy.port, proxy.has_tls))
+        response = await request.send(await _connect(proxy.host, proxy.port, proxy.has_tls))
     except OSError as error:
         raise ProxyError(f"can't connect through {proxy}: {error}") from error
-    if answer.transport is None:
+    if response.transport is None:
         advice = (
             "check the user name and password in its URL"
-            if answer.status in _BAD_CREDENTIALS
+            if response.status in _BAD_CREDENTIALS
             else "if the server can be reached directly, add it to NO_PROXY"
         )
-        raise ProxyError(f"{proxy} refused a tunnel to {server} (status {answer.status}): {advice}")
+        raise ProxyError(
+            f"{proxy} refused a tunnel to {server} (status {response.status}): {advice}"
+        )
     if not has_tls:
-        return answer.transport
+        return response.transport
     secured = await asyncio.get_running_loop().start_tls(
-        answer.transport, asyncio.Protocol(), _tls_context(), server_hostname=host
+        response.transport, asyncio.Protocol(), _tls_context(), server_hostname=host
     )
     if secured is None:
         raise ConnectionResetError("the server has closed the connection")

@@ -30,7 +30,7 @@ class WebSocketTransport(asyncio.Transport):
         self._codec = Connection(ConnectionType.CLIENT if is_client else ConnectionType.SERVER)
         self._protocol = asyncio.Protocol()
         self._is_write_paused = False
-        self._unanswered: Ping | None = None
+        self._pending_ping: Ping | None = None
         transport.set_protocol(cast(asyncio.Protocol, self))
 
     # --- Called by the protocol above -------------------------------------------------------------
@@ -88,8 +88,8 @@ class WebSocketTransport(asyncio.Transport):
             if isinstance(event, BytesMessage):
                 parts.append(event.data)
             elif isinstance(event, Ping):
-                self._unanswered = event
-                self._answer_ping()
+                self._pending_ping = event
+                self._send_pong()
             elif isinstance(event, TextMessage):
                 close_code = CloseReason.UNSUPPORTED_DATA
                 break
@@ -118,17 +118,17 @@ class WebSocketTransport(asyncio.Transport):
     def resume_writing(self) -> None:
         self._is_write_paused = False
         self._protocol.resume_writing()
-        self._answer_ping()
+        self._send_pong()
 
     # --- Private ----------------------------------------------------------------------------------
 
     def _can_send(self) -> bool:
         return self._codec.state is ConnectionState.OPEN and not self._transport.is_closing()
 
-    def _answer_ping(self) -> None:
+    def _send_pong(self) -> None:
         """Sends a pong. A peer that isn't reading gets one later, for its latest ping only."""
-        if self._unanswered is not None and not self._is_write_paused and self._can_send():
-            ping, self._unanswered = self._unanswered, None
+        if self._pending_ping is not None and not self._is_write_paused and self._can_send():
+            ping, self._pending_ping = self._pending_ping, None
             self._transport.write(self._codec.send(ping.response()))
 
     def _send_close(self, code: int) -> None:

@@ -173,7 +173,7 @@ class Server:
         try:
             self._connection.receive_data(data)
         except zttp.ProtocolError as error:
-            return [self._refuse(error)]
+            return [self._reject(error)]
         events = self._events()
         self._find_end(data, events)
         return events
@@ -293,7 +293,7 @@ class Server:
                     case _:
                         return events
         except zttp.ProtocolError as error:
-            events.append(self._refuse(error))
+            events.append(self._reject(error))
             return events
 
     def _find_end(self, data: bytes, events: list[Event]) -> None:
@@ -316,7 +316,7 @@ class Server:
         self._earlier_output.append(self._connection.data_to_send())
         self._connection = zttp.Connection(zttp.SERVER)
 
-    def _refuse(self, error: zttp.ProtocolError) -> Event:
+    def _reject(self, error: zttp.ProtocolError) -> Event:
         if self._head is None or not is_too_large(error):
             return broken(error)
         from perdure.web import h11_codec  # most connections never need it

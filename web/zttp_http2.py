@@ -28,7 +28,7 @@ from perdure.web.codec_interface import (
     Writable,
     check_size,
 )
-from perdure.web.refusals import HEAD_TOO_LARGE, http2_refusal
+from perdure.web.refusals import HEAD_TOO_LARGE, http2_rejection
 from perdure.web.send_buffer import SendBuffer
 from perdure.web.zttp_events import STATUS_MAX, broken, lowered, request_head
 
@@ -326,7 +326,7 @@ class Server(_Http2):
                     case _:
                         self._translate(event, events)
         except zttp.ProtocolError as error:
-            if not self._refuse_head(events):
+            if not self._reject_head(events):
                 events.append(broken(error))
             return events
         if is_writable and self._send_buffers:
@@ -426,7 +426,7 @@ class Server(_Http2):
             self._receiving.discard(stream)
             events.append(End(stream))
 
-    def _refuse_head(self, events: list[Event]) -> bool:
+    def _reject_head(self, events: list[Event]) -> bool:
         """Responds to a request with too large a head, if that is what broke the connection.
 
         zttp reads nothing more, but still sends. So open requests get their responses, unless part
@@ -442,7 +442,7 @@ class Server(_Http2):
             return False
         # Only this GOAWAY names the request's stream. With another code it ends no open requests.
         goaway = goaway[:-4] + _NO_ERROR.to_bytes(4)
-        self._output += [before, http2_refusal(HEAD_TOO_LARGE, stream), goaway]
+        self._output += [before, http2_rejection(HEAD_TOO_LARGE, stream), goaway]
         self._is_deaf = self._is_shutting_down = self._has_sent_final_goaway = True
         for incomplete in list(self._receiving):
             self._streams[incomplete].reset(_REFUSED_STREAM)

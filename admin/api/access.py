@@ -3,7 +3,7 @@
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.api_keys import Rights, rights_json
+from perdure.admin.api.api_keys import Rights, permissions_json
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given, Time, format_time
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
@@ -11,11 +11,11 @@ from perdure.admin.api.partition_parts import query_other_nodes
 from perdure.admin.api.requests import Request
 from perdure.core.errors import BadRequest, Conflict
 from perdure.node.access.gate import Gate
-from perdure.node.access.register import Access, Door, Port, set_door
+from perdure.node.access.register import Access, Door, Port, set_auth_mode
 from perdure.node.access.rights import Entry, Right
 from perdure.node.access.unidentified_callers import UnidentifiedCallers
 
-_DOORS_AT = "/perdure/access"
+_ACCESS_PATH = "/perdure/access"
 ROUTES = Routes("access")
 _ERRORS = (400, 409, 415, 422, 503)
 
@@ -86,40 +86,47 @@ class DoorChange(msgspec.Struct):
     admin: Given[Door] = UNSET
 
 
-@ROUTES.add("GET", "/perdure/me", right=Entry.ANY_CALLER)
+@ROUTES.add("GET", "/perdure/me", permission=Entry.ANY_CALLER)
 async def get_me(context: Context, request: Request) -> Me:
     """Get the caller's name and permissions."""
     caller = request.caller
     return Me(
         name=caller.name,
-        rights=[right for right in Right if right in caller.rights],
-        grants=[rights_json(grant) for grant in caller.grants],
-        is_closed=context.doors.admin.is_closed,
+        rights=[permission for permission in Right if permission in caller.permissions],
+        grants=[permissions_json(grant) for grant in caller.grants],
+        is_closed=context.authenticators.admin.is_closed,
     )
 
 
-@ROUTES.add("GET", _DOORS_AT, right=Right.OWN, routing=by_partition_parameter)
+@ROUTES.add("GET", _ACCESS_PATH, permission=Right.OWN, routing=by_partition_parameter)
 async def get_doors(context: Context, request: Request) -> Doors:
     """Show which ports require authentication, and list unauthenticated callers on all nodes."""
-    doors = [_status(gate, context.doors.store.table.access) for gate in context.doors.gates]
+    ports = [
+        _status(gate, context.authenticators.store.table.access)
+        for gate in context.authenticators.gates
+    ]
     if request.get(ONE_PARTITION) is None:
-        remote = await query_other_nodes(context, _DOORS_AT, Doors, {})
+        remote = await query_other_nodes(context, _ACCESS_PATH, Doors, {})
         for response in remote.results.values():
-            for door, other in zip(doors, response.doors, strict=False):
-                door.strangers += other.strangers
-                door.refused += other.refused
-    for door in doors:
-        for callers in (door.strangers, door.refused):
+            for auth_mode, other in zip(ports, response.doors, strict=False):
+                auth_mode.strangers += other.strangers
+                auth_mode.refused += other.refused
+    for auth_mode in ports:
+        for callers in (auth_mode.strangers, auth_mode.refused):
             callers.sort(key=lambda each: each.last_at, reverse=True)
-    issuers = context.doors.issuers.status() if context.doors.issuers is not None else []
+    issuers = (
+        context.authenticators.issuers.status()
+        if context.authenticators.issuers is not None
+        else []
+    )
     states = [
         IssuerState(name=issuer.name, url=issuer.url, keys=issuer.key_count, failure=issuer.failure)
         for issuer in issuers
     ]
-    return Doors(doors, states)
+    return Doors(ports, states)
 
 
-@ROUTES.add("PATCH", _DOORS_AT, right=Right.OWN, body=DoorChange, errors=_ERRORS)
+@ROUTES.add("PATCH", _ACCESS_PATH, permission=Right.OWN, body=DoorChange, errors=_ERRORS)
 async def change_doors(context: Context, request: Request) -> Doors:
     """Turn authentication on or off for ports, on all nodes.
 
@@ -129,20 +136,20 @@ async def change_doors(context: Context, request: Request) -> Doors:
     now_ms = context.clock.now_ms()
 
     def edit(access: Access) -> Access:
-        for port, door in ((Port.INGRESS, body.ingress), (Port.ADMIN, body.admin)):
-            if isinstance(door, Door):
-                access = set_door(access, port, door)
+        for port, auth_mode in ((Port.INGRESS, body.ingress), (Port.ADMIN, body.admin)):
+            if isinstance(auth_mode, Door):
+                access = set_auth_mode(access, port, auth_mode)
         return access
 
-    keys = context.doors.store.table.access.keys.values()
+    keys = context.authenticators.store.table.access.keys.values()
     if body.admin is Door.CLOSED and not any(
-        Right.OWN in key.grant.all_rights() and key.newest.is_valid(now_ms) for key in keys
+        Right.OWN in key.grant.all_permissions() and key.newest.is_valid(now_ms) for key in keys
     ):
         raise Conflict(
             "no API key has the admin role, so requiring authentication would lock you out: "
             "create one first with `perdure auth create NAME --role admin`"
         )
-    await context.doors.store.change(edit)
+    await context.authenticators.store.change(edit)
     return await get_doors(context, request)
 
 
@@ -151,7 +158,7 @@ def _status(gate: Gate, access: Access) -> DoorStatus:
         port=gate.port,
         is_closed=gate.is_closed,
         setting=gate.setting,
-        cluster=access.door(gate.port),
+        cluster=access.auth_mode(gate.port),
         is_local=gate.is_local,
         strangers=_counted(gate.unidentified),
         refused=_counted(gate.refused),
@@ -170,7 +177,7 @@ def _counted(callers: UnidentifiedCallers) -> list[Stranger]:
     ]
 
 
-@ROUTES.add("DELETE", "/perdure/sessions/{caller}", right=Right.OWN, errors=(400, 503))
+@ROUTES.add("DELETE", "/perdure/sessions/{caller}", permission=Right.OWN, errors=(400, 503))
 async def end_sessions(context: Context, request: Request) -> None:
     """Sign a caller out of all browser sessions. Its API key or rule remains valid."""
     caller = request.parameters["caller"]
@@ -179,4 +186,4 @@ async def end_sessions(context: Context, request: Request) -> None:
             f"{caller!r} is not a valid caller: use the form shown in the audit log, such as "
             "key/shop or oidc/corp/ada"
         )
-    await context.doors.store.end_sessions(caller, context.clock.now_ms())
+    await context.authenticators.store.end_sessions(caller, context.clock.now_ms())

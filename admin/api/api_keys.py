@@ -108,37 +108,40 @@ class Roll(msgspec.Struct, kw_only=True):
     overlap_ms: _OverlapMs = 0
 
 
-@ROUTES.add("GET", _AT, right=Right.OWN)
+@ROUTES.add("GET", _AT, permission=Right.OWN)
 async def list_keys(context: Context, request: Request) -> Keys:
     """List API keys and their permissions, without their secrets."""
-    access, used = context.doors.store.table.access, await context.doors.use.read_all()
+    access, used = (
+        context.authenticators.store.table.access,
+        await context.authenticators.use.read_all(),
+    )
     summaries = [_summary(context, name, access, used) for name in sorted(access.keys)]
     return Keys(summaries)
 
 
-@ROUTES.add("GET", f"{_AT}/{{name}}", right=Right.OWN, errors=(404,))
+@ROUTES.add("GET", f"{_AT}/{{name}}", permission=Right.OWN, errors=(404,))
 async def get_key(context: Context, request: Request) -> KeySummary:
     """Get an API key and its permissions, without its secret."""
-    access = context.doors.store.table.access
+    access = context.authenticators.store.table.access
     find_key(access, request.parameters["name"])
-    used = await context.doors.use.read_all()
+    used = await context.authenticators.use.read_all()
     return _summary(context, request.parameters["name"], access, used)
 
 
-def check_role(context: Context, role: str | None, rights: Iterable[str]) -> None:
+def check_role(context: Context, role: str | None, permissions: Iterable[str]) -> None:
     """Checks that all nodes know a role and rights. During an upgrade they may not.
 
     Raises:
         NotImplementedHere: some nodes couldn't read the register with them.
     """
-    if role == Role.SERVICE or Right.CONNECT in rights:
+    if role == Role.SERVICE or Right.CONNECT in permissions:
         context.gateway.check_version(CONNECTED_HANDLERS, "API keys for workers")
 
 
 @ROUTES.add(
     "POST",
     _AT,
-    right=Right.OWN,
+    permission=Right.OWN,
     body=KeyRequest,
     status=201,
     errors=(400, 409, 415, 422, 503),
@@ -151,7 +154,7 @@ async def create_key(context: Context, request: Request) -> NewKey:
     except ValueError as error:
         raise Unprocessable(str(error)) from error
     check_role(context, body.role or None, body.rights)
-    context.doors.store.check_changeable(body.name)
+    context.authenticators.store.check_changeable(body.name)
     key, digest = _draw(context, body.expires_in_ms or None)
     entry = ApiKey(
         digests=(digest,),
@@ -160,14 +163,16 @@ async def create_key(context: Context, request: Request) -> NewKey:
         rate=body.rate or None,
         at_once=body.at_once or None,
     )
-    access = await context.doors.store.change(lambda known: add_key(known, body.name, entry))
+    access = await context.authenticators.store.change(
+        lambda known: add_key(known, body.name, entry)
+    )
     return _with_secret(context, body.name, access, key)
 
 
 @ROUTES.add(
     "POST",
     f"{_AT}/{{name}}/roll",
-    right=Right.OWN,
+    permission=Right.OWN,
     body=Roll,
     errors=(400, 404, 409, 415, 422, 503),
     id="roll_key",
@@ -176,22 +181,22 @@ async def roll(context: Context, request: Request) -> NewKey:
     """Rotate an API key's secret. The previous secret remains valid for `overlap_ms`."""
     name = request.parameters["name"]
     overlap_ms = request.json(Roll).overlap_ms if request.body else 0
-    context.doors.store.check_changeable(name)
-    newest = find_key(context.doors.store.register, name).newest
+    context.authenticators.store.check_changeable(name)
+    newest = find_key(context.authenticators.store.register, name).newest
     lifetime_ms = newest.expires_at_ms and newest.expires_at_ms - newest.made_at_ms
     key, digest = _draw(context, lifetime_ms)
-    access = await context.doors.store.change(
+    access = await context.authenticators.store.change(
         lambda known: roll_key(known, name, digest, overlap_ms)
     )
     return _with_secret(context, name, access, key)
 
 
-@ROUTES.add("DELETE", f"{_AT}/{{name}}", right=Right.OWN, errors=(404, 409, 503))
+@ROUTES.add("DELETE", f"{_AT}/{{name}}", permission=Right.OWN, errors=(404, 409, 503))
 async def delete_key(context: Context, request: Request) -> None:
     """Revoke an API key. Further requests that use it are rejected."""
     name = request.parameters["name"]
-    context.doors.store.check_changeable(name)
-    await context.doors.store.change(lambda known: remove_key(known, name))
+    context.authenticators.store.check_changeable(name)
+    await context.authenticators.store.change(lambda known: remove_key(known, name))
 
 
 def _draw(context: Context, lifetime_ms: int | None) -> tuple[str, KeyDigest]:
@@ -211,7 +216,7 @@ def _draw(context: Context, lifetime_ms: int | None) -> tuple[str, KeyDigest]:
 def _summary(context: Context, name: str, access: Access, used: Times) -> KeySummary:
     key, now_ms = access.keys[name], context.clock.now_ms()
     return KeySummary(
-        **msgspec.structs.asdict(rights_json(key.grant)),
+        **msgspec.structs.asdict(permissions_json(key.grant)),
         name=name,
         rate=given(key.rate),
         at_once=given(key.at_once),
@@ -226,7 +231,7 @@ def _summary(context: Context, name: str, access: Access, used: Times) -> KeySum
             for digest in key.digests
             if digest is key.newest or digest.is_valid(now_ms)
         ],
-        is_in_file=context.doors.store.is_in_file(name),
+        is_in_file=context.authenticators.store.is_in_file(name),
     )
 
 
@@ -234,7 +239,7 @@ def _with_secret(context: Context, name: str, access: Access, key: str) -> NewKe
     return NewKey(**msgspec.structs.asdict(_summary(context, name, access, {})), key=key)
 
 
-def rights_json(grant: Grant) -> Rights:
+def permissions_json(grant: Grant) -> Rights:
     """Returns a grant as the API shows it."""
     return Rights(
         role=given(grant.role),

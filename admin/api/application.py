@@ -100,7 +100,7 @@ from perdure.engine.apply_version import RUNS
 from perdure.node.access.audit_log import AuditStatistics
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.caller_message import from_message, to_message
-from perdure.node.access.gate import refusal_headers
+from perdure.node.access.gate import rejection_headers
 from perdure.node.access.rights import Entry
 from perdure.node.config.enums import UiMode
 from perdure.node.partition.activity import REGISTRY
@@ -112,7 +112,7 @@ log = logger("admin")
 _OWN = Routes("node")
 
 
-@_OWN.add("GET", "/openapi", right=Entry.ANY_CALLER, returns=Document)
+@_OWN.add("GET", "/openapi", permission=Entry.ANY_CALLER, returns=Document)
 async def get_openapi(context: Context, request: Request) -> Response:
     """Get the OpenAPI document for the admin API."""
     return json_response(200, api_document(ROUTES, request.version))
@@ -199,7 +199,7 @@ class AdminApplication:
         self._context = context
         self._recorder = RequestRecorder(context.audit)
         self._warnings = RequestWarnings()
-        self._gate = context.doors.admin
+        self._gate = context.authenticators.admin
         self._guard = browser_guard(config)
         self._router: Router[Endpoint] = Router(ROUTES)
         self._path = urlsplit(config.admin.advertised_address or "").path.rstrip("/")
@@ -209,7 +209,7 @@ class AdminApplication:
         self._tasks: set[asyncio.Task[None]] = set()
         self._responses: dict[int, int] = {}
         context.forwarder.start(self._serve)
-        context.registry.on_change(partial(context.activity.hints.add, REGISTRY))
+        context.registry.on_change(partial(context.activity.change_feed.add, REGISTRY))
 
     def on_head(self, exchange: Exchange) -> None:
         """Responds with a page of the web UI, or identifies the caller before the body is kept."""
@@ -221,7 +221,7 @@ class AdminApplication:
             else:
                 self._admit(exchange)
         except PerdureError as error:
-            self._refuse(exchange, error)
+            self._reject(exchange, error)
 
     def on_exchange(self, exchange: Exchange) -> None:
         """Handles a complete request of the API in a task."""
@@ -231,7 +231,8 @@ class AdminApplication:
                 return
         limit = self._context.config.admin.concurrent_requests_max
         try:
-            pending = len(self._tasks) - len(self._context.activity.hints)  # streams only wait
+            # streams only wait
+            pending = len(self._tasks) - len(self._context.activity.change_feed)
             if limit is not None and pending >= limit:
                 raise TooManyRequests(
                     f"too many pending requests (the limit is {limit}): retry shortly"
@@ -240,7 +241,7 @@ class AdminApplication:
             match = self._router.match(request.method, request.target)
             self._gate.throttle.begin(exchange.caller)
         except PerdureError as error:
-            self._refuse(exchange, error)
+            self._reject(exchange, error)
             return
         task = asyncio.create_task(
             self._run(exchange, match, request), name=f"admin {exchange.target}"
@@ -258,9 +259,9 @@ class AdminApplication:
         error = BodyTooLarge(f"the request body exceeds {self.body_bytes_max} bytes")
         self._respond(exchange, error_response(error))
 
-    async def follow_totals(self) -> None:
+    async def poll_totals(self) -> None:
         """Counts the invocations in flight of the whole cluster once a minute."""
-        await in_flight.follow(self._context)
+        await in_flight.poll_forever(self._context)
 
     def statistics(self) -> AdminStatistics:
         audit = self._context.audit
@@ -279,7 +280,7 @@ class AdminApplication:
             match = self._router.match(exchange.method, exchange.target)
         except PerdureError as error:
             unknown = error
-        if match is not None and match.route.right is Entry.FREE:
+        if match is not None and match.route.permission is Entry.FREE:
             exchange.caller = ANONYMOUS
             return
         caller = self._gate.admit(exchange)
@@ -305,10 +306,10 @@ class AdminApplication:
         page = self._site.answer(exchange.target.partition("?")[0], exchange.headers)
         return None if page is None else Response(page.status, page.headers, page.body)
 
-    def _refuse(self, exchange: Exchange, error: PerdureError) -> None:
-        self._recorder.refuse(exchange, error)
+    def _reject(self, exchange: Exchange, error: PerdureError) -> None:
+        self._recorder.reject(exchange, error)
         headers = [(b"retry-after", b"1")] if isinstance(error, TooManyRequests) else []
-        self._respond(exchange, error_response(error, *headers, *refusal_headers(error)))
+        self._respond(exchange, error_response(error, *headers, *rejection_headers(error)))
 
     async def _run(
         self, exchange: Exchange, match: Match[Endpoint], request: ForwardRequest
@@ -378,12 +379,16 @@ class AdminApplication:
         Raises:
             NotFound, BadRequest: it may not see the invocation, or the id is not valid.
         """
-        right = match.route.right
-        if isinstance(right, Entry) or caller.may(right) or not names_invocation(match.route):
+        permission = match.route.permission
+        if (
+            isinstance(permission, Entry)
+            or caller.may(permission)
+            or not names_invocation(match.route)
+        ):
             return
         id = parse_invocation(match.parameters["id"])
         row = self._context.gateway.store(partition_key_of(id)).invocations.get(id)
-        check_invocation(caller, right, id, row.spec.target if row is not None else None)
+        check_invocation(caller, permission, id, row.spec.target if row is not None else None)
 
     async def _stream(self, exchange: Exchange, response: Response, chunks: Chunks) -> None:
         """Sends a body chunk by chunk, as fast as the client reads; a failure cuts it off."""
@@ -424,7 +429,8 @@ def _check_unread(match: Match[Endpoint], exchange: Exchange) -> list[str]:
         Unprocessable: one of them must not be ignored.
     """
     warnings = check_fields(match.route, exchange.body)
-    if match.route.right is Entry.FREE:  # anyone could fill the log, and issuers add parameters
+    # anyone could fill the log, and issuers add parameters
+    if match.route.permission is Entry.FREE:
         return []
     query = dict(match.query)
     if exchange.header(b"range") is not None:
@@ -457,12 +463,12 @@ def _forward_request(exchange: Exchange) -> ForwardRequest:
 async def _write(exchange: Exchange, data: bytes) -> None:
     """Writes once the client has room; a disconnect cancels the task."""
     while not exchange.is_writable:
-        room: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        exchange.on_writable = partial(_resolve, room)
-        await room
+        capacity_freed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        exchange.on_writable = partial(_resolve, capacity_freed)
+        await capacity_freed
     exchange.write(data)
 
 
-def _resolve(room: asyncio.Future[None]) -> None:
-    if not room.done():
-        room.set_result(None)
+def _resolve(capacity_freed: asyncio.Future[None]) -> None:
+    if not capacity_freed.done():
+        capacity_freed.set_result(None)

@@ -50,7 +50,12 @@ class AuditPage(msgspec.Struct, kw_only=True):
 
 
 @ROUTES.add(
-    "GET", _AT, right=Right.OWN, routing=by_partition_parameter, query=(LIMIT, TEXT), errors=(501,)
+    "GET",
+    _AT,
+    permission=Right.OWN,
+    routing=by_partition_parameter,
+    query=(LIMIT, TEXT),
+    errors=(501,),
 )
 async def list_audit_lines(context: Context, request: Request) -> AuditLines:
     """List the latest audit log lines from all nodes, or from a partition's leader."""
@@ -66,7 +71,7 @@ async def list_audit_lines(context: Context, request: Request) -> AuditLines:
     return AuditLines(lines[:limit], is_complete)
 
 
-@ROUTES.add("GET", f"{_AT}/export", right=Right.OWN, query=(AFTER,), errors=(501,))
+@ROUTES.add("GET", f"{_AT}/export", permission=Right.OWN, query=(AFTER,), errors=(501,))
 async def export_audit_log(context: Context, request: Request) -> AuditPage:
     """Export this node's raw audit log, one page at a time."""
     audit = _log(context)

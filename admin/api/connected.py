@@ -5,7 +5,7 @@ from collections.abc import Iterable
 import msgspec
 
 from perdure.admin.api.json_types import Count, Time, format_time
-from perdure.node.connected.processes import Process
+from perdure.node.connected.processes import WorkerInfo
 
 
 class ConnectedProcess(msgspec.Struct, kw_only=True):
@@ -18,20 +18,20 @@ class ConnectedProcess(msgspec.Struct, kw_only=True):
     since: Time
 
 
-def show_process(process: Process) -> ConnectedProcess:
+def show_worker(worker: WorkerInfo) -> ConnectedProcess:
     """Returns a process as the admin API shows it."""
     return ConnectedProcess(
-        id=process.id,
-        deployment=process.deployment,
-        machine=process.machine,
-        pid=process.pid,
-        since=format_time(process.since_ms),
+        id=worker.id,
+        deployment=worker.deployment,
+        machine=worker.machine,
+        pid=worker.pid,
+        since=format_time(worker.since_ms),
     )
 
 
-def merge_processes(processes: Iterable[ConnectedProcess]) -> list[ConnectedProcess]:
+def merge_workers(connected_workers: Iterable[ConnectedProcess]) -> list[ConnectedProcess]:
     """Returns each process once, the oldest first: it may be connected to several nodes."""
     known: dict[str, ConnectedProcess] = {}
-    for process in sorted(processes, key=lambda each: each.since):
-        known.setdefault(process.id, process)
+    for worker in sorted(connected_workers, key=lambda each: each.since):
+        known.setdefault(worker.id, worker)
     return list(known.values())

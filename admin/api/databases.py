@@ -51,7 +51,7 @@ class DatabaseList(msgspec.Struct):
     databases: list[Database]
 
 
-@ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", _AT, permission=Right.LOOK, is_filtered=True)
 async def list_databases(context: Context, request: Request) -> DatabaseList:
     """List PostgreSQL databases. The list is empty for callers restricted to certain services."""
     known = context.rule_store.ruleset.connections if request.caller.may(Right.LOOK) else {}
@@ -62,7 +62,7 @@ async def list_databases(context: Context, request: Request) -> DatabaseList:
 @ROUTES.add(
     "PUT",
     f"{_AT}/{{name}}",
-    right=Right.OWN,
+    permission=Right.OWN,
     body=DatabaseProperties,
     errors=(400, 415, 422, 501, 503),
 )
@@ -97,7 +97,9 @@ async def put_database(context: Context, request: Request) -> Database:
     return _database(address, ruleset.connections[address])
 
 
-@ROUTES.add("DELETE", f"{_AT}/{{name}}", right=Right.RUN, query=(FORCE,), errors=(404, 409, 503))
+@ROUTES.add(
+    "DELETE", f"{_AT}/{{name}}", permission=Right.RUN, query=(FORCE,), errors=(404, 409, 503)
+)
 async def delete_database(context: Context, request: Request) -> None:
     """Remove a PostgreSQL database that has no subscriptions."""
     name, is_forced = request.parameters["name"], request.get(FORCE)

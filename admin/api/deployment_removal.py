@@ -16,7 +16,7 @@ from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.deployments import check_services
 from perdure.admin.api.json_types import Count
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
-from perdure.admin.api.newest_invocations import START_PLACE, invocation_at, places_after
+from perdure.admin.api.newest_invocations import START_SORT_KEY, invocation_at, sort_keys_after
 from perdure.admin.api.partition_parts import query_partitions
 from perdure.admin.api.requests import Request, check_deployment_id
 from perdure.admin.api.table_scan import store_of
@@ -28,7 +28,7 @@ from perdure.core.errors import (
     Unprocessable,
 )
 from perdure.core.ids import InvocationId
-from perdure.core.limits import BATCH_DEPLOYMENTS_MAX, INSPECTION_ROWS_PER_TURN
+from perdure.core.limits import BATCH_DEPLOYMENTS_MAX, INSPECTION_ROWS_PER_ITERATION
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.invocations import (
     Completed,
@@ -113,7 +113,7 @@ async def uses_of(context: Context, deployment_id: str, partition: int | None = 
         {},
         partitions=None if partition is None else [partition],
         read_local=count_local,
-        is_patient=True,
+        wait_for_leader=True,
     )
     parts.raise_if_missing()
     return Uses(services, sum(count.pinned_invocations for count in parts.results.values()))
@@ -122,24 +122,26 @@ async def uses_of(context: Context, deployment_id: str, partition: int | None = 
 async def count_pinned(context: Context, partition: int) -> Counter[str | None]:
     """Counts the unfinished invocations of a local partition by the deployment they need."""
     counts = Counter[str | None]()
-    before = START_PLACE
+    before = START_SORT_KEY
     while True:
         # An invocation keeps its place when its status changes, so it is counted exactly once.
         store = store_of(context, partition)
-        places = [*islice(places_after(store, _UNFINISHED, before, b""), INSPECTION_ROWS_PER_TURN)]
-        for id in map(invocation_at, places):
+        sort_keys = [
+            *islice(sort_keys_after(store, _UNFINISHED, before, b""), INSPECTION_ROWS_PER_ITERATION)
+        ]
+        for id in map(invocation_at, sort_keys):
             if (row := store.invocations.get(id)) is not None:
                 counts[_needed_by(context, id, row)] += 1
-        if len(places) < INSPECTION_ROWS_PER_TURN:
+        if len(sort_keys) < INSPECTION_ROWS_PER_ITERATION:
             return counts
-        before = places[-1]
+        before = sort_keys[-1]
         await asyncio.sleep(0)
 
 
 @ROUTES.add(
     "GET",
     "/perdure/deployments/{id}",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     errors=(400, 404),
@@ -163,7 +165,7 @@ async def get_deployment_uses(context: Context, request: Request) -> DeploymentU
 @ROUTES.add(
     "DELETE",
     "/deployments/{id}",
-    right=Right.DEPLOY,
+    permission=Right.DEPLOY,
     query=(FORCE,),
     status=202,
     errors=(400, 404, 409),
@@ -203,7 +205,7 @@ async def delete_deployment(context: Context, request: Request) -> None:
 @ROUTES.add(
     "POST",
     "/deployments/bulk-delete",
-    right=Right.DEPLOY,
+    permission=Right.DEPLOY,
     body=DeploymentBatch,
     errors=(400, 415, 501),
 )

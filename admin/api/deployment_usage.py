@@ -7,7 +7,7 @@ version can be removed.
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.connected import ConnectedProcess, show_process
+from perdure.admin.api.connected import ConnectedProcess, show_worker
 from perdure.admin.api.context import Context
 from perdure.admin.api.deployment_json import DeploymentTotal
 from perdure.admin.api.deployment_removal import count_pinned
@@ -51,6 +51,6 @@ async def count_uses(context: Context, partition: int) -> DeploymentUses:
         use = uses.setdefault(
             process.deployment, DeploymentUse(id=process.deployment, latest_of=[])
         )
-        use.processes = [*(use.processes or ()), show_process(process)]
+        use.processes = [*(use.processes or ()), show_worker(process)]
     at = format_time(context.clock.now_ms())
     return DeploymentUses(deployments=list(uses.values()), at=at, is_complete=True, missing=[])

@@ -27,7 +27,7 @@ from perdure.core.errors import (
 )
 from perdure.core.structured_logging import logger
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import check_right
+from perdure.node.access.gate import check_permission
 from perdure.node.access.rights import Right
 from perdure.node.registry import discovery_protocol, edits
 from perdure.node.registry.discovery_protocol import HTTP_1
@@ -83,7 +83,7 @@ class DeploymentUpdate(msgspec.Struct):
     dry_run: bool = False
 
 
-@ROUTES.add("GET", "/deployments", right=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/deployments", permission=Right.LOOK, is_filtered=True)
 async def list_deployments(context: Context, request: Request) -> Deployments:
     """List deployments, oldest first."""
     deployments = sorted(
@@ -100,7 +100,7 @@ async def list_deployments(context: Context, request: Request) -> Deployments:
 @ROUTES.add(
     "GET",
     "/deployments/{id}",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     errors=(400, 404),
 )
@@ -114,7 +114,7 @@ async def get_deployment(context: Context, request: Request) -> DeploymentDetail
 @ROUTES.add(
     "POST",
     "/deployments",
-    right=Right.DEPLOY,
+    permission=Right.DEPLOY,
     is_filtered=True,
     body=Registration,
     returns=(
@@ -162,7 +162,7 @@ async def register_deployment(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PUT",
     "/deployments/{id}",
-    right=Right.DEPLOY,
+    permission=Right.DEPLOY,
     is_filtered=True,
     body=DeploymentUpdate,
     errors=_UPDATE_ERRORS,
@@ -174,7 +174,7 @@ async def register_deployment(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PATCH",
     "/deployments/{id}",
-    right=Right.DEPLOY,
+    permission=Right.DEPLOY,
     is_filtered=True,
     body=DeploymentUpdate,
     errors=_UPDATE_ERRORS,
@@ -221,14 +221,14 @@ def may_see_deployment(caller: Caller, deployment: Deployment) -> bool:
     return all(caller.may(Right.LOOK, service) for service in deployment.services)
 
 
-def check_services(caller: Caller, right: Right, services: Iterable[str]) -> None:
+def check_services(caller: Caller, permission: Right, services: Iterable[str]) -> None:
     """Checks the rights for all services of a deployment.
 
     Raises:
         RightMissing: the caller lacks the right for one of them.
     """
     for service in services:
-        check_right(caller, right, service)
+        check_permission(caller, permission, service)
 
 
 def _names(discovered: Discovered) -> list[str]:

@@ -141,7 +141,9 @@ class Redacted(msgspec.Struct):
     lines: Count
 
 
-@ROUTES.add("POST", ERASURE_AT, right=Right.OWN, body=ErasureRequest, errors=(400, 415, 422, 501))
+@ROUTES.add(
+    "POST", ERASURE_AT, permission=Right.OWN, body=ErasureRequest, errors=(400, 415, 422, 501)
+)
 async def erase(context: Context, request: Request) -> Erasure:
     """Erase all data for a label value or an object key. This request is safe to repeat."""
     body = request.json(ErasureRequest)
@@ -180,7 +182,7 @@ async def erase(context: Context, request: Request) -> Erasure:
     )
 
 
-@ROUTES.add("POST", _STEP_AT, right=Right.OWN, body=ErasureStep, errors=(400, 415, 422))
+@ROUTES.add("POST", _STEP_AT, permission=Right.OWN, body=ErasureStep, errors=(400, 415, 422))
 async def erase_page(context: Context, request: Request) -> ErasedPage:
     """Erase one page of a partition that this node leads. Used internally between nodes."""
     step = request.json(ErasureStep)
@@ -203,7 +205,7 @@ async def erase_page(context: Context, request: Request) -> ErasedPage:
     return page
 
 
-@ROUTES.add("POST", _REDACT_AT, right=Right.OWN, body=Redaction, errors=(400, 415, 422))
+@ROUTES.add("POST", _REDACT_AT, permission=Right.OWN, body=Redaction, errors=(400, 415, 422))
 async def redact_node(context: Context, request: Request) -> Redacted:
     """Redact erased values from this node's audit log and jobs. Used internally between nodes."""
     return Redacted(await _redact(context, request.json(Redaction)))
@@ -235,7 +237,7 @@ async def _run(context: Context, steps: list[ErasureStep], *, dry_run: bool) -> 
     for first in steps:
         step = replace(first, dry_run=dry_run)
         while True:
-            page = await _ask_leader(context, step)
+            page = await _query_leader(context, step)
             total.count += page.count
             total.callers |= page.callers
             total.objects |= page.objects
@@ -246,14 +248,14 @@ async def _run(context: Context, steps: list[ErasureStep], *, dry_run: bool) -> 
     return total
 
 
-async def _ask_leader(context: Context, step: ErasureStep) -> ErasedPage:
+async def _query_leader(context: Context, step: ErasureStep) -> ErasedPage:
     loop = asyncio.get_running_loop()
     deadline = loop.time() + ERASURE_RETRY_MS / 1000
     request = _post(step.partition, _STEP_AT, step)
     while True:
         await asyncio.sleep(0)
         try:
-            document = await context.forwarder.ask(request, is_patient=True)
+            document = await context.forwarder.query_leader(request, wait_for_leader=True)
             return msgspec.convert(document, ErasedPage)
         except (PartitionUnavailable, OutcomeUnknown):
             if loop.time() >= deadline:
@@ -332,7 +334,7 @@ async def _redact_everywhere(
     for node in {*plane.membership.members()} - {context.runtime.identity.node_id}:
         try:
             for request in requests:
-                await context.forwarder.ask_node(node, request)
+                await context.forwarder.query_node(node, request)
         except PerdureError as error:
             name = plane.membership.nodes[node].name
             failures.append(f"the audit log of node {name} was not redacted: {error.message}")

@@ -11,7 +11,7 @@ from perdure.admin.api.partition_parts import query_other_nodes
 from perdure.admin.api.requests import Request
 from perdure.admin.maintenance.scrub_progress import estimate_wait_ms, find_stuck_scrubs
 from perdure.node.access.rights import Right
-from perdure.node.runtime.scrubber import PLACES
+from perdure.node.runtime.scrubber import SCRUB_TARGETS
 
 ERASURE_AT = "/perdure/erasure"
 _FOLLOWER_WAIT_S = 3.0  # followers apply records a moment after their leader
@@ -42,7 +42,7 @@ class ErasureStatus(msgspec.Struct, kw_only=True):
     nodes: list[NodeErasure]
 
 
-@ROUTES.add("GET", ERASURE_AT, right=Right.LOOK, is_filtered=True, routing=on_receiving_node)
+@ROUTES.add("GET", ERASURE_AT, permission=Right.LOOK, is_filtered=True, routing=on_receiving_node)
 async def get_erasure_status(context: Context, request: Request) -> ErasureStatus:
     """Check whether erased data is gone from the tables, log and snapshots, or when it will be."""
     return await read_status(context, is_local=request.get(ONE_PARTITION) is not None)
@@ -52,9 +52,9 @@ async def read_status(context: Context, *, is_local: bool = False) -> ErasureSta
     """Returns the status of all nodes, including those that are down, or only of this one."""
     nodes = [_read_local(context)] if is_local else await _read_nodes(context)
     pending: dict[str, Time | None] = {}
-    for place in PLACES:
-        if times := [node.pending[place] for node in nodes if place in node.pending]:
-            pending[place] = None if None in times else max(filter(None, times))
+    for scrub_target in SCRUB_TARGETS:
+        if times := [node.pending[scrub_target] for node in nodes if scrub_target in node.pending]:
+            pending[scrub_target] = None if None in times else max(filter(None, times))
     return ErasureStatus(pending=pending, nodes=nodes)
 
 
@@ -86,7 +86,7 @@ async def _read_nodes(context: Context, wait_s: float = _FOLLOWER_WAIT_S) -> lis
             break
         await asyncio.sleep(_FOLLOWER_WAIT_S / 10)
     for node in behind:
-        node.pending = dict.fromkeys(PLACES)
+        node.pending = dict.fromkeys(SCRUB_TARGETS)
         node.problems.append("it missed the last erasure. If this persists, run the erasure again")
     return nodes
 
@@ -99,24 +99,28 @@ def _is_behind(node: NodeErasure, nodes: list[NodeErasure]) -> bool:
 
 def _unreachable(name: str) -> NodeErasure:
     problem = "it is down or not responding, and will scrub its files when it returns"
-    return NodeErasure(node=name, pending=dict.fromkeys(PLACES), problems=[problem])
+    return NodeErasure(node=name, pending=dict.fromkeys(SCRUB_TARGETS), problems=[problem])
 
 
 def _read_local(context: Context) -> NodeErasure:
     scrubber, pending = context.scrubber, dict[str, Time | None]()
     stuck = find_stuck_scrubs(context)
-    for place in PLACES:
-        if (scrubs := scrubber.pending(place)) and (place != "snapshots" or context.snapshotter):
+    for scrub_target in SCRUB_TARGETS:
+        if (scrubs := scrubber.pending(scrub_target)) and (
+            scrub_target != "snapshots" or context.snapshotter
+        ):
             last = max(scrubs, key=lambda scrub: scrub.due_ms)
             is_forced = last.forced_lsn == last.lsn and last.is_urgent(context.clock.now_ms())
             wait_ms = (
-                None if place in stuck else estimate_wait_ms(context, place, is_forced=is_forced)
+                None
+                if scrub_target in stuck
+                else estimate_wait_ms(context, scrub_target, is_forced=is_forced)
             )
-            due_ms = max(last.due_ms, scrubber.began_ms.get(place, 0))
-            pending[place] = None if wait_ms is None else format_time(due_ms + wait_ms)
+            due_ms = max(last.due_ms, scrubber.began_ms.get(scrub_target, 0))
+            pending[scrub_target] = None if wait_ms is None else format_time(due_ms + wait_ms)
     return NodeErasure(
         node=context.config.node_name,
         pending=pending,
-        problems=[f"{place}: {reason}" for place, reason in stuck.items()],
+        problems=[f"{scrub_target}: {reason}" for scrub_target, reason in stuck.items()],
         lsns={str(each): scrub.lsn for each, scrub in scrubber.scrubs().items()},
     )

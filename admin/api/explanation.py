@@ -13,7 +13,7 @@ from perdure.admin.api.json_types import Given
 from perdure.admin.api.leader_forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, parse_invocation
-from perdure.admin.api.waiting_chain import LINKS_MAX, Chain, Link, describe, follow, objects_of
+from perdure.admin.api.waiting_chain import LINKS_MAX, Chain, Link, describe, objects_of, traverse
 from perdure.admin.api.why import Action, actions_on
 from perdure.core.errors import NotFound, PerdureError
 from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
@@ -52,7 +52,7 @@ class Why(msgspec.Struct, kw_only=True):
 @ROUTES.add(
     "GET",
     "/perdure/invocations/{id}/why",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     routing=by_invocation,
     query=(LINKS,),
     errors=(400, 404),
@@ -64,14 +64,14 @@ async def explain_invocation(context: Context, request: Request) -> Why:
     """
     target = parse_invocation(request.parameters["id"])
     reader = InvocationReader(context, ENTRIES_SHOWN, caller=request.caller)
-    await reader.ask_pool(target)
+    await reader.query_pool(target)
     row = context.gateway.store(partition_key_of(target)).invocations.get(target)
     if row is None:
         raise NotFound(f"there is no invocation {request.parameters['id']}")
     start = link_of(reader.summary(target, row))
     chain = Chain([start], [], False)
     if request.get(LINKS) > _ALONE:
-        chain = await _follow(context, reader, start)
+        chain = await _walk_chain(context, reader, start)
     viewer = limited_viewer(request.caller)
     if viewer is not None:
         links = [visible_link(each, viewer) for each in chain.links]
@@ -88,11 +88,11 @@ async def explain_invocation(context: Context, request: Request) -> Why:
     )
 
 
-async def _follow(context: Context, reader: InvocationReader, start: Link) -> Chain:
+async def _walk_chain(context: Context, reader: InvocationReader, start: Link) -> Chain:
     """Follows the chain, also through partitions of other nodes."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + WHY_MS_MAX / 1000
-    search = follow(start)
+    search = traverse(start)
     try:
         next_id = next(search)
         while True:
@@ -102,20 +102,20 @@ async def _follow(context: Context, reader: InvocationReader, start: Link) -> Ch
             if context.forwarder.is_local(partition):
                 link = reader.link(next_id)
             else:
-                link = await _ask(context, partition, next_id, deadline - loop.time())
+                link = await _request(context, partition, next_id, deadline - loop.time())
             next_id = search.send(link)
     except StopIteration as end:
         chain: Chain = end.value
         return chain
 
 
-async def _ask(context: Context, partition: int, id: str, seconds: float) -> Link:
+async def _request(context: Context, partition: int, id: str, seconds: float) -> Link:
     """Asks the leader of a partition about one of its invocations."""
     target = f"/perdure/invocations/{quote(id)}/why?{LINKS.name}={_ALONE}"
     request = ForwardRequest(partition, "GET", target, None, None, b"")
     try:
         async with asyncio.timeout(max(seconds, 0)):
-            document = await context.forwarder.ask(request)
+            document = await context.forwarder.query_leader(request)
     except PerdureError as error:
         return Link(id=id, unknown=str(error))
     except TimeoutError:

@@ -36,7 +36,7 @@ from perdure.core.ids import (
     parse_invocation_id,
     partition_of,
 )
-from perdure.core.limits import FIND_HITS_MAX, FIND_LOOKS_MAX
+from perdure.core.limits import FIND_CANDIDATES_MAX, FIND_HITS_MAX
 from perdure.engine.tables.keys import after_prefix, object_group
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.caller import Caller
@@ -82,7 +82,7 @@ class Hits(msgspec.Struct, kw_only=True):
 @ROUTES.add(
     "GET",
     _FOUND_AT,
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     query=(QUERY,),
@@ -135,7 +135,7 @@ async def _find_invocations(
     Returns None if some could not be read.
     """
     candidates: dict[str, Hit] = {}
-    for id, hit in islice(_candidates(registry, text), FIND_LOOKS_MAX):
+    for id, hit in islice(_candidates(registry, text), FIND_CANDIDATES_MAX):
         candidates[format_invocation_id(id)] = hit
     rows, missing = await read_by_id(
         context, [parse_invocation_id(id) for id in candidates], viewer
@@ -198,7 +198,7 @@ def _objects(context: Context, registry: Registry, key: str, caller: Caller) -> 
     keyed = (service for service in _services(registry) if service.type.is_keyed)
     return [
         Hit(kind="object", name=key, is_exact=True, service=service.name, key=key)
-        for service in islice(keyed, FIND_LOOKS_MAX)
+        for service in islice(keyed, FIND_CANDIDATES_MAX)
         if caller.may(Right.LOOK, service.name, None, key)
         and _is_known(store, object_group(service.name, key))
     ]

@@ -8,8 +8,8 @@ from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Given, Time, format_time
 from perdure.admin.api.requests import Request
 from perdure.core.errors import NotFound, PerdureError, Unprocessable
-from perdure.core.limits import GATHERINGS_MAX
-from perdure.engine.apply_version import GATHERING
+from perdure.core.limits import COALESCING_RULES_MAX
+from perdure.engine.apply_version import COALESCING
 from perdure.node.access.rights import Right
 from perdure.node.config.gathering import (
     GatherSettings,
@@ -46,7 +46,7 @@ class GatheringList(msgspec.Struct):
     gatherings: list[ListedGathering]
 
 
-@ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", _AT, permission=Right.LOOK, is_filtered=True)
 async def list_gatherings(context: Context, request: Request) -> GatheringList:
     """List handlers that debounce or batch calls, sorted by name."""
     declared = declaring_handlers(context.registry.registry)
@@ -61,7 +61,7 @@ async def list_gatherings(context: Context, request: Request) -> GatheringList:
 
 
 @ROUTES.add(
-    "PUT", _ONE, right=Right.DEPLOY, body=GatherSettings, errors=(400, 404, 415, 422, 501, 503)
+    "PUT", _ONE, permission=Right.DEPLOY, body=GatherSettings, errors=(400, 404, 415, 422, 501, 503)
 )
 async def put_gathering(context: Context, request: Request) -> ListedGathering:
     """Configure debouncing or batching for new calls, overriding the settings in code.
@@ -75,7 +75,7 @@ async def put_gathering(context: Context, request: Request) -> ListedGathering:
     if service is None or handler is None:
         raise NotFound(f"there is no handler {service_name}/{name}: register its deployment first")
     check_handler(service, handler, settings)
-    context.gateway.check_version(GATHERING, "debouncing and batching")
+    context.gateway.check_version(COALESCING, "debouncing and batching")
     path, stored = (
         f"{service_name}/{name}",
         replace(settings, modified_at_ms=context.clock.now_ms()),
@@ -85,10 +85,10 @@ async def put_gathering(context: Context, request: Request) -> ListedGathering:
         known = ruleset.gatherings.get(path)
         if known is not None and replace(known, modified_at_ms=0) == settings:
             return ruleset
-        if known is None and len(ruleset.gatherings) >= GATHERINGS_MAX:
+        if known is None and len(ruleset.gatherings) >= COALESCING_RULES_MAX:
             raise Unprocessable(
-                f"a cluster can store debounce or batch settings for at most {GATHERINGS_MAX} "
-                "handlers: declare further settings in code"
+                "a cluster can store debounce or batch settings for at most "
+                f"{COALESCING_RULES_MAX} handlers: declare further settings in code"
             )
         ruleset = forward_events(ruleset, (path,), context.registry.catalogue)
         return replace(ruleset, gatherings={**ruleset.gatherings, path: stored})
@@ -97,7 +97,7 @@ async def put_gathering(context: Context, request: Request) -> ListedGathering:
     return _listed(context, service_name, name)
 
 
-@ROUTES.add("DELETE", _ONE, right=Right.DEPLOY, errors=(404, 503))
+@ROUTES.add("DELETE", _ONE, permission=Right.DEPLOY, errors=(404, 503))
 async def remove_gathering(context: Context, request: Request) -> None:
     """Remove a handler's debounce or batch settings. Any settings in code apply again.
 

@@ -137,7 +137,7 @@ class History(msgspec.Struct, kw_only=True):
 @ROUTES.add(
     "GET",
     _HISTORY_AT,
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     query=(SERVICE, HANDLER, RANGE),
@@ -148,8 +148,8 @@ async def get_history(context: Context, request: Request) -> History:
     if request.get(ONE_PARTITION) is not None:
         return _read(context, request)
     viewer = limited_viewer(request.caller)
-    asked = (request.get(SERVICE), request.get(HANDLER), request.get(RANGE))
-    name = f"history {asked} {viewer.grants if viewer is not None else ''}"
+    query = (request.get(SERVICE), request.get(HANDLER), request.get(RANGE))
+    name = f"history {query} {viewer.grants if viewer is not None else ''}"
     return await context.shared.get(name, _SHARED_SECONDS, lambda: _collect(context, request))
 
 
@@ -263,8 +263,8 @@ def merge(parts: Iterable[History]) -> History:
     for part in parts:
         since, step_ms = max(since, part.since), part.step_ms
         for incoming in part.handlers:
-            place = (incoming.service, incoming.handler, incoming.deployment)
-            known = handlers.setdefault(place, incoming)
+            group_key = (incoming.service, incoming.handler, incoming.deployment)
+            known = handlers.setdefault(group_key, incoming)
             if known is not incoming:
                 _add(known, incoming)
         for point in part.points:

@@ -12,7 +12,7 @@ from perdure.core.errors import PerdureError
 from perdure.core.ids import format_invocation_id, make_invocation_id, partition_key_of
 from perdure.core.limits import HOOK_TIMEOUT_MS, HOOKS_MAX
 from perdure.engine.actions import Outcome
-from perdure.engine.apply_version import BOOK
+from perdure.engine.apply_version import RULE_SET
 from perdure.engine.commands import Invoke
 from perdure.engine.hook_events import TEST, EventDetails, EventFailure, make_event
 from perdure.engine.hooks import encode_event, make_call
@@ -59,14 +59,14 @@ class TestedHook(msgspec.Struct):
     message: str
 
 
-@ROUTES.add("GET", _AT, right=Right.LOOK)
+@ROUTES.add("GET", _AT, permission=Right.LOOK)
 async def list_hooks(context: Context, request: Request) -> HookList:
     """List hooks and their destinations."""
     hooks = sorted(context.rule_store.ruleset.hooks.items())
     return HookList([_summary(name, hook, request.caller) for name, hook in hooks])
 
 
-@ROUTES.add("GET", f"{_AT}/{{name}}", right=Right.LOOK, errors=(404,))
+@ROUTES.add("GET", f"{_AT}/{{name}}", permission=Right.LOOK, errors=(404,))
 async def get_hook(context: Context, request: Request) -> HookSummary:
     """Get a hook and its delivery status."""
     name = request.parameters["name"]
@@ -74,11 +74,15 @@ async def get_hook(context: Context, request: Request) -> HookSummary:
 
 
 @ROUTES.add(
-    "PUT", f"{_AT}/{{name}}", right=Right.RUN, body=HookSettings, errors=(400, 415, 422, 501, 503)
+    "PUT",
+    f"{_AT}/{{name}}",
+    permission=Right.RUN,
+    body=HookSettings,
+    errors=(400, 415, 422, 501, 503),
 )
 async def put_hook(context: Context, request: Request) -> HookSummary:
     """Create or replace a hook. It receives events that occur from now on."""
-    context.gateway.check_version(BOOK, "hooks")
+    context.gateway.check_version(RULE_SET, "hooks")
     name, settings = request.parameters["name"], request.json(HookSettings)
     source, now_ms = f"/perdure/{context.config.cluster_name}", context.clock.now_ms()
     hook = make_hook(name, settings, context.registry.catalogue, source, now_ms)
@@ -88,7 +92,7 @@ async def put_hook(context: Context, request: Request) -> HookSummary:
     return _summary(name, ruleset.hooks[name], request.caller)
 
 
-@ROUTES.add("DELETE", f"{_AT}/{{name}}", right=Right.RUN, errors=(404, 503))
+@ROUTES.add("DELETE", f"{_AT}/{{name}}", permission=Right.RUN, errors=(404, 503))
 async def delete_hook(context: Context, request: Request) -> None:
     """Remove a hook and stop retrying its pending deliveries."""
     name = request.parameters["name"]
@@ -97,7 +101,7 @@ async def delete_hook(context: Context, request: Request) -> None:
     )
 
 
-@ROUTES.add("POST", f"{_AT}/{{name}}/test", right=Right.RUN, errors=(404, 503))
+@ROUTES.add("POST", f"{_AT}/{{name}}/test", permission=Right.RUN, errors=(404, 503))
 async def test_hook(context: Context, request: Request) -> TestedHook:
     """Send a single `perdure.invocation.test` event and wait for the response."""
     name = request.parameters["name"]

@@ -5,7 +5,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.api_keys import Rights, check_role, rights_json
+from perdure.admin.api.api_keys import Rights, check_role, permissions_json
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Given, given
 from perdure.admin.api.requests import Request
@@ -78,17 +78,19 @@ class IdentitySources(msgspec.Struct):
     sources: list[IdentitySource]
 
 
-@ROUTES.add("GET", _AT, right=Right.OWN)
+@ROUTES.add("GET", _AT, permission=Right.OWN)
 async def list_sources(context: Context, request: Request) -> IdentitySources:
     """List identity sources (token issuers, client certificates and the proxy) and their rules."""
-    access = context.doors.store.table.access
+    access = context.authenticators.store.table.access
     names = [*sorted(access.issuers)]
     names += [CERTIFICATES] if access.certificates else []
     names += [PROXY] if access.proxy is not None else []
     return IdentitySources([_source(context, name) for name in names])
 
 
-@ROUTES.add("PUT", f"{_AT}/{{source}}", right=Right.OWN, body=SourceSettings, errors=_CHANGE_ERRORS)
+@ROUTES.add(
+    "PUT", f"{_AT}/{{source}}", permission=Right.OWN, body=SourceSettings, errors=_CHANGE_ERRORS
+)
 async def put_source(context: Context, request: Request) -> IdentitySource:
     """Trust an issuer, or update the settings of an issuer or the proxy. Rules are unchanged."""
     name, body = request.parameters["source"], request.json(SourceSettings)
@@ -113,7 +115,7 @@ async def put_source(context: Context, request: Request) -> IdentitySource:
             groups_header=(body.groups_header or known.groups_header).lower(),
             address_header=(body.address_header or known.address_header).lower(),
         )
-        await context.doors.store.change(lambda access: set_proxy(access, proxy))
+        await context.authenticators.store.change(lambda access: set_proxy(access, proxy))
     else:
         if not body.url or not body.audience:
             raise Unprocessable(
@@ -134,22 +136,22 @@ async def put_source(context: Context, request: Request) -> IdentitySource:
             client_id=body.client_id or None,
             scope=body.scope or Issuer(url="", audience="").scope,
         )
-        await context.doors.store.change(lambda access: set_issuer(access, name, issuer))
+        await context.authenticators.store.change(lambda access: set_issuer(access, name, issuer))
     return _source(context, name)
 
 
-@ROUTES.add("DELETE", f"{_AT}/{{source}}", right=Right.OWN, errors=(404, 409, 503))
+@ROUTES.add("DELETE", f"{_AT}/{{source}}", permission=Right.OWN, errors=(404, 409, 503))
 async def delete_source(context: Context, request: Request) -> None:
     """Remove an issuer, or all certificate or proxy rules. Affected callers are rejected."""
     name = request.parameters["source"]
     _check_changeable(context, name)
-    await context.doors.store.change(lambda access: remove_source(access, name))
+    await context.authenticators.store.change(lambda access: remove_source(access, name))
 
 
 @ROUTES.add(
     "POST",
     f"{_AT}/{{source}}/rules",
-    right=Right.OWN,
+    permission=Right.OWN,
     body=NewRule,
     status=201,
     errors=(404, *_CHANGE_ERRORS),
@@ -171,20 +173,22 @@ async def create_rule(context: Context, request: Request) -> IdentityRule:
         (rule,) = read_rules([text])
     except ValueError as error:
         raise Unprocessable(str(error)) from error
-    await context.doors.store.change(lambda access: add_rule(access, name, rule))
+    await context.authenticators.store.change(lambda access: add_rule(access, name, rule))
     return _rule(rule, is_in_file=False)
 
 
-@ROUTES.add("DELETE", f"{_AT}/{{source}}/rules/{{rule}}", right=Right.OWN, errors=(404, 409, 503))
+@ROUTES.add(
+    "DELETE", f"{_AT}/{{source}}/rules/{{rule}}", permission=Right.OWN, errors=(404, 409, 503)
+)
 async def delete_rule(context: Context, request: Request) -> None:
     """Remove a rule. Callers that no other rule covers are rejected."""
     name, id = request.parameters["source"], request.parameters["rule"]
     _check_changeable(context, name)
-    await context.doors.store.change(lambda access: remove_rule(access, name, id))
+    await context.authenticators.store.change(lambda access: remove_rule(access, name, id))
 
 
 def _is_in_file(context: Context, name: str) -> bool:
-    file: Access = context.doors.store.from_file
+    file: Access = context.authenticators.store.from_file
     return file.proxy is not None if name == PROXY else name in file.issuers
 
 
@@ -199,7 +203,7 @@ def _check_changeable(context: Context, name: str) -> None:
 
 
 def _source(context: Context, name: str) -> IdentitySource:
-    store = context.doors.store
+    store = context.authenticators.store
     in_file = _is_in_file(context, name)
     from_file = rules_of(store.from_file, name) if in_file or name == CERTIFICATES else ()
     source = IdentitySource(
@@ -220,5 +224,5 @@ def _source(context: Context, name: str) -> IdentitySource:
 
 
 def _rule(rule: Rule, *, is_in_file: bool) -> IdentityRule:
-    rights = msgspec.structs.asdict(rights_json(rule.grant))
-    return IdentityRule(**rights, when=rule.when, id=rule_id(rule), is_in_file=is_in_file)
+    permissions = msgspec.structs.asdict(permissions_json(rule.grant))
+    return IdentityRule(**permissions, when=rule.when, id=rule_id(rule), is_in_file=is_in_file)

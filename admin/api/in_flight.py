@@ -23,7 +23,7 @@ from perdure.admin.api.totals_history import MINUTE_MS, InFlightPoint
 from perdure.admin.invocation_status import PublicStatus, public_status, status_of
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId
-from perdure.core.limits import INSPECTION_ROWS_PER_TURN, OVERVIEW_COUNT_MAX
+from perdure.core.limits import INSPECTION_ROWS_PER_ITERATION, OVERVIEW_COUNT_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.invocations import Status, split_status_key
 from perdure.engine.tables.partition_store import PartitionStore
@@ -48,7 +48,7 @@ class InFlightHistory(msgspec.Struct, kw_only=True):
     now: Given[dict[PublicStatus, Count]] = UNSET
 
 
-@ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True, routing=by_partition_parameter)
+@ROUTES.add("GET", _AT, permission=Right.LOOK, is_filtered=True, routing=by_partition_parameter)
 async def get_in_flight_history(context: Context, request: Request) -> InFlightHistory:
     """Get per-minute counts of in-flight invocations by status for the last hour."""
     if limited_viewer(request.caller) is not None:
@@ -60,7 +60,7 @@ async def get_in_flight_history(context: Context, request: Request) -> InFlightH
     return history
 
 
-async def follow(context: Context) -> None:
+async def poll_forever(context: Context) -> None:
     """Counts the invocations in flight of all partitions once a minute."""
     while True:
         try:
@@ -101,18 +101,20 @@ async def _shared_count(context: Context, partition: int) -> dict[PublicStatus, 
 async def _count(context: Context, partition: int) -> dict[PublicStatus, int]:
     """Counts invocations in flight by status, each up to the limit of the overview."""
     store = store_of(context, partition)
-    count_max = max(OVERVIEW_COUNT_MAX // context.gateway.partition_count, INSPECTION_ROWS_PER_TURN)
+    count_max = max(
+        OVERVIEW_COUNT_MAX // context.gateway.partition_count, INSPECTION_ROWS_PER_ITERATION
+    )
     counts = Counter[PublicStatus]()
     for status in _IN_FLIGHT:
         before, left = bytes((status + 1,)), count_max
         while left > 0:
-            turn = min(left, INSPECTION_ROWS_PER_TURN)
-            keys = list(islice(store.statuses.keys_back(bytes((status,)), before), turn))
+            batch_size = min(left, INSPECTION_ROWS_PER_ITERATION)
+            keys = list(islice(store.statuses.keys_back(bytes((status,)), before), batch_size))
             for key in keys:
                 counts[_shown_status(context, store, status, split_status_key(key)[2])] += 1
-            if len(keys) < turn:
+            if len(keys) < batch_size:
                 break
-            before, left = keys[-1], left - turn
+            before, left = keys[-1], left - batch_size
             await asyncio.sleep(0)
     return dict(counts)
 

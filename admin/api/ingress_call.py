@@ -53,7 +53,7 @@ for _path, _id in (
     ROUTES.add(
         "POST",
         f"{_CALLED_AT}/{_path}",
-        right=Right.CALL,
+        permission=Right.CALL,
         is_filtered=True,
         has_raw_body=True,
         has_raw_query=True,

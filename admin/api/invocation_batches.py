@@ -88,7 +88,7 @@ def _add_verb(verb: str) -> None:
     @ROUTES.add(
         "POST",
         f"{_PATH}/{verb}",
-        right=Right.ACT,
+        permission=Right.ACT,
         is_filtered=True,
         body=InvocationBatch,
         returns=_OUTCOMES.get(verb, BatchOutcome),
@@ -125,7 +125,7 @@ def acting_viewer(caller: Caller, *also: Right) -> Caller | None:
 
     ``also``: rights that the change needs in addition to ``act``.
     """
-    limited = {right for right in (Right.ACT, *also) if not caller.may(right)}
+    limited = {permission for permission in (Right.ACT, *also) if not caller.may(permission)}
     if not limited:
         return None
     return Caller(
@@ -133,7 +133,7 @@ def acting_viewer(caller: Caller, *also: Right) -> Caller | None:
         [
             msgspec.structs.replace(grant, role=None, rights=(Right.LOOK,))
             for grant in caller.grants
-            if limited <= grant.all_rights()
+            if limited <= grant.all_permissions()
         ],
     )
 

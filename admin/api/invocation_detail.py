@@ -15,14 +15,14 @@ from perdure.admin.api.requests import Request, Response, json_response, parse_i
 from perdure.core.errors import NotFound
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.core.limits import (
-    INSPECTION_BYTES_PER_TURN,
+    INSPECTION_BYTES_PER_ITERATION,
     INSPECTION_PAGE_MAX,
     PAYLOAD_SHOWN_BYTES,
     PAYLOAD_SHOWN_BYTES_MAX,
 )
 from perdure.engine.tables.invocations import Inboxed, Invocation, Scheduled
 from perdure.engine.tables.keys import index_suffix
-from perdure.node.access.gate import check_right
+from perdure.node.access.gate import check_permission
 from perdure.node.access.rights import Right
 
 _JOURNAL_PAGE_COUNT = 100
@@ -61,7 +61,7 @@ ROUTES = Routes("reading")
 @ROUTES.add(
     "GET",
     "/perdure/invocations/{id}",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     routing=by_invocation,
     query=(FROM, LIMIT, LAST),
     errors=(400, 404),
@@ -70,7 +70,7 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
     """Get an invocation with a page of its journal and its latest events."""
     viewer = limited_viewer(request.caller)
     reader = InvocationReader(context, ENTRIES_SHOWN, viewer, caller=request.caller)
-    await reader.ask_pool(parse_invocation(request.parameters["id"]))
+    await reader.query_pool(parse_invocation(request.parameters["id"]))
     target, row = _find(context, request)
     invocation = invocation_json.detail(
         reader.summary(target, row),
@@ -94,7 +94,7 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
         journal.add(invocation_json.entry_json(index, entry))
         index += 1
         read_bytes += len(entry.payload) + _ENTRY_OVERHEAD_BYTES
-        if read_bytes > INSPECTION_BYTES_PER_TURN:
+        if read_bytes > INSPECTION_BYTES_PER_ITERATION:
             read_bytes = 0
             await asyncio.sleep(0)
     invocation.journal = cast("list[JournalEntry]", journal.rows)
@@ -107,7 +107,7 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
 @ROUTES.add(
     "GET",
     "/perdure/invocations/{id}/journal/{index}",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     routing=by_invocation,
     query=(PART, PAYLOAD_BYTES, RANGE),
     returns=EntryDetail,
@@ -132,7 +132,7 @@ async def get_journal_entry(context: Context, request: Request) -> Response:
         return json_response(
             200, entry_detail(index, entry, request.get(PAYLOAD_BYTES), has_payload=has_payload)
         )
-    check_right(request.caller, Right.READ, *of_target)
+    check_permission(request.caller, Right.READ, *of_target)
     name = f"{format_invocation_id(target)}-{index}"
     return payload_response(payload_of(entry), name, request.get(RANGE))
 

@@ -14,7 +14,7 @@ from perdure.admin.api.invocation_json import FailedAttempt, Invocation, Outcome
 from perdure.admin.api.parameters import Parameter, parse_time
 from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
-from perdure.admin.api.why import ENDINGS
+from perdure.admin.api.why import OUTCOMES
 from perdure.admin.invocation_status import ALIASES, STATUSES
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
 from perdure.core.labels import parse_labels
@@ -23,7 +23,7 @@ from perdure.engine.tables import invocations
 from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Scheduled
 from perdure.node.access.caller import Caller
 from perdure.node.access.rights import Right
-from perdure.node.invoker.cancellation import ending_of, mask_numbers
+from perdure.node.invoker.cancellation import mask_numbers, outcome_of
 from perdure.node.streams.append_handler import SERVICE as STREAMS
 from perdure.node.streams.subscription_names import SERVICE as SUBSCRIPTIONS
 
@@ -44,7 +44,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     statuses: frozenset[str] | None = None
-    endings: frozenset[str] | None = None
+    outcomes: frozenset[str] | None = None
     service: str | None = None
     handler: str | None = None
     key: str | None = None
@@ -64,7 +64,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def needs_failure(self) -> bool:
         """True if the filter depends on a failure or a result."""
-        return self.error is not None or self.endings is not None
+        return self.error is not None or self.outcomes is not None
 
     def admits(self, row: invocations.Invocation) -> bool:
         """Returns whether the filter admits a row, as far as the row alone says."""
@@ -77,7 +77,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             and target.service not in self.not_services
             and target.handler not in self.not_handlers
             and (self.caller is None or row.spec.source.invocation == self.caller)
-            and (self.endings is None or self._may_end_so(row))
+            and (self.outcomes is None or self._may_end_so(row))
             and (self.error is None or _may_have_failed(row))
             and (self.created_after_ms is None or created_at_ms >= self.created_after_ms)
             and (self.created_before_ms is None or created_at_ms < self.created_before_ms)
@@ -99,15 +99,15 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
         return (self.completed_after_ms or 0) <= at_ms and (before_ms is None or at_ms < before_ms)
 
     def _may_end_so(self, row: invocations.Invocation) -> bool:
-        if not isinstance(row, Completed) or self.endings is None:
+        if not isinstance(row, Completed) or self.outcomes is None:
             return False
-        return "succeeded" in self.endings if row.is_success else self.endings != {"succeeded"}
+        return "succeeded" in self.outcomes if row.is_success else self.outcomes != {"succeeded"}
 
     def admits_shown(self, invocation: Invocation) -> bool:
         """Returns whether the filter admits an invocation as lists show it."""
         return (
             (self.statuses is None or invocation.status in self.statuses)
-            and (self.endings is None or _ending(invocation) in self.endings)
+            and (self.outcomes is None or _outcome(invocation) in self.outcomes)
             and (self.deployment is None or invocation.deployment == self.deployment)
             and (self.error is None or _contains(_error_text(invocation), self.error))
             and (
@@ -176,12 +176,12 @@ def _completed_at_ms(invocation: Invocation) -> int | None:
     return parse_time(invocation.completed_at) if isinstance(invocation.completed_at, str) else None
 
 
-def _ending(invocation: Invocation) -> str | None:
+def _outcome(invocation: Invocation) -> str | None:
     if not isinstance(invocation.result, Outcome):
         return None
     if invocation.result.kind == "success":
         return "succeeded"
-    return ending_of(invocation.result.code or 0, invocation.result.message or "")
+    return outcome_of(invocation.result.code or 0, invocation.result.message or "")
 
 
 def _error_text(invocation: Invocation) -> str:
@@ -203,11 +203,11 @@ def _parse_statuses(text: str) -> frozenset[str]:
     return statuses
 
 
-def _parse_endings(text: str) -> frozenset[str]:
-    endings = _parse_names(text.lower())
-    if unknown := endings - set(ENDINGS):
-        raise ValueError(f"{min(unknown)!r}: expected {', '.join(ENDINGS)}")
-    return endings
+def _parse_outcomes(text: str) -> frozenset[str]:
+    outcomes = _parse_names(text.lower())
+    if unknown := outcomes - set(OUTCOMES):
+        raise ValueError(f"{min(unknown)!r}: expected {', '.join(OUTCOMES)}")
+    return outcomes
 
 
 def _parse_labels(text: str) -> frozenset[tuple[str, str]]:
@@ -241,9 +241,9 @@ RESULT: Parameter[frozenset[str] | None] = Parameter(
     {
         "type": "string",
         "description": "One or more outcomes of completed invocations, separated by commas: "
-        f"{', '.join(ENDINGS)}.",
+        f"{', '.join(OUTCOMES)}.",
     },
-    _parse_endings,
+    _parse_outcomes,
     None,
 )
 CALLER: Parameter[InvocationId | None] = Parameter(
@@ -302,7 +302,7 @@ def filter_of(request: Request, now_ms: int) -> Filter:
         statuses = (statuses or _ATTENTION_STATUSES) & _ATTENTION_STATUSES
     return Filter(
         statuses=statuses,
-        endings=request.get(RESULT),
+        outcomes=request.get(RESULT),
         service=request.get(SERVICE),
         handler=request.get(HANDLER),
         key=request.get(KEY),

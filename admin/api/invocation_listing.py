@@ -38,19 +38,19 @@ from perdure.admin.api.leader_forwarding import (
     by_partition_parameter,
 )
 from perdure.admin.api.newest_invocations import (
-    START_PLACE,
+    START_SORT_KEY,
     Index,
     Run,
     invocation_at,
-    parse_place,
-    place_of,
-    place_of_time,
-    places_after,
-    places_in_all,
-    places_of_label,
-    places_of_target,
+    parse_sort_key,
     read_newest,
-    time_of_place,
+    sort_key_of,
+    sort_key_of_time,
+    sort_keys_after,
+    sort_keys_in_all,
+    sort_keys_of_label,
+    sort_keys_of_target,
+    time_of_sort_key,
 )
 from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, Response, json_response, parse_invocation
@@ -75,7 +75,7 @@ from perdure.core.limits import (
     INSPECTION_MS_MAX,
     INSPECTION_PAGE_MAX,
     INSPECTION_ROWS_MAX,
-    INSPECTION_ROWS_PER_TURN,
+    INSPECTION_ROWS_PER_ITERATION,
     LOOKUP_INVOCATIONS_MAX,
 )
 from perdure.engine.tables.keys import (
@@ -126,7 +126,7 @@ class InvocationIds(msgspec.Struct):
 @ROUTES.add(
     "GET",
     _LISTED_AT,
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     # Listing ONE_PARTITION here sets its position in the published API reference.
@@ -138,7 +138,7 @@ async def list_invocations(context: Context, request: Request) -> Response:
     """List invocations, one page at a time. By default, they are unordered."""
     criteria = filter_of(request, context.clock.now_ms())
     has_id_cursor = (request.get(CURSOR) or "").startswith(_ID_PREFIX)
-    has_status = criteria.statuses is not None or criteria.endings is not None
+    has_status = criteria.statuses is not None or criteria.outcomes is not None
     # A node of an older release that asks for one partition expects an id as the cursor.
     prefers_index = (has_status or bool(criteria.labels)) and request.get(ONE_PARTITION) is None
     if (request.get(ORDER) == _NEWEST or prefers_index) and not has_id_cursor:
@@ -154,7 +154,7 @@ async def _list_newest(context: Context, request: Request, criteria: Filter) -> 
     Returns None if the leader of a partition has an older release, which ignores the order.
     """
     cursor, limit = request.get(CURSOR), request.get(LIMIT)
-    before = START_PLACE if cursor is None else _parse_place(cursor)
+    before = START_SORT_KEY if cursor is None else _parse_cursor(cursor)
     partitions = _partitions(context, request)
     is_one, is_partial = request.get(ONE_PARTITION) is not None, request.get(PARTIAL)
     local = [each for each in partitions if is_one or context.forwarder.is_local(PartitionId(each))]
@@ -171,10 +171,10 @@ async def _list_newest(context: Context, request: Request, criteria: Filter) -> 
             encoded = EncodedRows(count, len(sources))
             return await _read_run(context, criteria, (local, before), encoded, deadline, is_brief)
         (partition,) = sources[source]
-        asked = {**request.query, "order": _NEWEST, "cursor": before.hex(), "limit": str(count)}
+        query = {**request.query, "order": _NEWEST, "cursor": before.hex(), "limit": str(count)}
         try:
             page = await context.forwarder.get_part(
-                partition, _LISTED_AT, asked, is_patient=not is_partial, viewer=criteria.viewer
+                partition, _LISTED_AT, query, wait_for_leader=not is_partial, viewer=criteria.viewer
             )
         except _NO_LEADER:
             if not is_partial:
@@ -193,7 +193,7 @@ async def _list_newest(context: Context, request: Request, criteria: Filter) -> 
         Invocations(
             invocations=cast("list[invocation_json.Invocation]", [row for _, row in newest.rows]),
             cursor=UNSET if reached is None else reached.hex(),
-            looked_until=format_time(time_of_place(reached)) if reached and is_short else UNSET,
+            looked_until=format_time(time_of_sort_key(reached)) if reached and is_short else UNSET,
             missing=sorted(missing) if is_partial else UNSET,
         ),
     )
@@ -210,29 +210,29 @@ async def _read_run(
     """Reads the invocations of partitions that follow a place, until ``page`` is full."""
     partitions, before = start
     if criteria.created_before_ms is not None:
-        before = min(before, place_of_time(criteria.created_before_ms))
+        before = min(before, sort_key_of_time(criteria.created_before_ms))
     reader = InvocationReader(context, viewer=criteria.viewer)
     read = reader.brief if is_brief and not criteria.needs_failure else reader.summary
     loop = asyncio.get_running_loop()
-    places: list[bytes] = []
+    sort_keys: list[bytes] = []
 
     def run_to(reached: bytes | None) -> Run:
-        return Run(list(zip(places, page.rows, strict=True)), reached)
+        return Run(list(zip(sort_keys, page.rows, strict=True)), reached)
 
-    for _ in range(INSPECTION_ROWS_MAX // INSPECTION_ROWS_PER_TURN):
-        indexes = [_places(context, criteria, partition, before) for partition in partitions]
-        chunk = list(islice(merge(*indexes, reverse=True), INSPECTION_ROWS_PER_TURN))
-        for place in chunk:
-            invocation = invocation_at(place)
+    for _ in range(INSPECTION_ROWS_MAX // INSPECTION_ROWS_PER_ITERATION):
+        indexes = [_sort_keys(context, criteria, partition, before) for partition in partitions]
+        chunk = list(islice(merge(*indexes, reverse=True), INSPECTION_ROWS_PER_ITERATION))
+        for sort_key in chunk:
+            invocation = invocation_at(sort_key)
             row = context.gateway.store(partition_key_of(invocation)).invocations.get(invocation)
             if row is not None and criteria.admits(row):
                 document = read(invocation, row)
                 if criteria.admits_shown(document):
                     page.add(document)
-                    places.append(place)
+                    sort_keys.append(sort_key)
             if page.is_full:
-                return run_to(place)
-        if len(chunk) < INSPECTION_ROWS_PER_TURN:
+                return run_to(sort_key)
+        if len(chunk) < INSPECTION_ROWS_PER_ITERATION:
             return run_to(None)
         before = chunk[-1]
         if loop.time() >= deadline:
@@ -241,27 +241,30 @@ async def _read_run(
     return run_to(before)
 
 
-def _places(context: Context, criteria: Filter, partition: int, before: bytes) -> Iterator[bytes]:
+def _sort_keys(
+    context: Context, criteria: Filter, partition: int, before: bytes
+) -> Iterator[bytes]:
     """Yields the places of a partition that can match, from an index that has them in order."""
     store = store_of(context, partition)
-    oldest = place_of_time(criteria.created_after_ms or 0)
+    oldest = sort_key_of_time(criteria.created_after_ms or 0)
     names = STATUSES if criteria.statuses is None else criteria.statuses
-    if criteria.endings is not None or criteria.needs_completion:
+    if criteria.outcomes is not None or criteria.needs_completion:
         names = ("completed",)
 
     def of_targets(before: bytes) -> Iterator[bytes]:
-        scans = (places_of_target(store, group, before, oldest) for group in groups)
+        scans = (sort_keys_of_target(store, group, before, oldest) for group in groups)
         return merge(*scans, reverse=True)
 
     indexes: list[Index] = [
-        partial(places_of_label, store, label, oldest=oldest) for label in sorted(criteria.labels)
+        partial(sort_keys_of_label, store, label, oldest=oldest)
+        for label in sorted(criteria.labels)
     ]
     # Few invocations are unfinished, so their statuses are the shorter index.
     if "completed" in names and (groups := _groups(store, criteria)):
         indexes.append(of_targets)
     elif "completed" not in names or not indexes:
-        indexes.append(partial(places_after, store, stored_statuses(names), oldest=oldest))
-    return places_in_all(indexes, before)
+        indexes.append(partial(sort_keys_after, store, stored_statuses(names), oldest=oldest))
+    return sort_keys_in_all(indexes, before)
 
 
 def _groups(store: PartitionStore, criteria: Filter) -> list[bytes]:
@@ -300,16 +303,16 @@ def _run_of(page: dict[str, object], criteria: Filter) -> Run | None:
         return None
     rows = cast("list[dict[str, object]]", page["invocations"])
     keyed_rows: list[tuple[bytes, object]] = [
-        (place_of(str(row["created_at"]), str(row["id"])), row)
+        (sort_key_of(str(row["created_at"]), str(row["id"])), row)
         for row in rows
         if criteria.admits_document(row)
     ]
-    return Run(keyed_rows, _parse_place(str(cursor)) if cursor is not None else None)
+    return Run(keyed_rows, _parse_cursor(str(cursor)) if cursor is not None else None)
 
 
-def _parse_place(cursor: str) -> bytes:
+def _parse_cursor(cursor: str) -> bytes:
     try:
-        return parse_place(cursor)
+        return parse_sort_key(cursor)
     except ValueError as error:
         raise BadRequest(f"cursor {cursor!r} is not valid for this list") from error
 
@@ -372,9 +375,9 @@ async def _list_parts(
     matches: list[object] = []
     query = {name: text for name, text in request.query.items() if name not in ("limit", "order")}
     for partition in partitions:
-        asked = {**query, "limit": str(limit - len(matches))}
+        parameters = {**query, "limit": str(limit - len(matches))}
         page = await context.forwarder.get_part(
-            partition, _LISTED_AT, asked, viewer=criteria.viewer
+            partition, _LISTED_AT, parameters, viewer=criteria.viewer
         )
         rows = cast("list[dict[str, object]]", page["invocations"])
         matches += [row for row in rows if criteria.admits_document(row)]
@@ -388,7 +391,7 @@ async def _list_parts(
 @ROUTES.add(
     "POST",
     _LOOKED_UP_AT,
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     body=InvocationIds,
     errors=(400, 415, 422),
@@ -428,11 +431,11 @@ async def read_by_id(
             await read(partition, ids[LOOKUP_INVOCATIONS_MAX:])
             ids = ids[:LOOKUP_INVOCATIONS_MAX]
         body = msgspec.json.encode(InvocationIds([format_invocation_id(id) for id in ids]))
-        asked = ForwardRequest(
+        query = ForwardRequest(
             partition, "POST", _LOOKED_UP_AT, "application/json", None, body, message
         )
         try:
-            page = await context.forwarder.ask(asked)
+            page = await context.forwarder.query_leader(query)
         except PerdureError:
             missing.append(partition)
             return

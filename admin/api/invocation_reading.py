@@ -9,7 +9,7 @@ from perdure.admin.api.context import Context
 from perdure.admin.api.hidden_services import visible_reason
 from perdure.admin.api.pool_places import find_pool_wait
 from perdure.admin.api.pool_wait import PoolWait, pool_wait_of
-from perdure.admin.api.waiting_chain import Link, follow_here, objects_of
+from perdure.admin.api.waiting_chain import Link, objects_of, search_locally
 from perdure.admin.api.why import Facts, Queue, reason_of
 from perdure.core.ids import InvocationId, parse_invocation_id, partition_key_of, partition_of
 from perdure.core.limits import INSPECTION_BYTES_MAX
@@ -80,7 +80,7 @@ class InvocationReader:
         self._links: dict[str, Link | None] = {}
         self._pool_waits: dict[InvocationId, PoolWait | None] = {}
 
-    async def ask_pool(self, id: InvocationId) -> None:
+    async def query_pool(self, id: InvocationId) -> None:
         """Asks another node for the queue in which an invocation waits, if a shared pool is there.
 
         Lists don't: they only name the pool and its rule.
@@ -119,12 +119,12 @@ class InvocationReader:
 
         Returns an empty list if there are none, or if some are led by other nodes.
         """
-        chain = follow_here(start, self.link)
+        chain = search_locally(start, self.link)
         if start.id not in chain.circle:
             return []
         links = {link.id: link for link in chain.links}
-        place = chain.circle.index(start.id)
-        return [links[id] for id in (*chain.circle[place:], *chain.circle[:place])]
+        index = chain.circle.index(start.id)
+        return [links[id] for id in (*chain.circle[index:], *chain.circle[:index])]
 
     def link(self, text: str) -> Link | None:
         """Returns an invocation for a chain, or None if this node can't read it."""
@@ -213,8 +213,8 @@ def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:
         return None if lock is None else Queue(lock.holder, lock.acquired_at_ms, 1, 1)
     near = range(lock.head, min(row.sequence, lock.head + _QUEUE_POSITIONS_MAX))
     gone = sum(store.inbox.get(group, sequence_suffix(position)) is None for position in near)
-    place = row.sequence - lock.head + 1 - gone
-    return Queue(lock.holder, lock.acquired_at_ms, place, lock.tail - lock.head - gone)
+    index = row.sequence - lock.head + 1 - gone
+    return Queue(lock.holder, lock.acquired_at_ms, index, lock.tail - lock.head - gone)
 
 
 def _waiting_of(

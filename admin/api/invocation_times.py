@@ -62,7 +62,7 @@ class InvocationTimes(TimeSpent, kw_only=True):
 @ROUTES.add(
     "GET",
     "/perdure/invocations/{id}/times",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     routing=by_invocation,
     errors=(400, 404),
 )

@@ -121,7 +121,7 @@ async def act(context: Context, target: InvocationId, verb: str) -> int:
         return 200
     if verdict is OperatorResult.ACCEPTED:
         return 202
-    raise _refusal(target, verb, verdict)
+    raise _rejection(target, verb, verdict)
 
 
 async def resume(context: Context, target: InvocationId, deployment: str) -> int:
@@ -136,9 +136,9 @@ async def resume(context: Context, target: InvocationId, deployment: str) -> int
     if verdict is OperatorResult.NOT_STARTED:
         raise TooEarly(f"{format_invocation_id(target)} has not started, so it can't be resumed")
     if verdict is not OperatorResult.DONE:
-        raise _refusal(target, "resume", verdict)
+        raise _rejection(target, "resume", verdict)
     run = context.gateway.session_of(target)
-    if run is not None and (run.is_backing_off or run.is_misfit):
+    if run is not None and (run.is_backing_off or run.is_incompatible):
         run.retry_anew()
     return 200
 
@@ -205,7 +205,7 @@ async def restart(
             "recorded with service protocol 5"
         )
     if isinstance(outcome, OperatorResult):
-        raise _refusal(target, "restart-as-new", outcome)
+        raise _rejection(target, "restart-as-new", outcome)
     log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(fresh))
     return fresh
 
@@ -267,7 +267,7 @@ async def rerun(
     if outcome is OperatorResult.NOT_RESTARTABLE:
         raise Unprocessable(f"an earlier call of {text} never started: rerun from that call")
     if isinstance(outcome, OperatorResult):
-        raise _refusal(target, "restart-as-new", outcome)
+        raise _rejection(target, "restart-as-new", outcome)
     log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(fresh))
     return fresh
 
@@ -288,7 +288,7 @@ def _add_verb(verb: str, summary: str) -> None:
     @ROUTES.add(
         "PATCH",
         f"/invocations/{{id}}/{verb}",
-        right=Right.ACT,
+        permission=Right.ACT,
         routing=by_invocation,
         returns=(_DONE,) if "purge" in verb else (_DONE, _ACCEPTED),
         errors=(400, 404, 409, 503),
@@ -310,7 +310,7 @@ _add_verb("pause", "Pause an invocation once its current step has been recorded.
 @ROUTES.add(
     "PATCH",
     "/invocations/{id}/resume",
-    right=Right.ACT,
+    permission=Right.ACT,
     routing=by_invocation,
     query=(DEPLOYMENT,),
     errors=(400, 404, 409, 425, 503),
@@ -325,7 +325,7 @@ async def resume_invocation(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PATCH",
     "/perdure/invocations/{id}/start",
-    right=Right.ACT,
+    permission=Right.ACT,
     routing=by_invocation,
     errors=(400, 404, 409, 503),
 )
@@ -337,7 +337,7 @@ async def start_invocation(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PATCH",
     "/perdure/invocations/{id}/move",
-    right=Right.ACT,
+    permission=Right.ACT,
     routing=by_invocation,
     query=(HOST,),
     errors=(400, 404, 409, 503),
@@ -349,13 +349,13 @@ async def move_invocation(context: Context, request: Request) -> Response:
         raise BadRequest(f"a host name is limited to {_HOST_CHARACTERS_MAX} printable characters")
     row = context.gateway.store(partition_key_of(target)).invocations.get(target)
     if row is None:
-        raise _refusal(target, "move", OperatorResult.NOT_FOUND)
+        raise _rejection(target, "move", OperatorResult.NOT_FOUND)
     if isinstance(row, Scheduled | Inboxed) or not row.progress.host:
         text = format_invocation_id(target)
         raise Conflict(f"{text} has no host: its handler isn't sticky, or has yet to choose one")
     verdict = await _propose(context, target, Move(target, host))
     if verdict is not OperatorResult.DONE:
-        raise _refusal(target, "move", verdict)
+        raise _rejection(target, "move", verdict)
     if (session := context.gateway.session_of(target)) is not None:
         session.on_moved()
     return empty_response(200)
@@ -364,7 +364,7 @@ async def move_invocation(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PATCH",
     "/invocations/{id}/restart-as-new",
-    right=Right.ACT,
+    permission=Right.ACT,
     routing=by_invocation,
     query=(FROM, FROM_STEP, FROM_ENTRY, DEPLOYMENT),
     errors=(400, 404, 409, 410, 422, 425, 501, 503),
@@ -392,7 +392,7 @@ async def restart_invocation(context: Context, request: Request) -> Restarted:
 @ROUTES.add(
     "DELETE",
     "/invocations/{id}",
-    right=Right.ACT,
+    permission=Right.ACT,
     routing=by_invocation,
     query=(MODE,),
     status=202,
@@ -418,7 +418,7 @@ async def _propose(context: Context, target: InvocationId, command: Command) -> 
     return outcome
 
 
-def _refusal(target: InvocationId, verb: str, verdict: OperatorResult) -> PerdureError:
+def _rejection(target: InvocationId, verb: str, verdict: OperatorResult) -> PerdureError:
     text = format_invocation_id(target)
     match verdict:
         case OperatorResult.NOT_FOUND:
@@ -456,7 +456,7 @@ def _pin_to_resume_with(context: Context, target: InvocationId, deployment: str)
         case None:
             raise NotFound(f"there is no invocation {text}")
         case Completed():
-            raise _refusal(target, "resume", OperatorResult.COMPLETED)
+            raise _rejection(target, "resume", OperatorResult.COMPLETED)
         case Invoked() | Suspended() | Paused():
             pin = row.progress.pin
             if pin is None and deployment == LATEST:

@@ -15,7 +15,7 @@ import msgspec
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.parameters import text
 from perdure.admin.api.requests import Request, Response, json_response
-from perdure.admin.api.session import is_secure, note_refusal, note_sign_in
+from perdure.admin.api.session import is_secure, note_rejection, note_sign_in
 from perdure.core.errors import (
     BadRequest,
     CredentialsRefused,
@@ -79,7 +79,7 @@ class SignInAddress(msgspec.Struct):
     url: str
 
 
-@ROUTES.add("GET", _AT, right=Entry.FREE)
+@ROUTES.add("GET", _AT, permission=Entry.FREE)
 async def get_issuers(context: Context, request: Request) -> SignInIssuers:
     """List the issuers that web UI users can sign in with."""
     return SignInIssuers(sorted(_issuers(context)))
@@ -88,7 +88,7 @@ async def get_issuers(context: Context, request: Request) -> SignInIssuers:
 @ROUTES.add(
     "POST",
     _AT,
-    right=Entry.FREE,
+    permission=Entry.FREE,
     body=SignInAttempt,
     returns=SignInAddress,
     errors=(400, 403, 404, 415, 422, 503),
@@ -102,13 +102,13 @@ async def begin_sign_in(context: Context, request: Request) -> Response:
     issuer = _find(context, body.issuer)
     origin = next((value for name, value in request.headers if name == b"origin"), b"")
     attempt = begin(body.issuer, body.page, origin.decode("latin-1"), context.entropy)
-    await context.doors.store.renew_sessions(context.entropy, context.clock.now_ms())
+    await context.authenticators.store.renew_sessions(context.entropy, context.clock.now_ms())
     with IssuerClient(issuer, context.entropy) as client:
-        document = await _ask(body.issuer, client.discover())
+        document = await _await_issuer(body.issuer, client.discover())
     url = authorization_url(str(document.get("authorization_endpoint")), issuer, attempt)
     value = sign(
         msgspec.json.encode(attempt),
-        context.doors.store.sessions,
+        context.authenticators.store.sessions,
         context.clock.now_ms() + SIGN_IN_MS,
         SIGN_IN_COOKIE,
     )
@@ -119,7 +119,7 @@ async def begin_sign_in(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "GET",
     CALLBACK,
-    right=Entry.FREE,
+    permission=Entry.FREE,
     query=(CODE, STATE, ERROR, ERROR_DESCRIPTION),
     status=303,
     meaning="The response sets the session cookie.",
@@ -136,15 +136,15 @@ async def end_sign_in(context: Context, request: Request) -> Response:
         page, ended = attempt.page.partition("#")[0], [_forget(attempt)]
         return await _redeem(context, request, attempt)
     except PerdureError as error:
-        note_refusal(context, request, error)
+        note_rejection(context, request, error)
         location = f"{page}#refused={quote(error.message)}"
         return Response(_SEE_OTHER, [(b"location", location.encode()), *ended])
 
 
 async def _redeem(context: Context, request: Request, attempt: Attempt) -> Response:
     """Signs the user in with the code that the issuer has sent along."""
-    if (refusal := request.get(ERROR)) is not None:
-        reason = request.get(ERROR_DESCRIPTION) or refusal
+    if (rejection := request.get(ERROR)) is not None:
+        reason = request.get(ERROR_DESCRIPTION) or rejection
         raise CredentialsRefused(f"{attempt.issuer} rejected the sign-in: {reason}")
     code = request.get(CODE)
     if code is None:
@@ -154,23 +154,25 @@ async def _redeem(context: Context, request: Request, attempt: Attempt) -> Respo
     if issuer.client_secret_file is not None:
         secret = read_file(Path(issuer.client_secret_file)).decode().strip()
     with IssuerClient(issuer, context.entropy) as client:
-        document = await _ask(attempt.issuer, client.discover())
+        document = await _await_issuer(attempt.issuer, client.discover())
         methods = document.get("token_endpoint_auth_methods_supported")
         fields, credentials = authenticate(issuer.client_id or "", secret, methods)
         form = {**redemption(attempt, code), **fields}
         redeemed = client.redeem(str(document["token_endpoint"]), form, credentials)
-        tokens = await _ask(attempt.issuer, redeemed)
-    issuers, token = context.doors.issuers, str(tokens.get("id_token"))
+        tokens = await _await_issuer(attempt.issuer, redeemed)
+    issuers, token = context.authenticators.issuers, str(tokens.get("id_token"))
     assert issuers is not None
     await issuers.wait_for_key(token)
     claims = issuers.check_sign_in(attempt.issuer, token, attempt.nonce)
     who = f"oidc/{attempt.issuer}/{claims.get('sub')}"
     find_grants(issuer.rules, claims, who)
-    value = context.doors.admin.sign_in_user(remember(attempt.issuer, issuer.rules, claims))
+    value = context.authenticators.admin.sign_in_user(
+        remember(attempt.issuer, issuer.rules, claims)
+    )
     is_https = attempt.page.startswith("https:")
     headers = [
         (b"location", attempt.page.encode()),
-        cookie_header(context.doors.store.sessions.cookie, value, is_secure=is_https),
+        cookie_header(context.authenticators.store.sessions.cookie, value, is_secure=is_https),
         _forget(attempt),
     ]
     note_sign_in(context, request, who, _SEE_OTHER)
@@ -178,7 +180,7 @@ async def _redeem(context: Context, request: Request, attempt: Attempt) -> Respo
 
 
 def _issuers(context: Context) -> dict[str, Issuer]:
-    known = context.doors.store.table.access.issuers
+    known = context.authenticators.store.table.access.issuers
     return {name: issuer for name, issuer in known.items() if issuer.client_id is not None}
 
 
@@ -197,7 +199,7 @@ def _read_attempt(context: Context, request: Request) -> Attempt:
     """
     state = request.get(STATE) or ""
     value = find_cookie(request.headers, sign_in_cookie(state))
-    sessions, now_ms = context.doors.store.sessions, context.clock.now_ms()
+    sessions, now_ms = context.authenticators.store.sessions, context.clock.now_ms()
     content = read(value, sessions, now_ms, SIGN_IN_COOKIE) if value is not None else None
     attempt = msgspec.json.decode(content, type=Attempt) if content is not None else None
     if attempt is None or attempt.state != state:
@@ -213,7 +215,7 @@ def _forget(attempt: Attempt) -> tuple[bytes, bytes]:
     return sign_in_cookie_header(attempt.state, "", is_secure=is_https)
 
 
-async def _ask(name: str, asked: Coroutine[Any, Any, T]) -> T:
+async def _await_issuer(name: str, call: Coroutine[Any, Any, T]) -> T:
     """Waits for an answer of an issuer.
 
     Raises:
@@ -221,7 +223,7 @@ async def _ask(name: str, asked: Coroutine[Any, Any, T]) -> T:
     """
     try:
         async with asyncio.timeout(ISSUER_TIMEOUT_MS / 1000):
-            return await asked
+            return await call
     except (OSError, ValueError) as error:
         reason = str(error) or "it did not respond in time"
         raise IssuerUnavailable(f"sign-in with issuer {name} is unavailable: {reason}") from error

@@ -161,9 +161,9 @@ class Job:
                 return
             due_at = loop.time() + step / JOB_INVOCATIONS_PER_SECOND
             chosen = ids[start : start + step]
-            refused = await self._apply(chosen)
-            self.status.done += len(chosen) - len(refused)
-            for id, reason in refused:
+            rejected = await self._apply(chosen)
+            self.status.done += len(chosen) - len(rejected)
+            for id, reason in rejected:
                 if reason is None:
                     self.status.skipped += 1
                 else:

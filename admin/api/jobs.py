@@ -144,7 +144,7 @@ _by_job = Routing(_job_partition)
 @ROUTES.add(
     "POST",
     _JOBS_AT,
-    right=Right.ACT,
+    permission=Right.ACT,
     is_filtered=True,
     body=JobRequest,
     returns=(
@@ -191,13 +191,15 @@ async def create_job(context: Context, request: Request) -> Response:
         partial(_read_ids, body.ids) if body.ids else by_filter,
         partial(_apply, context, body, viewer),
         lambda: format_time(context.clock.now_ms()),
-        partial(context.activity.hints.add, Topic("job", status.id)),
+        partial(context.activity.change_feed.add, Topic("job", status.id)),
     )
     context.jobs.add(job)
     return json_response(201, status)
 
 
-@ROUTES.add("GET", _JOBS_AT, right=Right.LOOK, is_filtered=True, routing=by_partition_parameter)
+@ROUTES.add(
+    "GET", _JOBS_AT, permission=Right.LOOK, is_filtered=True, routing=by_partition_parameter
+)
 async def list_jobs(context: Context, request: Request) -> Jobs:
     """List running and recently finished jobs.
 
@@ -215,7 +217,12 @@ async def list_jobs(context: Context, request: Request) -> Jobs:
 
 
 @ROUTES.add(
-    "GET", f"{_JOBS_AT}/{{job}}", right=Right.LOOK, is_filtered=True, routing=_by_job, errors=(404,)
+    "GET",
+    f"{_JOBS_AT}/{{job}}",
+    permission=Right.LOOK,
+    is_filtered=True,
+    routing=_by_job,
+    errors=(404,),
 )
 async def get_job(context: Context, request: Request) -> JobStatus:
     """Get a job and its progress."""
@@ -225,7 +232,7 @@ async def get_job(context: Context, request: Request) -> JobStatus:
 @ROUTES.add(
     "DELETE",
     f"{_JOBS_AT}/{{job}}",
-    right=Right.ACT,
+    permission=Right.ACT,
     is_filtered=True,
     routing=_by_job,
     errors=(404,),
@@ -237,16 +244,16 @@ async def stop_job(context: Context, request: Request) -> JobStatus:
     return job.status
 
 
-def _is_visible(caller: Caller, right: Right, job: JobStatus) -> bool:
+def _is_visible(caller: Caller, permission: Right, job: JobStatus) -> bool:
     """Returns whether a caller has a right for a job: it is its own, or for one of its services."""
     service = job.filter.get(SERVICE.name)
-    return caller.may(right, service) or job.started_by == caller.name
+    return caller.may(permission, service) or job.started_by == caller.name
 
 
-def _find(context: Context, request: Request, right: Right) -> Job:
+def _find(context: Context, request: Request, permission: Right) -> Job:
     id = request.parameters["job"]
     job = context.jobs.jobs.get(id)
-    if job is None or not _is_visible(request.caller, right, job.status):
+    if job is None or not _is_visible(request.caller, permission, job.status):
         raise NotFound(
             f"there is no job {id}: its node has stopped, or no longer leads the job's partition. "
             "You can start the job again, because invocations that it already changed no longer "
@@ -361,10 +368,10 @@ async def _read_ids(ids: Sequence[str], cursor: str | None) -> Matches:
 async def _read_page(
     context: Context, query: dict[str, str], viewer: Caller | None, cursor: str | None = None
 ) -> _Page:
-    asked = {LIMIT.name: str(JOB_PAGE_ROWS), **query, ORDER.name: "newest", BRIEF.name: "true"}
+    parameters = {LIMIT.name: str(JOB_PAGE_ROWS), **query, ORDER.name: "newest", BRIEF.name: "true"}
     if cursor is not None:
-        asked[CURSOR.name] = cursor
-    response = await list_invocations(context, _list_request(asked, viewer or ANONYMOUS))
+        parameters[CURSOR.name] = cursor
+    response = await list_invocations(context, _list_request(parameters, viewer or ANONYMOUS))
     return msgspec.json.decode(response.body, type=_Page)
 
 

@@ -13,7 +13,7 @@ from perdure.core.ids import IdError, format_subscription_id, parse_subscription
 from perdure.core.structured_logging import logger
 from perdure.engine.apply_version import SOURCES
 from perdure.engine.tables.ruleset import Connection, Subscription
-from perdure.node.access.gate import check_right
+from perdure.node.access.gate import check_permission
 from perdure.node.access.rights import Right
 from perdure.node.ruleset.named_entries import check_name
 from perdure.node.sources import edits
@@ -119,7 +119,7 @@ class SubscriptionList(msgspec.Struct):
 # --- Clusters -------------------------------------------------------------------------------------
 
 
-@ROUTES.add("GET", "/kafka-clusters", right=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/kafka-clusters", permission=Right.LOOK, is_filtered=True)
 async def list_kafka_clusters(context: Context, request: Request) -> ClusterList:
     """List Kafka clusters. The list is empty for callers restricted to certain services."""
     is_limited = not request.caller.may(Right.LOOK)
@@ -131,7 +131,7 @@ async def list_kafka_clusters(context: Context, request: Request) -> ClusterList
 @ROUTES.add(
     "GET",
     "/kafka-clusters/{name}",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     query=(WITH_SUBSCRIPTIONS,),
     errors=(400, 404),
 )
@@ -150,7 +150,7 @@ async def get_kafka_cluster(context: Context, request: Request) -> ClusterWithSu
 @ROUTES.add(
     "POST",
     "/kafka-clusters",
-    right=Right.OWN,
+    permission=Right.OWN,
     body=NewCluster,
     returns=(Success(201, KafkaCluster),),
     errors=(400, 409, 415, 422, 501, 503),
@@ -172,7 +172,7 @@ async def create_kafka_cluster(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PATCH",
     "/kafka-clusters/{name}",
-    right=Right.OWN,
+    permission=Right.OWN,
     body=ClusterProperties,
     errors=(400, 404, 415, 422, 503),
 )
@@ -190,7 +190,7 @@ async def update_kafka_cluster(context: Context, request: Request) -> KafkaClust
 @ROUTES.add(
     "DELETE",
     "/kafka-clusters/{name}",
-    right=Right.RUN,
+    permission=Right.RUN,
     query=(FORCE,),
     status=202,
     errors=(400, 404, 409, 503),
@@ -230,7 +230,12 @@ def _cluster(address: str, row: Connection) -> KafkaCluster:
 
 
 @ROUTES.add(
-    "GET", "/subscriptions", right=Right.LOOK, is_filtered=True, query=(SINK, SOURCE), errors=(400,)
+    "GET",
+    "/subscriptions",
+    permission=Right.LOOK,
+    is_filtered=True,
+    query=(SINK, SOURCE),
+    errors=(400,),
 )
 async def list_subscriptions(context: Context, request: Request) -> SubscriptionList:
     """List subscriptions with their topics and target handlers."""
@@ -245,7 +250,7 @@ async def list_subscriptions(context: Context, request: Request) -> Subscription
     return SubscriptionList(subscriptions)
 
 
-@ROUTES.add("GET", "/subscriptions/{subscription}", right=Right.LOOK, errors=(400, 404))
+@ROUTES.add("GET", "/subscriptions/{subscription}", permission=Right.LOOK, errors=(400, 404))
 async def get_subscription(context: Context, request: Request) -> KafkaSubscription:
     """Get a subscription and its options."""
     id = subscription_id(request)
@@ -255,7 +260,7 @@ async def get_subscription(context: Context, request: Request) -> KafkaSubscript
 @ROUTES.add(
     "POST",
     "/subscriptions",
-    right=Right.RUN,
+    permission=Right.RUN,
     body=NewSubscription,
     returns=(Success(201, KafkaSubscription),),
     errors=(400, 409, 415, 422, 501, 503),
@@ -268,7 +273,7 @@ async def create_subscription(context: Context, request: Request) -> Response:
     check_sink(sink, context.registry.catalogue)
     check_options(options)
     if redirects(options):
-        check_right(request.caller, Right.OWN)
+        check_permission(request.caller, Right.OWN)
     id = body.id
     if id is None:
         id = format_subscription_id(ulid(context.clock.now_ms(), context.entropy))
@@ -306,7 +311,7 @@ async def create_subscription(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "DELETE",
     "/subscriptions/{subscription}",
-    right=Right.RUN,
+    permission=Right.RUN,
     status=202,
     errors=(400, 404, 503),
 )

@@ -181,17 +181,17 @@ class LeaderForwarder:
                 return await handle()
         return await self.forward(request)
 
-    async def forward(self, request: ForwardRequest, *, is_patient: bool = True) -> Response:
+    async def forward(self, request: ForwardRequest, *, wait_for_leader: bool = True) -> Response:
         """Returns the leader's response.
 
-        Retries for ``ROUTE_TIMEOUT_MS``, or with ``is_patient=False`` not at all.
+        Retries for ``ROUTE_TIMEOUT_MS``, or with ``wait_for_leader=False`` not at all.
 
         Raises:
             PerdureError: no leader responded. A change may have been made nevertheless.
         """
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + (ROUTE_TIMEOUT_MS / 1000 if is_patient else 0)
-        timeout_ms = ADMIN_FORWARD_MS if is_patient else ADMIN_FORWARD_ONCE_MS
+        deadline = loop.time() + (ROUTE_TIMEOUT_MS / 1000 if wait_for_leader else 0)
+        timeout_ms = ADMIN_FORWARD_MS if wait_for_leader else ADMIN_FORWARD_ONCE_MS
         backoff = Backoff(ROUTE_RETRY_MS_INITIAL, ROUTE_RETRY_MS_MAX)
         while True:
             try:
@@ -239,7 +239,7 @@ class LeaderForwarder:
         response = await self._send_to(other.node, request, ADMIN_FORWARD_ONCE_MS / 1000)
         return _read(f"node {other.node}", response)
 
-    async def ask_node(self, node: NodeId, request: ForwardRequest) -> dict[str, object]:
+    async def query_node(self, node: NodeId, request: ForwardRequest) -> dict[str, object]:
         """Returns the JSON body of another node's response to a request about itself.
 
         Raises:
@@ -253,7 +253,7 @@ class LeaderForwarder:
         path: str,
         query: dict[str, str],
         *,
-        is_patient: bool = True,
+        wait_for_leader: bool = True,
         viewer: Caller | None = None,
     ) -> dict[str, object]:
         """Returns the JSON body that a partition's leader has for a path.
@@ -263,15 +263,19 @@ class LeaderForwarder:
         Raises:
             PerdureError: no leader responded, or it returned an error.
         """
-        return await self.ask(_get(partition, path, query, viewer), is_patient=is_patient)
+        return await self.query_leader(
+            _get(partition, path, query, viewer), wait_for_leader=wait_for_leader
+        )
 
-    async def ask(self, request: ForwardRequest, *, is_patient: bool = False) -> dict[str, object]:
+    async def query_leader(
+        self, request: ForwardRequest, *, wait_for_leader: bool = False
+    ) -> dict[str, object]:
         """Returns the JSON body of the leader's response.
 
         Raises:
             PerdureError: no leader responded, or it returned an error.
         """
-        response = await self.forward(request, is_patient=is_patient)
+        response = await self.forward(request, wait_for_leader=wait_for_leader)
         return _read(f"the leader of partition {request.partition}", response)
 
     def _serve_forwarded(self, _: Peer, request: ForwardRequest, respond: Respond) -> None:

@@ -78,7 +78,7 @@ class RuleToRemove(msgspec.Struct):
 @ROUTES.add(
     "PUT",
     "/limits/rules",
-    right=Right.RUN,
+    permission=Right.RUN,
     id="put_rules",
     body=list[RuleToPut],
     meaning="The rules, in request order.",
@@ -106,7 +106,7 @@ async def put_limit_rules(context: Context, request: Request) -> list[StoredRule
 @ROUTES.add(
     "POST",
     "/limits/rules/bulk-delete",
-    right=Right.RUN,
+    permission=Right.RUN,
     body=list[RuleToRemove],
     meaning="The patterns of the removed rules.",
     errors=(409, 415, 422, 503),

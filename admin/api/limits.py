@@ -50,7 +50,7 @@ SCOPE = parameters.text("scope", "Return only this scope or shared pool.")
 PATTERN = parameters.text("pattern", "The rule's pattern.")
 ROUTES = Routes("limits")
 
-_ROWS_PER_TURN = 1_000
+_ROWS_PER_ITERATION = 1_000
 
 
 class PoolUse(msgspec.Struct, kw_only=True):
@@ -83,7 +83,9 @@ class LimitsInUse(msgspec.Struct, kw_only=True):
     missing: list[Count]
 
 
-@ROUTES.add("GET", _LISTED_AT, right=Right.LOOK, routing=by_partition_parameter, query=(SCOPE,))
+@ROUTES.add(
+    "GET", _LISTED_AT, permission=Right.LOOK, routing=by_partition_parameter, query=(SCOPE,)
+)
 async def list_limits(context: Context, request: Request) -> LimitsInUse:
     """List rules, shared pool members, and the running and queued invocations in each pool."""
     scope, ruleset = request.get(SCOPE), context.rule_store.ruleset
@@ -108,7 +110,7 @@ async def list_limits(context: Context, request: Request) -> LimitsInUse:
     return LimitsInUse(rules=rules, members=members, pools=pools, missing=parts.missing)
 
 
-@ROUTES.add("PUT", _LISTED_AT, right=Right.RUN, body=LimitRule, errors=(415, 422, 501, 503))
+@ROUTES.add("PUT", _LISTED_AT, permission=Right.RUN, body=LimitRule, errors=(415, 422, 501, 503))
 async def put_limit(context: Context, request: Request) -> ListedRule:
     """Create or replace the rule for a pattern. Running invocations are not interrupted."""
     body = request.json(LimitRule)
@@ -125,7 +127,7 @@ async def put_limit(context: Context, request: Request) -> ListedRule:
 @ROUTES.add(
     "DELETE",
     _LISTED_AT,
-    right=Right.RUN,
+    permission=Right.RUN,
     query=(PATTERN,),
     meaning="The rule was removed, and invocations that it held back can start.",
     errors=(404, 409, 422, 503),
@@ -150,7 +152,7 @@ async def _read_uses(
     uses: list[PoolUse] = []
     scope_key = scope.encode() if scope is not None else None
     lower = scope_key or b""
-    while rows := store.pools.scan(lower, _ROWS_PER_TURN):
+    while rows := store.pools.scan(lower, _ROWS_PER_ITERATION):
         for key, row in rows:
             if scope_key is not None and root_of(key) != scope_key:
                 if key > scope_key + b"0":  # keys of the scope continue with a slash

@@ -39,14 +39,16 @@ ROUTES = Routes("logs")
 _CHANGED = (404, 409, 503)
 
 
-@ROUTES.add("GET", "/perdure/logs", right=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/perdure/logs", permission=Right.LOOK, is_filtered=True)
 async def list_logs(context: Context, request: Request) -> Logs:
     """List the logs of all partitions, with their ranges and the nodes that store them."""
     seen = context.cluster.status()
     return Logs([log_json(part, seen) for part in seen.partitions])
 
 
-@ROUTES.add("GET", "/perdure/logs/{partition}", right=Right.LOOK, is_filtered=True, errors=(404,))
+@ROUTES.add(
+    "GET", "/perdure/logs/{partition}", permission=Right.LOOK, is_filtered=True, errors=(404,)
+)
 async def get_log(context: Context, request: Request) -> LogDetail:
     """Get a partition's log and its segments."""
     seen = context.cluster.status()
@@ -56,7 +58,7 @@ async def get_log(context: Context, request: Request) -> LogDetail:
 @ROUTES.add(
     "POST",
     "/perdure/logs/{partition}/verify",
-    right=Right.RUN,
+    permission=Right.RUN,
     status=202,
     meaning="Verification is in progress.",
     errors=(404, 503),
@@ -69,7 +71,11 @@ async def verify_log(context: Context, request: Request) -> LogVerification:
 
 
 @ROUTES.add(
-    "GET", "/perdure/logs/{partition}/verify", right=Right.LOOK, is_filtered=True, errors=(404, 503)
+    "GET",
+    "/perdure/logs/{partition}/verify",
+    permission=Right.LOOK,
+    is_filtered=True,
+    errors=(404, 503),
 )
 async def get_log_verification(context: Context, request: Request) -> LogVerification:
     """Get this node's latest verification, which may still be running."""
@@ -84,7 +90,7 @@ async def get_log_verification(context: Context, request: Request) -> LogVerific
     return verification_json(verification, seen)
 
 
-@ROUTES.add("PATCH", "/perdure/logs/{partition}/seal", right=Right.RUN, errors=_CHANGED)
+@ROUTES.add("PATCH", "/perdure/logs/{partition}/seal", permission=Right.RUN, errors=_CHANGED)
 async def seal_log(context: Context, request: Request) -> LogSeal:
     """Seal the open segment, even if its leader is hung. The next leader opens a new segment."""
     plane_of(context)
@@ -96,7 +102,7 @@ async def seal_log(context: Context, request: Request) -> LogSeal:
 @ROUTES.add(
     "PATCH",
     "/perdure/logs/{partition}/reconfigure",
-    right=Right.RUN,
+    permission=Right.RUN,
     returns=(
         Success(200, LogDetail, "The new segment is open."),
         Success(
@@ -117,13 +123,13 @@ async def reconfigure_log(context: Context, request: Request) -> Response:
     deadline = context.clock.monotonic() + HAND_OVER_MS / 1000
     while not _is_reopened(part, before) and context.clock.monotonic() < deadline:
         await asyncio.sleep(FD_TICK_MS / 1000)
-        plane.membership.hint_partition(part.partition)
+        plane.membership.notify_partition_changed(part.partition)
         part = find_partition(context.cluster.status(), request)
     status = 200 if _is_reopened(part, before) else 202
     return json_response(status, log_detail(part, context.cluster.status()))
 
 
-@ROUTES.add("GET", "/perdure/logs/{partition}/unsafe-close", right=Right.OWN, errors=_CHANGED)
+@ROUTES.add("GET", "/perdure/logs/{partition}/unsafe-close", permission=Right.OWN, errors=_CHANGED)
 async def examine_unsafe_close(context: Context, request: Request) -> LogUnsafeClose:
     """Inspect what remains of an open segment after disk loss, and whether it can be closed."""
     plane = plane_of(context)
@@ -136,7 +142,7 @@ async def examine_unsafe_close(context: Context, request: Request) -> LogUnsafeC
 @ROUTES.add(
     "PATCH",
     "/perdure/logs/{partition}/unsafe-close",
-    right=Right.OWN,
+    permission=Right.OWN,
     query=(SEGMENT, BY),
     returns=(
         Success(200, LogUnsafeClose, "The segment is closed, and the next one is open."),
@@ -165,7 +171,7 @@ async def close_log_unsafely(context: Context, request: Request) -> Response:
             row = unsafe_close_json(part, examination, context.cluster.status())
             return json_response(200 if is_done else 202, row)
         await asyncio.sleep(FD_TICK_MS / 1000)
-        plane.membership.hint_partition(part.partition)
+        plane.membership.notify_partition_changed(part.partition)
 
 
 def _tables(part: PartitionStatus) -> dict[NodeId, int]:

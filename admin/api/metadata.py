@@ -21,7 +21,7 @@ PREFIX = parameters.text("prefix", "Return only registers whose keys start with 
 ROUTES = Routes("metadata")
 
 
-@ROUTES.add("GET", "/perdure/metadata", right=Right.LOOK, is_filtered=True, errors=(503,))
+@ROUTES.add("GET", "/perdure/metadata", permission=Right.LOOK, is_filtered=True, errors=(503,))
 async def get_metadata(context: Context, request: Request) -> Metadata:
     """Get the status of the metadata store and each of its members.
 
@@ -31,21 +31,25 @@ async def get_metadata(context: Context, request: Request) -> Metadata:
     return metadata_json(status, context.cluster.backend)
 
 
-@ROUTES.add("GET", "/perdure/metadata/registers", right=Right.OWN, query=(PREFIX,), errors=(503,))
+@ROUTES.add(
+    "GET", "/perdure/metadata/registers", permission=Right.OWN, query=(PREFIX,), errors=(503,)
+)
 async def list_registers(context: Context, request: Request) -> Registers:
     """List registers with their versions and values, sorted by key."""
     registers = await _inspector(context).registers(request.get(PREFIX) or "")
     return Registers([register_json(each) for each in registers])
 
 
-@ROUTES.add("GET", "/perdure/metadata/registers/{register}", right=Right.OWN, errors=(404, 503))
+@ROUTES.add(
+    "GET", "/perdure/metadata/registers/{register}", permission=Right.OWN, errors=(404, 503)
+)
 async def get_register(context: Context, request: Request) -> Register:
     """Get a register. Slashes in its key must be percent-encoded."""
     register = await _inspector(context).get(request.parameters["register"])
     return register_json(register)
 
 
-@ROUTES.add("GET", "/perdure/metadata/backup", right=Right.OWN, errors=(503,))
+@ROUTES.add("GET", "/perdure/metadata/backup", permission=Right.OWN, errors=(503,))
 async def back_up_metadata(context: Context, request: Request) -> MetadataBackup:
     """Get a point-in-time backup of all registers."""
     content = await _inspector(context).backup()

@@ -14,7 +14,7 @@ from perdure.engine.tables.invocations import TIME_AND_ID_BYTES, Status
 from perdure.engine.tables.labels import label_prefix
 from perdure.engine.tables.partition_store import PartitionStore
 
-START_PLACE = b"\xff" * TIME_AND_ID_BYTES
+START_SORT_KEY = b"\xff" * TIME_AND_ID_BYTES
 """The place before the newest invocation."""
 
 _TIME_BYTES = 8
@@ -62,7 +62,7 @@ async def read_newest(
         count *= 2
 
 
-def places_after(
+def sort_keys_after(
     store: PartitionStore, statuses: Iterable[Status], before: bytes, oldest: bytes
 ) -> Iterator[bytes]:
     """Yields the places of invocations between two places, for some statuses."""
@@ -73,7 +73,7 @@ def places_after(
     return (key[1:] for key in merge(*runs, key=_without_status, reverse=True))
 
 
-def places_of_target(
+def sort_keys_of_target(
     store: PartitionStore, group: bytes, before: bytes, oldest: bytes
 ) -> Iterator[bytes]:
     """Yields the places of invocations between two places, for an object or a plain service."""
@@ -82,7 +82,7 @@ def places_of_target(
     )
 
 
-def places_of_label(
+def sort_keys_of_label(
     store: PartitionStore, label: tuple[str, str], before: bytes, oldest: bytes
 ) -> Iterator[bytes]:
     """Yields the places of invocations between two places, for a label."""
@@ -92,7 +92,7 @@ def places_of_label(
     )
 
 
-def places_in_all(indexes: Sequence[Index], before: bytes) -> Iterator[bytes]:
+def sort_keys_in_all(indexes: Sequence[Index], before: bytes) -> Iterator[bytes]:
     """Yields a superset of the places that are in every index, no larger than the smallest index.
 
     Each place costs one seek per index. Yielding the misses too lets the caller limit its work,
@@ -103,44 +103,44 @@ def places_in_all(indexes: Sequence[Index], before: bytes) -> Iterator[bytes]:
         return
     while True:
         for index in indexes:
-            place = next(index(before), None)
-            if place is None:
+            sort_key = next(index(before), None)
+            if sort_key is None:
                 return
-            before = place + b"\x00"
+            before = sort_key + b"\x00"
         before = before[:-1]
         yield before
 
 
-def invocation_at(place: bytes) -> InvocationId:
+def invocation_at(sort_key: bytes) -> InvocationId:
     """Returns the id of the invocation at a place."""
-    return InvocationId(place[_TIME_BYTES:])
+    return InvocationId(sort_key[_TIME_BYTES:])
 
 
-def time_of_place(place: bytes) -> int:
+def time_of_sort_key(sort_key: bytes) -> int:
     """Returns the time of creation at a place, in milliseconds."""
-    return int.from_bytes(place[:_TIME_BYTES])
+    return int.from_bytes(sort_key[:_TIME_BYTES])
 
 
-def place_of_time(created_at_ms: int) -> bytes:
+def sort_key_of_time(created_at_ms: int) -> bytes:
     """Returns the place between the invocations created before a time, and the others."""
     return min(max(created_at_ms, 0), _TIME_MS_MAX).to_bytes(_TIME_BYTES)
 
 
-def place_of(created_at: str, invocation: str) -> bytes:
+def sort_key_of(created_at: str, invocation: str) -> bytes:
     """Returns the place of an invocation, from the fields of its row in the admin API."""
-    return place_of_time(parse_time(created_at)) + parse_invocation_id(invocation)
+    return sort_key_of_time(parse_time(created_at)) + parse_invocation_id(invocation)
 
 
-def parse_place(text: str) -> bytes:
+def parse_sort_key(text: str) -> bytes:
     """Parses a place in hexadecimal form.
 
     Raises:
         ValueError: the text is not a place.
     """
-    place = bytes.fromhex(text)
-    if len(place) != TIME_AND_ID_BYTES:
+    sort_key = bytes.fromhex(text)
+    if len(sort_key) != TIME_AND_ID_BYTES:
         raise ValueError(f"{text!r} is not a valid position in the list")
-    return place
+    return sort_key
 
 
 def _merge_runs(runs: Sequence[Run]) -> Run:
@@ -151,12 +151,12 @@ def _merge_runs(runs: Sequence[Run]) -> Run:
     """
     reached = max((run.reached for run in runs if run.reached is not None), default=None)
     rows = [row for run in runs for row in run.rows if reached is None or row[0] >= reached]
-    return Run(sorted(rows, key=_place, reverse=True), reached)
+    return Run(sorted(rows, key=_sort_key, reverse=True), reached)
 
 
 def _without_status(key: bytes) -> bytes:
     return key[1:]
 
 
-def _place(row: tuple[bytes, object]) -> bytes:
+def _sort_key(row: tuple[bytes, object]) -> bytes:
     return row[0]

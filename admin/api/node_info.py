@@ -44,7 +44,7 @@ class ClusterHealth(msgspec.Struct):
 @ROUTES.add(
     "GET",
     "/health",
-    right=Entry.FREE,
+    permission=Entry.FREE,
     meaning="The node is healthy.",
     errors=(503,),
 )
@@ -81,7 +81,7 @@ def check_health(context: Context) -> None:
         )
 
 
-@ROUTES.add("GET", "/version", right=Entry.ANY_CALLER)
+@ROUTES.add("GET", "/version", permission=Entry.ANY_CALLER)
 async def get_version(context: Context, request: Request) -> Version:
     """Get the API and server versions, and the ingress address.
 
@@ -98,7 +98,9 @@ async def get_version(context: Context, request: Request) -> Version:
     )
 
 
-@ROUTES.add("GET", "/cluster-health", right=Entry.ANY_CALLER, errors=(503,), is_deprecated=True)
+@ROUTES.add(
+    "GET", "/cluster-health", permission=Entry.ANY_CALLER, errors=(503,), is_deprecated=True
+)
 async def get_cluster_health(context: Context, request: Request) -> ClusterHealth:
     """Get the cluster's name and its metadata member IDs. Returns 503 if there is no quorum."""
     if context.cluster.control_plane is not None:

@@ -13,7 +13,7 @@ from perdure.engine.tables.keys import object_group
 SCOPE = parameters.text("scope", "The object's scope, if it was called in one.")
 
 
-class ObjectPlace(msgspec.Struct, frozen=True):
+class ObjectLocation(msgspec.Struct, frozen=True):
     """The place of an object. ``filed_as``: the name of its service among stored rows."""
 
     scope: str
@@ -26,7 +26,7 @@ class ObjectPlace(msgspec.Struct, frozen=True):
         return (spec.flow.scope if spec.flow is not None else "") == self.scope
 
 
-def place_of(request: Request) -> ObjectPlace:
+def location_of(request: Request) -> ObjectLocation:
     """Returns the place of the object that a request names.
 
     Raises:
@@ -35,9 +35,9 @@ def place_of(request: Request) -> ObjectPlace:
     service, key = request.parameters["service"], request.parameters["key"]
     scope = scope_of(request)
     if scope is None:
-        return ObjectPlace("", key_partition_key(key), service, object_group(service, key))
+        return ObjectLocation("", key_partition_key(key), service, object_group(service, key))
     filed_as = filed_service(service, Flow(scope))
-    return ObjectPlace(scope, key_partition_key(scope), filed_as, object_group(filed_as, key))
+    return ObjectLocation(scope, key_partition_key(scope), filed_as, object_group(filed_as, key))
 
 
 def scope_of(request: Request) -> str | None:

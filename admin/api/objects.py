@@ -16,7 +16,7 @@ from perdure.admin.api.invocation_json import Invocation, TerminalFailure
 from perdure.admin.api.invocation_reading import EncodedRows, InvocationReader
 from perdure.admin.api.json_types import Count, Given, Json, Time, format_time
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_object, by_partition_parameter
-from perdure.admin.api.object_place import SCOPE, place_of, scope_of
+from perdure.admin.api.object_place import SCOPE, location_of, scope_of
 from perdure.admin.api.partition_parts import query_partitions
 from perdure.admin.api.payload_response import RANGE, payload_response
 from perdure.admin.api.permissions import limited_viewer
@@ -43,7 +43,7 @@ from perdure.engine.tables.keys import (
 )
 from perdure.engine.tables.objects import Promise, WaitingInvocation
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.access.gate import check_right
+from perdure.node.access.gate import check_permission
 from perdure.node.access.rights import Right
 
 _LISTED_AT = "/perdure/objects/{service}"
@@ -110,7 +110,7 @@ class ObjectDetail(ObjectSummary, kw_only=True):
 @ROUTES.add(
     "GET",
     _LISTED_AT,
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     query=(PREFIX, AFTER, LIMIT, WITHIN),
@@ -123,7 +123,7 @@ async def list_objects(context: Context, request: Request) -> Objects:
     """
     service, limit = request.parameters["service"], request.get(LIMIT)
     if not request.caller.may_partly(Right.LOOK, service):
-        check_right(request.caller, Right.LOOK, service)
+        check_permission(request.caller, Right.LOOK, service)
     scope, home = scope_of(request), None
     if scope is not None:
         home = [partition_of(key_partition_key(scope), context.gateway.partition_count)]
@@ -211,7 +211,7 @@ def _groups(
 @ROUTES.add(
     "GET",
     "/perdure/objects/{service}/{key}",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     routing=by_object,
     query=(SCOPE,),
     errors=(400,),
@@ -219,14 +219,14 @@ def _groups(
 async def get_object(context: Context, request: Request) -> ObjectDetail:
     """Get the lock, queue, recent invocations and promises of an object or workflow key."""
     service, key = request.parameters["service"], request.parameters["key"]
-    place = place_of(request)
-    store, group = context.gateway.store(place.partition_key), place.group
+    location = location_of(request)
+    store, group = context.gateway.store(location.partition_key), location.group
     reader = InvocationReader(context, viewer=limited_viewer(request.caller))
     queue, newest = EncodedRows(OBJECT_INVOCATIONS_SHOWN), EncodedRows(OBJECT_INVOCATIONS_SHOWN)
 
     def add(rows: EncodedRows, id: InvocationId) -> None:
         row = store.invocations.get(id)
-        if row is not None and place.has(row.spec) and not rows.is_full:
+        if row is not None and location.has(row.spec) and not rows.is_full:
             rows.add(reader.summary(id, row))
 
     lock = store.locks.get(group)
@@ -256,7 +256,7 @@ async def get_object(context: Context, request: Request) -> ObjectDetail:
 @ROUTES.add(
     "GET",
     "/perdure/state/{service}/{key}/{name}",
-    right=Right.READ,
+    permission=Right.READ,
     routing=by_object,
     query=(SCOPE, RANGE),
     meaning="The value, as an attachment.",
@@ -265,9 +265,9 @@ async def get_object(context: Context, request: Request) -> ObjectDetail:
 async def get_state_value(context: Context, request: Request) -> Response:
     """Get the raw bytes of one value in an object's state."""
     service, key = request.parameters["service"], request.parameters["key"]
-    name, place = request.parameters["name"], place_of(request)
-    store = context.gateway.store(place.partition_key)
-    entry = store.state.get(place.group, state_suffix(name.encode()))
+    name, location = request.parameters["name"], location_of(request)
+    store = context.gateway.store(location.partition_key)
+    entry = store.state.get(location.group, state_suffix(name.encode()))
     if entry is None:
         raise NotFound(f"the state of {service}/{key} has no value {name!r}")
     return payload_response(entry.value, f"{service}-{key}-{name}", request.get(RANGE))

@@ -12,7 +12,7 @@ from itertools import islice
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.connected import ConnectedProcess, merge_processes, show_process
+from perdure.admin.api.connected import ConnectedProcess, merge_workers, show_worker
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.deployment_json import DeploymentTotal
 from perdure.admin.api.deployment_usage import (
@@ -38,7 +38,7 @@ from perdure.admin.sql.status_index import stored_statuses
 from perdure.core.ids import InvocationId
 from perdure.core.limits import (
     DEPLOYMENTS_SHARED_MS,
-    INSPECTION_ROWS_PER_TURN,
+    INSPECTION_ROWS_PER_ITERATION,
     OVERVIEW_COUNT_MAX,
     OVERVIEW_ROWS_MAX,
     OVERVIEW_SHARED_MS,
@@ -86,7 +86,7 @@ class Overview(Totals, kw_only=True):
 @ROUTES.add(
     "GET",
     _OVERVIEW_AT,
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     returns=Overview,
@@ -96,13 +96,13 @@ async def get_overview(context: Context, request: Request) -> Response:
     partition, viewer = request.get(ONE_PARTITION), limited_viewer(request.caller)
     if partition is not None:
         overview = await _count(context, partition, viewer)
-        overview.processes = _processes(context, viewer)
+        overview.processes = _connected_workers(context, viewer)
         return json_response(200, overview)
     return json_response(200, await _overview(context, OVERVIEW_SHARED_MS, viewer))
 
 
 @ROUTES.add(
-    "GET", DEPLOYMENTS_AT, right=Right.LOOK, is_filtered=True, routing=by_partition_parameter
+    "GET", DEPLOYMENTS_AT, permission=Right.LOOK, is_filtered=True, routing=by_partition_parameter
 )
 async def list_deployment_uses(context: Context, request: Request) -> DeploymentUses:
     """List each deployment's in-flight invocations and the services it is the latest for.
@@ -166,7 +166,7 @@ async def _collect(context: Context, viewer: Caller | None) -> Overview:
         context, _OVERVIEW_AT, Totals, {}, viewer, read_local=count_local
     )
     totals = merge(parts.results.values())
-    totals.processes = merge_processes([*totals.processes, *_processes(context, viewer)])
+    totals.processes = merge_workers([*totals.processes, *_connected_workers(context, viewer)])
     return Overview(
         **msgspec.structs.asdict(totals),
         at=format_time(context.clock.now_ms()),
@@ -174,14 +174,14 @@ async def _collect(context: Context, viewer: Caller | None) -> Overview:
     )
 
 
-def _processes(context: Context, viewer: Caller | None) -> list[ConnectedProcess]:
+def _connected_workers(context: Context, viewer: Caller | None) -> list[ConnectedProcess]:
     """Returns the processes that are connected to this node, and that the caller may see."""
-    processes = map(show_process, context.processes())
+    connected_workers = map(show_worker, context.processes())
     if viewer is None:
-        return list(processes)
+        return list(connected_workers)
     known = context.registry.registry.deployments
     visible = {id for id, deployment in known.items() if may_see_deployment(viewer, deployment)}
-    return [each for each in processes if each.deployment in visible]
+    return [each for each in connected_workers if each.deployment in visible]
 
 
 async def _count(context: Context, partition: int, viewer: Caller | None) -> Totals:
@@ -191,8 +191,8 @@ async def _count(context: Context, partition: int, viewer: Caller | None) -> Tot
     """
     store = store_of(context, partition)
     partitions = context.gateway.partition_count
-    count_max = max(OVERVIEW_COUNT_MAX // partitions, INSPECTION_ROWS_PER_TURN)
-    rows_left = max(OVERVIEW_ROWS_MAX // partitions, INSPECTION_ROWS_PER_TURN)
+    count_max = max(OVERVIEW_COUNT_MAX // partitions, INSPECTION_ROWS_PER_ITERATION)
+    rows_left = max(OVERVIEW_ROWS_MAX // partitions, INSPECTION_ROWS_PER_ITERATION)
     tally = Tally()
     for status in _ORDER:
         left = count_max if viewer is None else rows_left
@@ -218,18 +218,18 @@ async def _count(context: Context, partition: int, viewer: Caller | None) -> Tot
                     shown = status_of(queued, None)
                 tally.count(shown, created_at_ms, id)
                 if row is not None:
-                    _look_at(store, tally, id, row, shown, session)
+                    _inspect(store, tally, id, row, shown, session)
                 elif not rows_left:
                     tally.is_complete = False
             left -= len(keys)
             if left < 0:
                 tally.end_early(name for name in STATUSES if status in stored_statuses([name]))
                 break
-    tally.deadlocks = _look_at_holders(context, tally, viewer)
+    tally.deadlocks = _inspect_holders(context, tally, viewer)
     return tally.totals()
 
 
-def _look_at_holders(context: Context, tally: Tally, viewer: Caller | None) -> list[Deadlock]:
+def _inspect_holders(context: Context, tally: Tally, viewer: Caller | None) -> list[Deadlock]:
     """Describes the holders of keys.
 
     Returns objects that wait for each other: the holder of a key waits for such a key itself.
@@ -259,15 +259,15 @@ async def _keys_back(store: PartitionStore, status: Status) -> AsyncIterator[lis
     """Yields the keys of a status in ``statuses``, the newest first, and pauses in between."""
     lower, before = bytes((status,)), bytes((status + 1,))
     while True:
-        keys = list(islice(store.statuses.keys_back(lower, before), INSPECTION_ROWS_PER_TURN))
+        keys = list(islice(store.statuses.keys_back(lower, before), INSPECTION_ROWS_PER_ITERATION))
         yield keys
-        if len(keys) < INSPECTION_ROWS_PER_TURN:
+        if len(keys) < INSPECTION_ROWS_PER_ITERATION:
             return
         before = keys[-1]
         await asyncio.sleep(0)
 
 
-def _look_at(
+def _inspect(
     store: PartitionStore,
     tally: Tally,
     id: InvocationId,
@@ -277,7 +277,7 @@ def _look_at(
 ) -> None:
     """Counts an invocation by what its row says."""
     failure, since_ms, failed_at_ms = None, 0, 0
-    if session is not None and (session.is_backing_off or session.is_misfit):
+    if session is not None and (session.is_backing_off or session.is_incompatible):
         failure, failed_at_ms = session.failure, session.last_start_at_ms
     if isinstance(row, Invoked | Paused) and row.progress.event_count:
         # Equal failures are recorded once, so the last event is the first of them.

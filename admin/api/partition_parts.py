@@ -63,7 +63,7 @@ async def query_partitions(
     *,
     partitions: Iterable[int] | None = None,
     read_local: Callable[[int], Awaitable[T]] | None = None,
-    is_patient: bool = False,
+    wait_for_leader: bool = False,
 ) -> PartitionResults[T]:
     """Requests ``path`` from the leader of each partition that this node doesn't lead.
 
@@ -75,7 +75,7 @@ async def query_partitions(
         partitions: The partitions to query. Defaults to all of them.
         read_local: Reads a partition that this node leads, concurrently with the requests. Its
             errors propagate. Without it, such partitions are returned in ``local``.
-        is_patient: Whether to retry while a partition has no leader.
+        wait_for_leader: Whether to retry while a partition has no leader.
     """
     forwarder = context.forwarder
     if (requested := ONE_PARTITION.read(query)) is not None:
@@ -91,7 +91,7 @@ async def query_partitions(
             return await read_local(partition)
         try:
             body = await forwarder.get_part(
-                partition, path, query, is_patient=is_patient, viewer=viewer
+                partition, path, query, wait_for_leader=wait_for_leader, viewer=viewer
             )
         except PerdureError as error:
             return error

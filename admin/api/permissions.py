@@ -11,7 +11,7 @@ from perdure.core.errors import NotFound
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.invocations import Target
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import check_right, check_somewhere
+from perdure.node.access.gate import check_permission, check_somewhere
 from perdure.node.access.rights import Entry, Right
 
 _INVOCATION = "/invocations/{id}"
@@ -24,17 +24,19 @@ def check_request(caller: Caller, match: Match[Any]) -> None:
         RightMissing: the caller lacks the right.
     """
     route = match.route
-    if isinstance(route.right, Entry):
+    if isinstance(route.permission, Entry):
         return
     if route.is_filtered or names_invocation(route):
-        check_somewhere(caller, route.right)
+        check_somewhere(caller, route.permission)
         return
     names = match.parameters
     if "{service}" not in route.pattern:
         names = {
             each.name: match.query[each.name] for each in route.query if each.name in match.query
         }
-    check_right(caller, route.right, *(names.get(each) for each in ("service", "handler", "key")))
+    check_permission(
+        caller, route.permission, *(names.get(each) for each in ("service", "handler", "key"))
+    )
 
 
 def limited_viewer(caller: Caller) -> Caller | None:
@@ -47,11 +49,13 @@ def names_invocation(route: Route[Any]) -> bool:
     return _INVOCATION in route.pattern
 
 
-def check_invocation(caller: Caller, right: Right, id: InvocationId, target: Target | None) -> None:
+def check_invocation(
+    caller: Caller, permission: Right, id: InvocationId, target: Target | None
+) -> None:
     """Checks the target of an invocation. What a caller may not see is not found.
 
     Raises:
         NotFound: the caller lacks the right for the target.
     """
-    if target is None or not caller.may(right, target.service, target.handler, target.key):
+    if target is None or not caller.may(permission, target.service, target.handler, target.key):
         raise NotFound(f"there is no invocation {format_invocation_id(id)}")

@@ -20,7 +20,7 @@ POOL = parameters.text("pool", "The shared pool, such as `@openai`.")
 ROUTES = Routes("limits")
 
 
-@ROUTES.add("PUT", _AT, right=Right.RUN, body=PoolMember, errors=(409, 415, 422, 501, 503))
+@ROUTES.add("PUT", _AT, permission=Right.RUN, body=PoolMember, errors=(409, 415, 422, 501, 503))
 async def join_pool(context: Context, request: Request) -> PoolMember:
     """Add handlers to a shared pool. New calls to them count towards its limits."""
     membership = member_from(request.json(PoolMember))
@@ -37,7 +37,7 @@ async def join_pool(context: Context, request: Request) -> PoolMember:
     return pool_member(ruleset.memberships[name])
 
 
-@ROUTES.add("DELETE", _AT, right=Right.RUN, query=(HANDLERS, POOL), errors=(404, 503))
+@ROUTES.add("DELETE", _AT, permission=Right.RUN, query=(HANDLERS, POOL), errors=(404, 503))
 async def leave_pool(context: Context, request: Request) -> None:
     """Remove handlers from a shared pool. Calls that are already queued stay in its queue."""
     handlers, pool = request.get(HANDLERS) or "", request.get(POOL) or ""

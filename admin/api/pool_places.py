@@ -49,7 +49,7 @@ class PoolPlace(msgspec.Struct, kw_only=True):
 @ROUTES.add(
     "GET",
     _AT,
-    right=Right.LOOK,
+    permission=Right.LOOK,
     routing=by_partition_parameter,
     query=(POOL, INVOCATION),
     errors=(400, 404, 422, 503),
@@ -67,14 +67,14 @@ async def get_place(context: Context, request: Request) -> PoolPlace:
         raise Unprocessable(f"pool: {pool!r} is not a shared pool, such as @openai/acme")
     home = partition_of(home_key(pool), context.gateway.partition_count)
     if request.get(ONE_PARTITION) is None and not context.forwarder.is_local(home):
-        return await ask_for_place(context, id, pool)
+        return await fetch_queue_position(context, id, pool)
     wait = shared_pool_wait(store_of(context, home), id, pool, context.clock.now_ms())
     if wait is None:
         raise NotFound(f"{format_invocation_id(id)} is not waiting for {pool}")
-    return _place_in(wait)
+    return _position_in(wait)
 
 
-async def ask_for_place(context: Context, id: InvocationId, pool: str) -> PoolPlace:
+async def fetch_queue_position(context: Context, id: InvocationId, pool: str) -> PoolPlace:
     """Returns the place of an invocation, from the leader of the pool.
 
     Raises:
@@ -82,14 +82,14 @@ async def ask_for_place(context: Context, id: InvocationId, pool: str) -> PoolPl
     """
     home = partition_of(home_key(pool), context.gateway.partition_count)
     query = {POOL.name: pool, INVOCATION.name: format_invocation_id(id)}
-    part = await context.forwarder.get_part(home, _AT, query, is_patient=False)
+    part = await context.forwarder.get_part(home, _AT, query, wait_for_leader=False)
     return msgspec.convert(part, PoolPlace)
 
 
 async def find_pool_wait(context: Context, id: InvocationId, pool: str) -> PoolWait | None:
     """Returns what an invocation waits for in a pool of another leader. None without an answer."""
     try:
-        wait = await ask_for_place(context, id, pool)
+        wait = await fetch_queue_position(context, id, pool)
     except PerdureError:
         return None
     next_at_ms = parse_time(wait.next_at) if wait.next_at is not UNSET else 0
@@ -105,7 +105,7 @@ async def find_pool_wait(context: Context, id: InvocationId, pool: str) -> PoolW
     )
 
 
-def _place_in(wait: PoolWait) -> PoolPlace:
+def _position_in(wait: PoolWait) -> PoolPlace:
     return PoolPlace(
         place=wait.place,
         length=wait.length,

@@ -58,11 +58,11 @@ def pool_wait_of(
     row: Inboxed | Queued,
     now_ms: int,
     home_of: StoreOfPool,
-    asked: PoolWait | None = None,
+    remote_wait: PoolWait | None = None,
 ) -> PoolWait | None:
     """Returns what an invocation waits for. None if it isn't in the queue of a pool.
 
-    ``asked``: the answer of another node that leads its shared pool.
+    ``remote_wait``: the answer of another node that leads its shared pool.
     """
     flow, target = row.spec.flow, row.spec.target
     if flow is None or (isinstance(row, Queued) and row.retry_at_ms):
@@ -72,22 +72,22 @@ def pool_wait_of(
     ticket = store.pool_tickets.get(id)
     if ticket is not None and (pool := ticket.pool_at_hand(flow)) is not None:
         home = home_of(pool)
-        shared_wait = shared_pool_wait(home, id, pool, now_ms) if home is not None else asked
+        shared_wait = shared_pool_wait(home, id, pool, now_ms) if home is not None else remote_wait
         if shared_wait is None:
             shared_wait = _known_rule(store, pool)
-        return msgspec.structs.replace(shared_wait, since_ms=ticket.asked_at_ms)
+        return msgspec.structs.replace(shared_wait, since_ms=ticket.requested_at_ms)
     if not flow.scope:
         return None
     queue = queue_of(flow, target)
     line = line_of(flow, is_new=isinstance(row, Inboxed))
-    place, length = _place(store, queue, line, row.sequence)
+    position, length = _queue_position(store, queue, line, row.sequence)
     if not length:
         return None
     lock = None
     if isinstance(row, Inboxed) and lock_of_queue(queue) is not None:
         lock = store.locks.get(object_of(row.spec))
     wait = _closed(store, pools_of(flow)[-1].decode(), start_ms)
-    return msgspec.structs.replace(wait, place=place, length=length, lock=lock)
+    return msgspec.structs.replace(wait, place=position, length=length, lock=lock)
 
 
 def shared_pool_wait(
@@ -99,8 +99,8 @@ def shared_pool_wait(
         return None
     is_new = member.line & 1
     wait = _closed(home, pool, now_ms if is_new else _END_OF_TIME_MS)
-    place, length = _place(home, member.queue, member.line, member.position)
-    return msgspec.structs.replace(wait, pool=wait.pool or pool, place=place, length=length)
+    position, length = _queue_position(home, member.queue, member.line, member.position)
+    return msgspec.structs.replace(wait, pool=wait.pool or pool, place=position, length=length)
 
 
 def _known_rule(store: PartitionStore, pool: str) -> PoolWait:
@@ -131,7 +131,9 @@ def _closed(store: PartitionStore, pool: str, now_ms: int) -> PoolWait:
     )
 
 
-def _place(store: PartitionStore, queue: bytes, number: int, position: int) -> tuple[int, int]:
+def _queue_position(
+    store: PartitionStore, queue: bytes, number: int, position: int
+) -> tuple[int, int]:
     """Returns the place of an invocation in a queue, and the queue's length."""
     queue_row = store.pools.get(queue)
     if queue_row is None:

@@ -2,7 +2,7 @@
 
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.leader_forwarding import by_object
-from perdure.admin.api.object_place import SCOPE, place_of
+from perdure.admin.api.object_place import SCOPE, location_of
 from perdure.admin.api.requests import Request, Response, empty_response
 from perdure.core.errors import Conflict, NotFound
 from perdure.core.structured_logging import logger
@@ -25,7 +25,7 @@ _ERRORS = (400, 404, 409, 503)
 @ROUTES.add(
     "POST",
     f"{_PROMISE_AT}/resolve",
-    right=Right.COMPLETE,
+    permission=Right.COMPLETE,
     routing=by_object,
     has_raw_body=True,
     query=(SCOPE,),
@@ -40,7 +40,7 @@ async def resolve_promise(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "POST",
     f"{_PROMISE_AT}/reject",
-    right=Right.COMPLETE,
+    permission=Right.COMPLETE,
     routing=by_object,
     has_raw_body=True,
     query=(SCOPE,),
@@ -55,11 +55,11 @@ async def reject_promise(context: Context, request: Request) -> Response:
 
 async def _complete(context: Context, request: Request, result: Result) -> Response:
     service, key = request.parameters["service"], request.parameters["key"]
-    name, place = request.parameters["name"], place_of(request)
-    if context.gateway.store(place.partition_key).apply_version < OPERATORS_COMPLETE_PROMISES:
+    name, location = request.parameters["name"], location_of(request)
+    if context.gateway.store(location.partition_key).apply_version < OPERATORS_COMPLETE_PROMISES:
         raise Conflict("some nodes are running an older release: retry when all are upgraded")
-    command = CompletePromise(place.filed_as, key, name, result)
-    match await context.propose(command, place.partition_key):
+    command = CompletePromise(location.filed_as, key, name, result)
+    match await context.propose(command, location.partition_key):
         case OperatorResult.DONE:
             log.info("admin.promise.completed", service=service, key=key, name=name)
             return empty_response(200)

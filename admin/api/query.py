@@ -35,7 +35,7 @@ class Rows(msgspec.Struct):
 @ROUTES.add(
     "POST",
     "/query",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     body=Statement,
     returns=Rows,
@@ -64,6 +64,6 @@ def _for_caller(caller: Caller, text: str, result_format: ResultFormat) -> query
     """Returns a statement that sees what the caller may see."""
     if caller.may(Right.LOOK):
         return query_service.Statement(text, result_format, caller.may(Right.READ))
-    grants = [each for each in caller.grants if Right.LOOK in each.all_rights()]
-    has_payloads = all(Right.READ in each.all_rights() for each in grants)
+    grants = [each for each in caller.grants if Right.LOOK in each.all_permissions()]
+    has_payloads = all(Right.READ in each.all_permissions() for each in grants)
     return query_service.Statement(text, result_format, has_payloads, grants)

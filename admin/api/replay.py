@@ -25,7 +25,7 @@ ROUTES = Routes("reading")
 @ROUTES.add(
     "GET",
     "/perdure/invocations/{id}/replay",
-    right=Right.READ,
+    permission=Right.READ,
     routing=by_invocation,
     query=(FROM,),
     returns=(

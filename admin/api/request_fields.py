@@ -36,9 +36,9 @@ _BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 
 
 class _Unread(NamedTuple):
-    """A field that its object doesn't have. ``place`` is the path of that object, or empty."""
+    """A field that its object doesn't have. ``prefix`` is the path of that object, or empty."""
 
-    place: str
+    prefix: str
     name: str
     value: bytes
     known: tuple[str, ...]
@@ -61,16 +61,16 @@ def check_fields(route: Route[Any], body: bytes) -> list[str]:
     read_only = {name for each in shown for name in _fields(each)}
     warnings = []
     for unread in _find_unread(Raw(body.removeprefix(_BYTE_ORDER_MARK)), shape, ""):
-        if not unread.place and unread.name in read_only:
+        if not unread.prefix and unread.name in read_only:
             warnings.append(f"the read-only field `{unread.name}` is ignored")
-        elif is_strict and not unread.place:
+        elif is_strict and not unread.prefix:
             raise Unprocessable(
                 f"the body contains the unknown field `{unread.name}`. Valid fields are "
                 f"{', '.join(sorted(unread.known))}"
             )
         elif unread.value != b"null":  # some clients send this for a field that isn't set
             _check_safeguards(route, unread.name, unread.value == b"false", unread.known)
-            warnings.append(f"the unknown field `{unread.place}{unread.name}` is ignored")
+            warnings.append(f"the unknown field `{unread.prefix}{unread.name}` is ignored")
     return warnings
 
 
@@ -104,23 +104,23 @@ def _check_safeguards(route: Route[Any], name: str, is_false: bool, known: tuple
         raise Unprocessable(f"`{name}` is not recognized here, so nothing was changed: {advice}")
 
 
-def _find_unread(value: Raw, shape: Type | None, place: str) -> Iterator[_Unread]:
+def _find_unread(value: Raw, shape: Type | None, prefix: str) -> Iterator[_Unread]:
     """Walks the objects that ``shape`` describes. None stands for an object without fields."""
     if isinstance(shape, Metadata):
-        yield from _find_unread(value, shape.type, place)
+        yield from _find_unread(value, shape.type, prefix)
     elif isinstance(shape, UnionType):
         for variant in (each for each in shape.types if _has_tag_of(value, each)):
-            yield from _find_unread(value, variant, place)
+            yield from _find_unread(value, variant, prefix)
     elif isinstance(shape, CollectionType) and isinstance(shape.item_type, StructType):
         for item in _decode(value, list[Raw]) or ():
-            yield from _find_unread(item, shape.item_type, f"{place.rstrip('.')}[].")
+            yield from _find_unread(item, shape.item_type, f"{prefix.rstrip('.')}[].")
     elif shape is None or isinstance(shape, StructType):
         fields = _fields(shape)
         for name, content in sorted((_decode(value, dict[str, Raw]) or {}).items()):
             if name in fields:
-                yield from _find_unread(content, fields[name], f"{place}{name}.")
+                yield from _find_unread(content, fields[name], f"{prefix}{name}.")
             else:
-                yield _Unread(place, name, bytes(content), tuple(fields))
+                yield _Unread(prefix, name, bytes(content), tuple(fields))
 
 
 def _has_tag_of(value: Raw, variant: Type) -> bool:

@@ -17,12 +17,12 @@ from perdure.core.errors import (
     PerdureError,
     RightMissing,
 )
-from perdure.node.access.audit import REFUSED, AuditedRequest
+from perdure.node.access.audit import REJECTED, AuditedRequest
 from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.rights import Entry, Right
 from perdure.web.exchange import Exchange
 
-REFUSALS = (
+REJECTIONS = (
     CredentialsMissing,
     CredentialsRefused,
     NoRuleFits,
@@ -45,10 +45,10 @@ class RequestRecorder:
     def __init__(self, audit: AuditLog | None) -> None:
         self._audit = audit
 
-    def refuse(self, exchange: Exchange, error: PerdureError) -> None:
+    def reject(self, exchange: Exchange, error: PerdureError) -> None:
         """Records a refusal, unless it has nothing to do with the caller."""
-        if self._audit is not None and isinstance(error, REFUSALS):
-            self._audit.refuse(_audited(exchange, REFUSED, error.code), error.http_status)
+        if self._audit is not None and isinstance(error, REJECTIONS):
+            self._audit.reject(_audited(exchange, REJECTED, error.code), error.http_status)
 
     async def respond(
         self, exchange: Exchange, match: Match[Endpoint], handle: Callable[[], Awaitable[Response]]
@@ -83,13 +83,13 @@ class RequestRecorder:
 
 def is_change(route: Route[Endpoint]) -> bool:
     """Returns whether a route can change something."""
-    is_reading = route.method in _READING_METHODS or route.right in (Right.LOOK, Right.READ)
-    return not is_reading and not isinstance(route.right, Entry)
+    is_reading = route.method in _READING_METHODS or route.permission in (Right.LOOK, Right.READ)
+    return not is_reading and not isinstance(route.permission, Entry)
 
 
 def is_read(route: Route[Endpoint]) -> bool:
     """Returns whether a route may show payloads, state or credentials."""
-    return route.right is Right.READ or route.operation_id in CONFIDENTIAL
+    return route.permission is Right.READ or route.operation_id in CONFIDENTIAL
 
 
 def client_address(exchange: Exchange) -> str:

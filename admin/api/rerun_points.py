@@ -54,8 +54,8 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
     if _names_of(journal[commands[number - 1]]) == (f"{name} begins",):
         number -= 1  # a `once` step begins with its announcement
     last = journal[commands[-1]]
-    ending = output_ending(last.payload) if last.type == T.OUTPUT_COMMAND else None
-    for first, compensation in ending.undone if ending is not None else ():
+    outcome = output_ending(last.payload) if last.type == T.OUTPUT_COMMAND else None
+    for first, compensation in outcome.undone if outcome is not None else ():
         undone = next((at for at in commands[first:number] if _names_of(journal[at])), None)
         if undone is not None and number < compensation:
             raise Unprocessable(

@@ -61,10 +61,10 @@ class Routing(msgspec.Struct, frozen=True):
 class Route(Generic[E_co]):
     """A method and a path, their endpoint, and what is published of them.
 
-    ``pattern``: a segment in braces matches any text and names it. ``right``: what callers need, as
-    ``permissions`` checks it. ``is_filtered``: the endpoint checks each service or needs none, so a
-    right with limits is enough. ``returns``: the type of a 200 response, or all successful
-    responses. ``errors``: statuses of errors besides those that any
+    ``pattern``: a segment in braces matches any text and names it. ``permission``: what callers
+    need, as ``permissions`` checks it. ``is_filtered``: the endpoint checks each service or needs
+    none, so a right with limits is enough. ``returns``: the type of a 200 response, or all
+    successful responses. ``errors``: statuses of errors besides those that any
     request may get. ``id``: the operation's id, by default the endpoint's name. ``only``: the one
     version of the API that has the route. ``summary``: by default the first line of the endpoint's
     docstring. ``has_raw_body``, ``has_raw_query``: the endpoint passes it on, so it has no unknown
@@ -75,7 +75,7 @@ class Route(Generic[E_co]):
     pattern: str
     endpoint: E_co
     _: KW_ONLY
-    right: Right | Entry
+    permission: Right | Entry
     is_filtered: bool = False
     # Selects the leader that handles a request. By default, the receiving node handles it.
     routing: Routing | None = None
@@ -109,7 +109,7 @@ class RouteOptions(TypedDict, total=False):
     """The named fields of ``Route``, for ``Routes.add``."""
 
     group: str
-    right: Required[Right | Entry]
+    permission: Required[Right | Entry]
     is_filtered: bool
     routing: Routing
     body: type

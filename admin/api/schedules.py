@@ -51,7 +51,7 @@ from perdure.engine.tables.schedules import (
     schedule_key,
     split_schedule_key,
 )
-from perdure.node.access.gate import check_right
+from perdure.node.access.gate import check_permission
 from perdure.node.access.rights import Right
 from perdure.node.ingress.content_types import check_input
 from perdure.node.schedules.changes import ScheduleChanges, next_times
@@ -139,7 +139,7 @@ class Runs(msgspec.Struct):
 @ROUTES.add(
     "GET",
     _AT,
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     query=(PREFIX, AFTER, LIMIT, RUNS),
@@ -188,7 +188,7 @@ def _read(context: Context, partition: int, request: Request) -> Iterator[Schedu
 @ROUTES.add(
     "GET",
     f"{_AT}/{{schedule}}",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     routing=by_key("schedule"),
     query=(RUNS,),
@@ -205,7 +205,7 @@ async def get_schedule(context: Context, request: Request) -> ScheduleDetail:
 @ROUTES.add(
     "GET",
     f"{_AT}/{{schedule}}/next",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     routing=by_key("schedule"),
     query=(COUNT,),
@@ -221,7 +221,7 @@ async def get_next_times(context: Context, request: Request) -> NextTimes:
 @ROUTES.add(
     "POST",
     "/perdure/schedule-preview",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     body=ScheduleFields,
     query=(COUNT,),
@@ -244,7 +244,7 @@ def _next(times: Times, now_ms: int, count: int) -> list[Time]:
 @ROUTES.add(
     "PUT",
     f"{_AT}/{{schedule}}",
-    right=Right.ACT,
+    permission=Right.ACT,
     is_filtered=True,
     routing=by_key("schedule"),
     body=ScheduleFields,
@@ -272,7 +272,7 @@ async def put_schedule(context: Context, request: Request) -> ScheduleChange:
 @ROUTES.add(
     "DELETE",
     f"{_AT}/{{schedule}}",
-    right=Right.ACT,
+    permission=Right.ACT,
     is_filtered=True,
     routing=by_key("schedule"),
     status=200,
@@ -288,7 +288,7 @@ async def remove_schedule(context: Context, request: Request) -> None:
 @ROUTES.add(
     "POST",
     f"{_AT}/{{schedule}}/pause",
-    right=Right.ACT,
+    permission=Right.ACT,
     is_filtered=True,
     routing=by_key("schedule"),
     status=200,
@@ -302,7 +302,7 @@ async def pause_schedule(context: Context, request: Request) -> None:
 @ROUTES.add(
     "POST",
     f"{_AT}/{{schedule}}/resume",
-    right=Right.ACT,
+    permission=Right.ACT,
     is_filtered=True,
     routing=by_key("schedule"),
     status=200,
@@ -325,7 +325,7 @@ async def _set_pause(context: Context, request: Request, *, is_paused: bool) -> 
     "POST",
     f"{_AT}/{{schedule}}/trigger",
     body=TriggerRequest,
-    right=Right.ACT,
+    permission=Right.ACT,
     is_filtered=True,
     routing=by_key("schedule"),
     errors=_VERB_ERRORS,
@@ -347,7 +347,7 @@ async def trigger_schedule(context: Context, request: Request) -> Runs:
     "POST",
     f"{_AT}/{{schedule}}/backfill",
     body=BackfillRequest,
-    right=Right.ACT,
+    permission=Right.ACT,
     is_filtered=True,
     routing=by_key("schedule"),
     errors=_VERB_ERRORS,
@@ -408,7 +408,7 @@ def _changes(context: Context) -> ScheduleChanges:
     return ScheduleChanges(context.gateway, lambda: catalogue, *process, check_input)
 
 
-def _find(context: Context, request: Request, right: Right) -> tuple[str, Schedule]:
+def _find(context: Context, request: Request, permission: Right) -> tuple[str, Schedule]:
     """Returns the name and the row of the schedule in the path.
 
     Raises:
@@ -416,7 +416,7 @@ def _find(context: Context, request: Request, right: Right) -> tuple[str, Schedu
     """
     name = request.parameters["schedule"]
     row = _changes(context).find(name)
-    _check(request, right, row.definition)
+    _check(request, permission, row.definition)
     return name, row
 
 
@@ -427,13 +427,13 @@ def _check_callable(context: Context, request: Request, definition: Definition) 
     _check(request, Right.CALL, definition)
 
 
-def _check(request: Request, right: Right, definition: Definition) -> None:
+def _check(request: Request, permission: Right, definition: Definition) -> None:
     """Checks a right for the target of a schedule."""
-    check_right(request.caller, right, *_target(definition))
+    check_permission(request.caller, permission, *_target(definition))
 
 
-def _may(request: Request, right: Right, definition: Definition) -> bool:
-    return request.caller.may(right, *_target(definition))
+def _may(request: Request, permission: Right, definition: Definition) -> bool:
+    return request.caller.may(permission, *_target(definition))
 
 
 def _target(definition: Definition) -> tuple[str, str, str | None]:

@@ -52,7 +52,7 @@ for _path, _endpoint, _id in (
     ROUTES.add(
         "POST",
         f"/internal/services/{{service}}/serdes/{_path}",
-        right=Right.READ,
+        permission=Right.READ,
         has_raw_body=True,
         query=(DEPLOYMENT,),
         meaning="The converted payload.",

@@ -41,7 +41,7 @@ class ServiceSettings(msgspec.Struct):
     abort_timeout: str | None = None
 
 
-@ROUTES.add("GET", "/services", right=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/services", permission=Right.LOOK, is_filtered=True)
 async def list_services(context: Context, request: Request) -> Services:
     """List the latest revision of every service, sorted by name."""
     registry = context.registry.registry
@@ -53,7 +53,7 @@ async def list_services(context: Context, request: Request) -> Services:
     return Services(services)
 
 
-@ROUTES.add("GET", "/services/{service}", right=Right.LOOK, errors=(404,))
+@ROUTES.add("GET", "/services/{service}", permission=Right.LOOK, errors=(404,))
 async def get_service(context: Context, request: Request) -> deployment_json.Service:
     """Get the latest revision of a service."""
     name = request.parameters["service"]
@@ -63,7 +63,7 @@ async def get_service(context: Context, request: Request) -> deployment_json.Ser
 @ROUTES.add(
     "PATCH",
     "/services/{service}",
-    right=Right.DEPLOY,
+    permission=Right.DEPLOY,
     body=ServiceSettings,
     errors=(400, 404, 409, 415, 422),
 )
@@ -83,7 +83,7 @@ async def update_service(context: Context, request: Request) -> deployment_json.
 @ROUTES.add(
     "PATCH",
     "/perdure/services/{service}/latest",
-    right=Right.DEPLOY,
+    permission=Right.DEPLOY,
     query=(DEPLOYMENT,),
     errors=(400, 404, 409),
 )
@@ -103,14 +103,16 @@ async def set_latest(context: Context, request: Request) -> deployment_json.Serv
     return _latest(context, changed, name)
 
 
-@ROUTES.add("GET", "/services/{service}/openapi", right=Right.LOOK, returns=Document, errors=(404,))
+@ROUTES.add(
+    "GET", "/services/{service}/openapi", permission=Right.LOOK, returns=Document, errors=(404,)
+)
 async def get_service_openapi(context: Context, request: Request) -> Response:
     """Get an OpenAPI document for calling the service's handlers through the ingress."""
     service, _ = _find(context.registry.registry, request.parameters["service"])
     return json_response(200, service_document(service, context.ingress_url))
 
 
-@ROUTES.add("GET", "/services/{service}/handlers", right=Right.LOOK, errors=(404,))
+@ROUTES.add("GET", "/services/{service}/handlers", permission=Right.LOOK, errors=(404,))
 async def list_handlers(context: Context, request: Request) -> Handlers:
     """List the handlers of a service's latest revision."""
     service, deployment = _find(context.registry.registry, request.parameters["service"])
@@ -118,7 +120,7 @@ async def list_handlers(context: Context, request: Request) -> Handlers:
     return Handlers(handlers)
 
 
-@ROUTES.add("GET", "/services/{service}/handlers/{handler}", right=Right.LOOK, errors=(404,))
+@ROUTES.add("GET", "/services/{service}/handlers/{handler}", permission=Right.LOOK, errors=(404,))
 async def get_handler(context: Context, request: Request) -> Handler:
     """Get one of a service's handlers."""
     name = request.parameters["handler"]

@@ -11,12 +11,12 @@ import perdure
 from perdure.admin.api.cluster_json import Problem
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given, Time, format_time, given
-from perdure.admin.api.request_recorder import REFUSALS
+from perdure.admin.api.request_recorder import REJECTIONS
 from perdure.admin.api.requests import Request, Response
 from perdure.admin.maintenance.problem_types import Severity
 from perdure.admin.maintenance.problems import problems
 from perdure.core.errors import CredentialsRefused, CrossSiteRequest, PerdureError
-from perdure.node.access.audit import REFUSED, AuditedRequest
+from perdure.node.access.audit import REJECTED, AuditedRequest
 from perdure.node.access.caller import ANONYMOUS
 from perdure.node.access.rights import Entry, Right
 from perdure.node.access.sessions import cookie_header, find_sessions
@@ -82,20 +82,22 @@ class Session(msgspec.Struct, kw_only=True):
     problem: Given[Problem] = UNSET
 
 
-@ROUTES.add("GET", _AT, right=Entry.ANY_CALLER)
+@ROUTES.add("GET", _AT, permission=Entry.ANY_CALLER)
 async def get_session(context: Context, request: Request) -> Session:
     """Get the node's details, the user's permissions and the web UI settings."""
     config, ui = context.config, context.config.ui
     is_read_only, caller = ui.mode is not UiMode.FULL, request.caller
-    rights = [shown for shown, right in _NEEDED.items() if right in caller.rights]
+    permissions = [
+        shown for shown, permission in _NEEDED.items() if permission in caller.permissions
+    ]
     if is_read_only:
-        rights = [shown for shown in rights if shown == "payloads"]
+        permissions = [shown for shown in permissions if shown == "payloads"]
     return Session(
         version=perdure.__version__,
         node_name=config.node_name,
         cluster_name=config.cluster_name,
-        role="admin" if len(rights) == len(_NEEDED) else "viewer",
-        rights=rights,
+        role="admin" if len(permissions) == len(_NEEDED) else "viewer",
+        rights=permissions,
         mode=ui.mode.value,
         label=given(ui.label),
         colour=ui.colour.value,
@@ -106,11 +108,11 @@ async def get_session(context: Context, request: Request) -> Session:
         admin_url=context.admin_url(),
         partition_count=context.gateway.partition_count,
         is_local=config.admin.bind_address.is_loopback,
-        is_closed=context.doors.admin.is_closed,
+        is_closed=context.authenticators.admin.is_closed,
         user=caller.name,
         has_cookie=bool(_own_cookies(context, request)) and caller is not ANONYMOUS,
         node_time=format_time(context.clock.now_ms()),
-        problem=given(_critical_problem(context)) if Right.LOOK in caller.rights else UNSET,
+        problem=given(_critical_problem(context)) if Right.LOOK in caller.permissions else UNSET,
     )
 
 
@@ -131,7 +133,7 @@ class SignIn(msgspec.Struct):
 @ROUTES.add(
     "POST",
     _AT,
-    right=Entry.FREE,
+    permission=Entry.FREE,
     body=SignIn,
     status=204,
     meaning="The response sets the session cookie.",
@@ -145,10 +147,10 @@ async def sign_in(context: Context, request: Request) -> Response:
     is_https = is_secure(request)
     key = request.json(SignIn).key.strip()
     who = _identify(context, request, key)  # before a stranger can change the metadata
-    await context.doors.store.renew_sessions(context.entropy, context.clock.now_ms())
-    value = context.doors.admin.sign_in(key)
+    await context.authenticators.store.renew_sessions(context.entropy, context.clock.now_ms())
+    value = context.authenticators.admin.sign_in(key)
     note_sign_in(context, request, who, _SIGNED_IN)
-    name = context.doors.store.sessions.cookie
+    name = context.authenticators.store.sessions.cookie
     return Response(_SIGNED_IN, [cookie_header(name, value, is_secure=is_https)])
 
 
@@ -160,25 +162,25 @@ def note_sign_in(context: Context, request: Request, who: str, status: int) -> N
         )
 
 
-def note_refusal(context: Context, request: Request, error: PerdureError) -> None:
+def note_rejection(context: Context, request: Request, error: PerdureError) -> None:
     """Records that a browser couldn't sign in, unless it has nothing to do with the caller."""
-    if context.audit is not None and isinstance(error, REFUSALS):
-        refused = AuditedRequest(
-            caller="", source=request.address, operation=REFUSED, subject=error.code
+    if context.audit is not None and isinstance(error, REJECTIONS):
+        rejected = AuditedRequest(
+            caller="", source=request.address, operation=REJECTED, subject=error.code
         )
-        context.audit.refuse(refused, error.http_status)
+        context.audit.reject(rejected, error.http_status)
 
 
 @ROUTES.add(
     "DELETE",
     _AT,
-    right=Entry.FREE,
+    permission=Entry.FREE,
     status=204,
     meaning="The response clears the session cookie.",
 )
 async def sign_out(context: Context, request: Request) -> Response:
     """Sign out by clearing the browser's session cookie."""
-    names = {context.doors.store.sessions.cookie: "", **_own_cookies(context, request)}
+    names = {context.authenticators.store.sessions.cookie: "", **_own_cookies(context, request)}
     return Response(
         204, [cookie_header(name, "", is_secure=each) for name in names for each in (True, False)]
     )
@@ -186,7 +188,7 @@ async def sign_out(context: Context, request: Request) -> Response:
 
 def _own_cookies(context: Context, request: Request) -> dict[str, str]:
     """Returns the cookies that this cluster has signed. Other clusters of the host have theirs."""
-    sessions = context.doors.store.sessions
+    sessions = context.authenticators.store.sessions
     return find_sessions(request.headers, sessions, context.clock.now_ms())
 
 
@@ -197,9 +199,9 @@ def _identify(context: Context, request: Request, key: str) -> str:
         CredentialsRefused: the key is not valid.
     """
     try:
-        return context.doors.admin.identify_key(key).name
+        return context.authenticators.admin.identify_key(key).name
     except CredentialsRefused as error:
-        note_refusal(context, request, error)
+        note_rejection(context, request, error)
         raise
 
 

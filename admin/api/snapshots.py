@@ -16,7 +16,7 @@ from perdure.node.snapshots.scheduler import NO_DESTINATION
 ROUTES = Routes("node")
 
 
-@ROUTES.add("GET", "/perdure/snapshots", right=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/perdure/snapshots", permission=Right.LOOK, is_filtered=True)
 async def get_snapshots(context: Context, request: Request) -> Snapshots:
     """Get the snapshot destination, the restorable snapshot sets and the last failure."""
     scheduler = context.snapshotter
@@ -46,7 +46,7 @@ def _writable_nodes(context: Context) -> list[str]:
 @ROUTES.add(
     "POST",
     "/perdure/snapshots",
-    right=Right.RUN,
+    permission=Right.RUN,
     returns=(
         Success(200, SnapshotSet, "The new snapshot set."),
         Success(202, Taking, "The snapshots are still in progress."),

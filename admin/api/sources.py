@@ -12,14 +12,14 @@ from perdure.admin.api.leader_forwarding import by_partition_parameter
 from perdure.admin.api.partition_parts import query_partitions
 from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
-from perdure.admin.api.subscriptions import PartOfSource, part_json, rule_problem
+from perdure.admin.api.subscriptions import PartOfSource, rule_problem, source_partition_json
 from perdure.admin.api.table_scan import store_of
-from perdure.engine.tables.sources import split_part_key
+from perdure.engine.tables.sources import split_source_partition_key
 from perdure.node.access.rights import Right
 from perdure.node.sources.settings import split_sink
 
 _AT = "/perdure/sources"
-_ROWS_PER_TURN = 500
+_ROWS_PER_ITERATION = 500
 _WAITING_SHOWN = 20
 ROUTES = Routes("subscriptions")
 
@@ -71,7 +71,7 @@ class Sources(msgspec.Struct, kw_only=True):
 @ROUTES.add(
     "GET",
     _AT,
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     id="list_event_sources",
@@ -114,11 +114,11 @@ async def _read(
         for (id, part), status in statuses.items()
         if id in known and not part
     ]
-    while parts := table.scan(lower, _ROWS_PER_TURN):
+    while parts := table.scan(lower, _ROWS_PER_ITERATION):
         for key, part in parts:
-            id, name = split_part_key(key)
+            id, name = split_source_partition_key(key)
             if id in known and id in rows:
-                shown = part_json(name, part, rows[id], statuses.get((id, name)))
+                shown = source_partition_json(name, part, rows[id], statuses.get((id, name)))
                 progress.append(_progress(known[id], shown))
         lower = table.after(parts[-1][0])
         await asyncio.sleep(0)

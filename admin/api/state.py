@@ -10,7 +10,7 @@ from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given
 from perdure.admin.api.leader_forwarding import by_object
 from perdure.admin.api.limit_rules import FEATURE
-from perdure.admin.api.object_place import SCOPE, place_of
+from perdure.admin.api.object_place import SCOPE, location_of
 from perdure.admin.api.requests import Request
 from perdure.core.errors import BadRequest, ServiceNotFound
 from perdure.core.hashing import key_partition_key
@@ -21,7 +21,7 @@ from perdure.engine.objects import state_entries, state_version
 from perdure.engine.scopes import ScopeError, check_scope
 from perdure.engine.tables.invocations import Flow
 from perdure.engine.tables.objects import StateEntry
-from perdure.node.access.gate import check_right
+from perdure.node.access.gate import check_permission
 from perdure.node.access.rights import Right
 from perdure.node.registry.callee import find_long_key
 from perdure.node.registry.model import ServiceType
@@ -64,7 +64,7 @@ class StateEdit(msgspec.Struct):
 @ROUTES.add(
     "POST",
     "/services/{service}/state",
-    right=Right.EDIT,
+    permission=Right.EDIT,
     is_filtered=True,
     body=StateEdit,
     status=202,
@@ -79,7 +79,7 @@ async def edit_state(context: Context, request: Request) -> None:
     """
     name = request.parameters["service"]
     body = request.json(StateEdit)
-    check_right(request.caller, Right.EDIT, name, None, body.object_key)
+    check_permission(request.caller, Right.EDIT, name, None, body.object_key)
     service = context.registry.registry.service(name)
     # The state of a service that is gone may still be cleared.
     if service is None and body.new_state:
@@ -110,7 +110,7 @@ async def edit_state(context: Context, request: Request) -> None:
 @ROUTES.add(
     "GET",
     "/perdure/state/{service}/{key}",
-    right=Right.READ,
+    permission=Right.READ,
     routing=by_object,
     query=(SCOPE,),
     errors=(400,),
@@ -122,8 +122,8 @@ async def get_state(context: Context, request: Request) -> State:
     The state is empty if the object has never been used or its service has been removed.
     """
     service, key = request.parameters["service"], request.parameters["key"]
-    place = place_of(request)
-    entries = state_entries(context.gateway.store(place.partition_key), place.group)
+    location = location_of(request)
+    entries = state_entries(context.gateway.store(location.partition_key), location.group)
     left = STATE_SHOWN_BYTES_MAX
     shown: dict[bytes, StateValue] = {}
     for entry in sorted(entries, key=lambda entry: len(entry.value)):

@@ -35,12 +35,12 @@ from perdure.engine.tables.keys import (
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.rights import Right
 from perdure.node.ingress.stream_requests import PREFIX
-from perdure.node.ingress.subscription_requests import Refusal, SubscriptionBody, read_spec
+from perdure.node.ingress.subscription_requests import Rejection, SubscriptionBody, read_spec
 from perdure.node.registry.calls import HANDLER_PREFIX
 from perdure.node.streams.handler_workers import find_handler_problem
 from perdure.node.streams.offsets import parse_offset
 from perdure.node.streams.requests import START, Describe
-from perdure.node.streams.subscription_messages import Creation, HttpAnswer, Retry
+from perdure.node.streams.subscription_messages import Creation, HttpResponse, Retry
 from perdure.node.streams.subscription_names import (
     SERVICE,
     root_of,
@@ -163,7 +163,11 @@ _by_subscription = Routing(_subscription_partition)
 
 
 @ROUTES.add(
-    "GET", _AT, right=Right.LOOK, routing=by_partition_parameter, query=(STARTS_WITH, AFTER, LIMIT)
+    "GET",
+    _AT,
+    permission=Right.LOOK,
+    routing=by_partition_parameter,
+    query=(STARTS_WITH, AFTER, LIMIT),
 )
 async def list_stream_subscriptions(context: Context, request: Request) -> StreamSubscriptions:
     """List stream subscriptions in URL order, one page at a time."""
@@ -227,7 +231,7 @@ def _group(name: str) -> bytes:
     return object_group(SERVICE, subscription_key(name))
 
 
-@ROUTES.add("GET", _ONE, right=Right.LOOK, routing=_by_subscription, errors=(404,))
+@ROUTES.add("GET", _ONE, permission=Right.LOOK, routing=_by_subscription, errors=(404,))
 async def get_stream_subscription(context: Context, request: Request) -> StreamSubscriptionDetail:
     """Get a stream subscription and its consumer's progress."""
     return await _detail(context, request)
@@ -253,14 +257,14 @@ async def _detail(context: Context, request: Request) -> StreamSubscriptionDetai
     subscription, root = state.subscription, root_of(name)
     links = sorted(state.links(), key=lambda each: not each.has_pending)[:_STREAMS_SHOWN]
 
-    async def follow(link: StreamLink) -> FollowedStream:
+    async def describe_link(link: StreamLink) -> FollowedStream:
         shown = FollowedStream(name=root + link.path, acked_offset=link.acked_offset)
         try:
-            answer = await access.request(Describe(shown.name))
+            response = await access.request(Describe(shown.name))
         except PerdureError:
             return shown
         acked = parse_offset(link.acked_offset) or START
-        end = answer.at.position if answer.is_done else 0
+        end = response.at.position if response.is_done else 0
         # A stream that was recreated may be shorter than what was read of the old one.
         shown.lag = end - acked.position if end >= acked.position else end
         return shown
@@ -273,7 +277,7 @@ async def _detail(context: Context, request: Request) -> StreamSubscriptionDetai
         worker=(wake and wake.worker) or UNSET,
         lease_ends_at=_time(wake.ends_at_ms if wake else 0),
         retry_at=_time(subscription.retry_at_ms),
-        streams=[*await asyncio.gather(*map(follow, links))],
+        streams=[*await asyncio.gather(*map(describe_link, links))],
     )
     return _visible(detail, request)
 
@@ -338,7 +342,7 @@ def _time(at_ms: int) -> Given[Time]:
 @ROUTES.add(
     "PUT",
     _ONE,
-    right=Right.RUN,
+    permission=Right.RUN,
     routing=_by_subscription,
     body=SubscriptionBody,
     returns=(
@@ -369,7 +373,7 @@ async def put_stream_subscription(context: Context, request: Request) -> Respons
 
     try:
         spec = read_spec(body, root_of(name), find_problem, lambda verb, stream: None)
-    except Refusal as error:
+    except Rejection as error:
         raise BadRequest(str(error)) from error
     request.ignore(
         f"the type {body.type} doesn't use it",
@@ -377,21 +381,21 @@ async def put_stream_subscription(context: Context, request: Request) -> Respons
         wake_stream=body.wake_stream and not spec.wake_stream,
     )
     address = f"{context.ingress_url.rstrip('/')}{PREFIX}{quote(key)}"
-    answer = await service.call(key, "put", Creation(spec, address))
-    _check(answer)
+    response = await service.call(key, "put", Creation(spec, address))
+    _check(response)
     log.info("admin.subscription.changed", subscription=name, verb="put")
-    return json_response(answer.status, await _detail(context, request))
+    return json_response(response.status, await _detail(context, request))
 
 
 @ROUTES.add(
-    "POST", f"{_ONE}/retry", right=Right.RUN, routing=_by_subscription, errors=(404, 409, 503)
+    "POST", f"{_ONE}/retry", permission=Right.RUN, routing=_by_subscription, errors=(404, 409, 503)
 )
 async def retry_stream_subscription(context: Context, request: Request) -> None:
     """Call the consumer immediately, instead of waiting for the retry delay."""
     await _change(context, request, "retry", Retry())
 
 
-@ROUTES.add("DELETE", _ONE, right=Right.RUN, routing=_by_subscription, errors=(404, 503))
+@ROUTES.add("DELETE", _ONE, permission=Right.RUN, routing=_by_subscription, errors=(404, 503))
 async def delete_stream_subscription(context: Context, request: Request) -> None:
     """Remove a subscription and its read positions. The streams are not deleted."""
     await _change(context, request, "remove", None)
@@ -406,8 +410,8 @@ async def _change(
     log.info("admin.subscription.changed", subscription=name, verb=verb)
 
 
-def _check(answer: HttpAnswer) -> None:
+def _check(response: HttpResponse) -> None:
     """Raises the error of an answer in the form of the Durable Streams protocol."""
-    if answer.status >= 400:
-        message = msgspec.json.decode(answer.body)["error"]["message"]
-        raise _ERRORS.get(answer.status, BadRequest)(message)
+    if response.status >= 400:
+        message = msgspec.json.decode(response.body)["error"]["message"]
+        raise _ERRORS.get(response.status, BadRequest)(message)

@@ -58,7 +58,7 @@ class StreamList(msgspec.Struct, kw_only=True):
     next: str | None = None
 
 
-@ROUTES.add("GET", "/perdure/streams", right=Right.LOOK, query=(PREFIX, AFTER, LIMIT))
+@ROUTES.add("GET", "/perdure/streams", permission=Right.LOOK, query=(PREFIX, AFTER, LIMIT))
 async def list_streams(context: Context, request: Request) -> StreamList:
     """List streams that don't belong to an invocation."""
     limit = request.get(LIMIT)
@@ -68,7 +68,9 @@ async def list_streams(context: Context, request: Request) -> StreamList:
     return StreamList(streams=[*map(_item, streams)], next=following)
 
 
-@ROUTES.add("GET", "/perdure/invocations/{id}/streams", right=Right.LOOK, routing=by_invocation)
+@ROUTES.add(
+    "GET", "/perdure/invocations/{id}/streams", permission=Right.LOOK, routing=by_invocation
+)
 async def list_invocation_streams(context: Context, request: Request) -> StreamList:
     """List the streams that an invocation has published."""
     streams = await context.streams.access.list(
@@ -80,7 +82,7 @@ async def list_invocation_streams(context: Context, request: Request) -> StreamL
 @ROUTES.add(
     "GET",
     "/perdure/streams/{name}/text",
-    right=Right.READ,
+    permission=Right.READ,
     query=(OFFSET,),
     meaning="The content, with the stream's content type.",
     errors=_GONE,
@@ -89,11 +91,11 @@ async def read_stream(context: Context, request: Request) -> Response:
     """Read a stream, up to 1 MiB per request."""
     offset = request.get(OFFSET)
     at = parse_offset(offset) if offset is not None else START
-    answer = await context.streams.access.request(
+    reply = await context.streams.access.request(
         Read(request.parameters["name"], at, limits.STREAM_READ_BYTES_MAX)
     )
     response = stream_responses.read(
-        answer, request.parameters["name"], b"", is_public=False, is_tail=True
+        reply, request.parameters["name"], b"", is_public=False, is_tail=True
     )
     return Response(response.status, [*response.headers, _SANDBOX], response.body)
 
@@ -101,7 +103,7 @@ async def read_stream(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "GET",
     "/perdure/streams/{name}/events",
-    right=Right.READ,
+    permission=Right.READ,
     query=(OFFSET, REWIND),
     returns=(
         Success(200, meaning="A stream of events (`text/event-stream`)."),
@@ -119,43 +121,49 @@ async def follow_stream(context: Context, request: Request) -> Response:
     access, name = context.streams.access, request.parameters["name"]
     rewinds = request.get(REWIND)
     first = Read(name, read.at, limits.STREAM_READ_BYTES_MAX, 0, rewinds)
-    answer = await access.request(first)
-    if not answer.is_done:
-        refused = stream_responses.refused(answer)
-        return Response(refused.status, refused.headers, refused.body)
-    if read.is_browser and answer.is_closed and not answer.payload:
+    response = await access.request(first)
+    if not response.is_done:
+        rejected = stream_responses.rejected(response)
+        return Response(rejected.status, rejected.headers, rejected.body)
+    if read.is_browser and response.is_closed and not response.payload:
         return Response(204, [])  # ends an EventSource
-    headers = stream_responses.event_headers(is_text=is_text(answer.content_type))
+    headers = stream_responses.event_headers(is_text=is_text(response.content_type))
     cursor = next_cursor(context.clock.now_ms(), read.cursor, context.entropy)
-    return Response(200, headers, to_events(answer, cursor), _events(access, first, answer, cursor))
+    return Response(
+        200, headers, to_events(response, cursor), _events(access, first, response, cursor)
+    )
 
 
 async def _events(
-    access: StreamAccess, request: Read, answer: Answer, cursor: str
+    access: StreamAccess, request: Read, response: Answer, cursor: str
 ) -> AsyncGenerator[bytes, None]:
     """Yields what is appended, and comments while nothing is."""
     loop = asyncio.get_running_loop()
     ends_at = loop.time() + limits.STREAM_EVENTS_MS / 1000
-    while not answer.is_closed and loop.time() < ends_at:
-        before = answer.at
+    while not response.is_closed and loop.time() < ends_at:
+        before = response.at
         request = msgspec.structs.replace(request, at=before, wait_ms=limits.STREAM_COMMENT_MS)
         try:
-            answer = await access.request(request)
+            response = await access.request(request)
         except PerdureError:
             return  # the next request shows the reason
-        if not answer.is_done:
+        if not response.is_done:
             return
-        is_news = answer.at != before or answer.is_closed or answer.rewound >= 0
-        yield to_events(answer, cursor) if is_news else COMMENT
+        is_news = response.at != before or response.is_closed or response.rewound >= 0
+        yield to_events(response, cursor) if is_news else COMMENT
 
 
 @ROUTES.add(
-    "DELETE", "/perdure/streams/{name}", right=Right.EDIT, returns=(Success(204),), errors=_GONE
+    "DELETE",
+    "/perdure/streams/{name}",
+    permission=Right.EDIT,
+    returns=(Success(204),),
+    errors=_GONE,
 )
 async def delete_stream(context: Context, request: Request) -> Response:
     """Delete a stream. Its forks retain the data that they inherited."""
-    answer = await context.streams.access.request(Delete(request.parameters["name"]))
-    response = stream_responses.deleted(answer)
+    reply = await context.streams.access.request(Delete(request.parameters["name"]))
+    response = stream_responses.deleted(reply)
     return Response(response.status, response.headers, response.body)
 
 

@@ -25,11 +25,11 @@ from perdure.engine.sources import is_stopped
 from perdure.engine.tables.ruleset import Subscription
 from perdure.engine.tables.sources import (
     ParkedRecord,
-    SourcePart,
+    SourcePartition,
     parked_suffix,
-    part_key,
-    part_partition_key,
-    split_part_key,
+    partition_key_of_source,
+    source_partition_key,
+    split_source_partition_key,
     subscription_prefix,
 )
 from perdure.engine.tables.table_rows import Groups
@@ -38,7 +38,7 @@ from perdure.node.sources import edits
 from perdure.node.sources.calls import RecordCalls, find_callee, unpark
 from perdure.node.sources.connectors import POSTGRES
 from perdure.node.sources.settings import BEGINNING, END, redacted, split_sink
-from perdure.node.sources.statistics import PartStatistics
+from perdure.node.sources.statistics import SourcePartitionStatistics
 
 log = logger("admin")
 
@@ -129,7 +129,7 @@ class Released(msgspec.Struct):
 
 
 def _part_partition(path: Mapping[str, str], _: Mapping[str, str], count: int) -> PartitionId:
-    return partition_of(part_partition_key(path["subscription"], path["part"]), count)
+    return partition_of(partition_key_of_source(path["subscription"], path["part"]), count)
 
 
 _by_source_part = Routing(_part_partition)
@@ -138,7 +138,7 @@ _by_source_part = Routing(_part_partition)
 # --- Reading --------------------------------------------------------------------------------------
 
 
-@ROUTES.add("GET", _AT, right=Right.LOOK, routing=by_partition_parameter, errors=(400, 404))
+@ROUTES.add("GET", _AT, permission=Right.LOOK, routing=by_partition_parameter, errors=(400, 404))
 async def describe_subscription(context: Context, request: Request) -> SubscriptionDetail:
     """Get a subscription and its progress in each partition of its source."""
     id = subscription_id(request)
@@ -147,8 +147,16 @@ async def describe_subscription(context: Context, request: Request) -> Subscript
     gathered = await query_partitions(context, path, Json, request.query, viewer)
     remote = gathered.results.values()
     problems = [str(each["problem"]) for each in remote]
-    parts = [part for each in remote for part in msgspec.convert(each["parts"], list[PartOfSource])]
-    parts += [each for partition in gathered.local for each in _parts(context, partition, id, row)]
+    source_partitions = [
+        source_partition
+        for each in remote
+        for source_partition in msgspec.convert(each["parts"], list[PartOfSource])
+    ]
+    source_partitions += [
+        each
+        for partition in gathered.local
+        for each in _source_partitions(context, partition, id, row)
+    ]
     here = (each for each in context.runtime.statistics().sources.parts if not each.part)
     problems += [each.waits_for for each in here if each.subscription == id]
     return SubscriptionDetail(
@@ -159,7 +167,7 @@ async def describe_subscription(context: Context, request: Request) -> Subscript
         created_at=format_time(row.created_at_ms),
         is_paused=row.is_paused,
         problem=rule_problem(context, row) or next(filter(None, problems), ""),
-        parts=sorted(parts, key=lambda each: (len(each.part), each.part)),
+        parts=sorted(source_partitions, key=lambda each: (len(each.part), each.part)),
         missing=gathered.missing,
     )
 
@@ -172,38 +180,50 @@ def rule_problem(context: Context, row: Subscription) -> str:
     return "it was paused" if row.is_paused else ""
 
 
-def _parts(context: Context, partition: int, id: str, row: Subscription) -> list[PartOfSource]:
+def _source_partitions(
+    context: Context, partition: int, id: str, row: Subscription
+) -> list[PartOfSource]:
     """Returns the parts that this node reads for a partition."""
     read_here = context.runtime.statistics().sources.parts
     statuses = {each.part: each for each in read_here if each.subscription == id}
     table, prefix = store_of(context, partition).sources, subscription_prefix(id)
-    parts: list[PartOfSource] = []
-    for key, part in table.scan(prefix, _SCAN_COUNT):
+    source_partitions: list[PartOfSource] = []
+    for key, source_partition in table.scan(prefix, _SCAN_COUNT):
         if not key.startswith(prefix):
             break
-        name = split_part_key(key)[1]
-        parts.append(part_json(name, part, row, statuses.get(name)))
-    return parts
+        name = split_source_partition_key(key)[1]
+        source_partitions.append(
+            source_partition_json(name, source_partition, row, statuses.get(name))
+        )
+    return source_partitions
 
 
-def part_json(
-    name: str, part: SourcePart, row: Subscription, status: PartStatistics | None
+def source_partition_json(
+    name: str,
+    source_partition: SourcePartition,
+    row: Subscription,
+    status: SourcePartitionStatistics | None,
 ) -> PartOfSource:
     """Returns a part of a subscription. ``status``: None if this node doesn't read it."""
-    waits_for = part.stop_reason if is_stopped(part, row) else ""
+    waits_for = source_partition.stop_reason if is_stopped(source_partition, row) else ""
     return PartOfSource(
         part=name,
-        position=part.position.decode(errors="replace"),
-        records=part.record_count,
-        parked=part.parked_count,
+        position=source_partition.position.decode(errors="replace"),
+        records=source_partition.record_count,
+        parked=source_partition.parked_count,
         lag=given(status.lag if status is not None else None),
         waits_for=waits_for or (status.waits_for if status is not None else ""),
-        changed_at=format_time(part.changed_at_ms),
+        changed_at=format_time(source_partition.changed_at_ms),
     )
 
 
 @ROUTES.add(
-    "GET", _PARKED, right=Right.READ, routing=_by_source_part, query=(AFTER,), errors=(400, 404)
+    "GET",
+    _PARKED,
+    permission=Right.READ,
+    routing=_by_source_part,
+    query=(AFTER,),
+    errors=(400, 404),
 )
 async def list_parked(context: Context, request: Request) -> ParkedPage:
     """List a source partition's parked records and why they couldn't be delivered."""
@@ -246,7 +266,7 @@ def _text(content: bytes | None) -> str | None:
 # --- Changing -------------------------------------------------------------------------------------
 
 
-@ROUTES.add("POST", f"{_AT}/pause", right=Right.RUN, status=200, errors=(400, 404, 503))
+@ROUTES.add("POST", f"{_AT}/pause", permission=Right.RUN, status=200, errors=(400, 404, 503))
 async def pause_subscription(context: Context, request: Request) -> None:
     """Pause a subscription. Invocations that have started continue."""
     id = subscription_id(request)
@@ -254,7 +274,7 @@ async def pause_subscription(context: Context, request: Request) -> None:
     _log_change(id, "paused")
 
 
-@ROUTES.add("POST", f"{_AT}/resume", right=Right.RUN, status=200, errors=(400, 404, 503))
+@ROUTES.add("POST", f"{_AT}/resume", permission=Right.RUN, status=200, errors=(400, 404, 503))
 async def resume_subscription(context: Context, request: Request) -> None:
     """Resume a subscription, even if it stopped automatically."""
     id = subscription_id(request)
@@ -265,7 +285,7 @@ async def resume_subscription(context: Context, request: Request) -> None:
 @ROUTES.add(
     "POST",
     f"{_AT}/seek",
-    right=Right.RUN,
+    permission=Right.RUN,
     body=SeekRequest,
     status=200,
     errors=(400, 404, 415, 422, 503),
@@ -288,7 +308,7 @@ async def seek_subscription(context: Context, request: Request) -> None:
 @ROUTES.add(
     "POST",
     f"{_PARKED}/retry",
-    right=Right.RUN,
+    permission=Right.RUN,
     routing=_by_source_part,
     body=ReleaseRequest,
     errors=(400, 404, 415, 422, 503),
@@ -296,12 +316,12 @@ async def seek_subscription(context: Context, request: Request) -> None:
 async def retry_parked(context: Context, request: Request) -> Released:
     """Retry delivery of parked records, up to 100 per request."""
     id, subscription, key = _find(context, request)
-    part, refused = request.parameters["part"], list[Refused]()
+    source_partition, rejected = request.parameters["part"], list[Refused]()
     service, handler = split_sink(subscription.sink)
     callee = find_callee(context.registry.catalogue, service, handler)
     if callee is None:
         raise NotFound(f"there is no handler {service}/{handler}: register its deployment")
-    calls = RecordCalls(id, subscription, part, context.clock, context.entropy)
+    calls = RecordCalls(id, subscription, source_partition, context.clock, context.entropy)
     records: list[tuple[int, Invoke | None]] = []
     for number, record in _chosen(context, request, key):
         try:
@@ -309,14 +329,14 @@ async def retry_parked(context: Context, request: Request) -> Released:
                 raise ValueError("the record was too large to store: seek to read it again")
             records.append((number, calls.make(callee, unpark(record), None)))
         except ValueError as error:
-            refused.append(Refused(number, str(error)))
-    return await _release(context, request, records, refused)
+            rejected.append(Refused(number, str(error)))
+    return await _release(context, request, records, rejected)
 
 
 @ROUTES.add(
     "POST",
     f"{_PARKED}/drop",
-    right=Right.RUN,
+    permission=Right.RUN,
     routing=_by_source_part,
     body=ReleaseRequest,
     errors=(400, 404, 415, 422, 503),
@@ -332,16 +352,16 @@ async def _release(
     context: Context,
     request: Request,
     records: list[tuple[int, Invoke | None]],
-    refused: list[Refused],
+    rejected: list[Refused],
 ) -> Released:
-    id, part = subscription_id(request), request.parameters["part"]
+    id, source_partition = subscription_id(request), request.parameters["part"]
     count = 0
     for number, call in records:  # one by one: each may be large
-        command = ReleaseParked(id, part, ((number, call),))
+        command = ReleaseParked(id, source_partition, ((number, call),))
         outcome = await context.propose(command, _partition_key(request))
         count += outcome is OperatorResult.DONE
     _log_change(id, "released")
-    return Released(count, refused)
+    return Released(count, rejected)
 
 
 def _chosen(context: Context, request: Request, key: bytes) -> list[tuple[int, ParkedRecord]]:
@@ -362,16 +382,18 @@ def _find(context: Context, request: Request) -> tuple[str, Subscription, bytes]
     Raises:
         NotFound: there is none, or nothing was read from it yet.
     """
-    id, part = subscription_id(request), request.parameters["part"]
+    id, source_partition = subscription_id(request), request.parameters["part"]
     subscription = edits.find_subscription(context.rule_store.ruleset, id)
-    key = part_key(id, part)
+    key = source_partition_key(id, source_partition)
     if context.gateway.store(_partition_key(request)).sources.get(key) is None:
-        raise NotFound(f"nothing has been read from part {part!r} of {subscription.source}")
+        raise NotFound(
+            f"nothing has been read from part {source_partition!r} of {subscription.source}"
+        )
     return id, subscription, key
 
 
 def _partition_key(request: Request) -> int:
-    return part_partition_key(request.parameters["subscription"], request.parameters["part"])
+    return partition_key_of_source(request.parameters["subscription"], request.parameters["part"])
 
 
 def _log_change(id: str, verb: str) -> None:

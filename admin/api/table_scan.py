@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from perdure.admin.api.context import Context
 from perdure.core.ids import InvocationId, first_partition_key, partition_key_of, partition_of
-from perdure.core.limits import INSPECTION_ROWS_PER_TURN
+from perdure.core.limits import INSPECTION_ROWS_PER_ITERATION
 from perdure.engine.tables.invocations import Invocation
 from perdure.engine.tables.keys import invocation_key
 from perdure.engine.tables.partition_store import PartitionStore
@@ -27,9 +27,9 @@ def scan(
     lower = position.lower
     for partition in range(position.partition, end):
         table = store_of(context, partition).invocations
-        batch = table.scan(lower, INSPECTION_ROWS_PER_TURN)
+        batch = table.scan(lower, INSPECTION_ROWS_PER_ITERATION)
         following = Position(partition + 1, b"")
-        if len(batch) == INSPECTION_ROWS_PER_TURN:
+        if len(batch) == INSPECTION_ROWS_PER_ITERATION:
             following = Position(partition, table.after(batch[-1][0]))
         if batch:
             rows = [(InvocationId(key), row) for key, row in batch]

@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from perdure.admin.api.api_keys import Rights, rights_json
+from perdure.admin.api.api_keys import Rights, permissions_json
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.requests import Request
 from perdure.core.errors import Conflict, PerdureError
@@ -45,18 +45,22 @@ class TokenExplanation(msgspec.Struct, kw_only=True):
 
 
 @ROUTES.add(
-    "POST", "/perdure/access/explain", right=Right.OWN, body=Token, errors=(400, 401, 409, 415, 422)
+    "POST",
+    "/perdure/access/explain",
+    permission=Right.OWN,
+    body=Token,
+    errors=(400, 401, 409, 415, 422),
 )
 async def explain_token(context: Context, request: Request) -> TokenExplanation:
     """Show which rules match a token, and why the others don't."""
-    issuers = context.doors.issuers
+    issuers = context.authenticators.issuers
     if issuers is None:
         raise Conflict(
             "no issuer is trusted, so no tokens are accepted: add one with `perdure auth trust`"
         )
     token = request.json(Token).token.strip().removeprefix("Bearer ").strip()
     await issuers.wait_for_key(token)
-    return _explain(issuers, context.doors.store.table.access.issuers, token)
+    return _explain(issuers, context.authenticators.store.table.access.issuers, token)
 
 
 def _explain(issuers: Issuers, known: dict[str, Issuer], token: str) -> TokenExplanation:
@@ -77,4 +81,6 @@ def _explain(issuers: Issuers, known: dict[str, Issuer], token: str) -> TokenExp
 
 def _fit(rule: Rule, claims: Claims) -> RuleFit:
     missed = rule.missed(claims)
-    return RuleFit(when=rule.when, fits=not missed, missed=missed, rights=rights_json(rule.grant))
+    return RuleFit(
+        when=rule.when, fits=not missed, missed=missed, rights=permissions_json(rule.grant)
+    )

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.connected import ConnectedProcess, merge_processes
+from perdure.admin.api.connected import ConnectedProcess, merge_workers
 from perdure.admin.api.deployment_json import DeploymentTotal
 from perdure.admin.api.json_types import Count, Given, Time, format_time
 from perdure.admin.invocation_status import STATUSES, PublicStatus
@@ -209,11 +209,11 @@ class Tally:
         text = _beginning(failure.message)
         message = mask_numbers(text)
         step = failure.command_name or ""
-        place = (target.service, target.handler, step, failure.error_code, message)
+        group_key = (target.service, target.handler, step, failure.error_code, message)
         first_at, last_at = format_time(seen.failing_since_ms), format_time(seen.failed_at_ms)
-        group = self._failures.get(place)
+        group = self._failures.get(group_key)
         if group is None:
-            group = self._failures[place] = FailureGroup(
+            group = self._failures[group_key] = FailureGroup(
                 service=target.service,
                 handler=target.handler,
                 message=message,
@@ -272,11 +272,11 @@ def merge(parts: Iterable[Totals]) -> Totals:
             total.failing += deployment.failing
             _keep_oldest(total, deployment)
         for group in part.failures:
-            place = (group.service, group.handler, group.step, group.error_code, group.message)
-            if place in failures:
-                _add_group(failures[place], group)
+            group_key = (group.service, group.handler, group.step, group.error_code, group.message)
+            if group_key in failures:
+                _add_group(failures[group_key], group)
             else:
-                failures[place] = msgspec.structs.replace(
+                failures[group_key] = msgspec.structs.replace(
                     group, deployments=list(group.deployments)
                 )
     return Totals(
@@ -286,7 +286,7 @@ def merge(parts: Iterable[Totals]) -> Totals:
         failures=sorted(failures.values(), key=lambda each: -each.count)[:GROUPS_MAX],
         queues=sorted(queues, key=lambda each: -each.waiting)[:QUEUES_MAX],
         deadlocks=sorted(deadlocks.values(), key=lambda each: each.since),
-        processes=merge_processes(processes),
+        processes=merge_workers(processes),
         looked_at=looked_at,
         is_complete=is_complete,
     )

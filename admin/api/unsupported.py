@@ -9,10 +9,15 @@ ROUTES = Routes("not here")
 
 
 @ROUTES.add(
-    "POST", "/vqueues/{id}/pause", id="pause_queue", right=Right.RUN, returns=(), errors=(501,)
+    "POST", "/vqueues/{id}/pause", id="pause_queue", permission=Right.RUN, returns=(), errors=(501,)
 )
 @ROUTES.add(
-    "POST", "/vqueues/{id}/resume", id="resume_queue", right=Right.RUN, returns=(), errors=(501,)
+    "POST",
+    "/vqueues/{id}/resume",
+    id="resume_queue",
+    permission=Right.RUN,
+    returns=(),
+    errors=(501,),
 )
 async def _refuse(context: Context, request: Request) -> None:
     """Refused: queues can't be paused."""

@@ -16,7 +16,7 @@ from perdure.node.registry.model import Registry
 log = logger("admin")
 
 
-async def follow(context: Context) -> None:
+async def poll_forever(context: Context) -> None:
     """Looks for such versions every half an hour."""
     while True:
         await asyncio.sleep(VERSION_CHECK_MS / 1000)
@@ -54,7 +54,7 @@ async def _deployments_in_use(context: Context) -> set[str]:
     """Returns the deployments that have pinned invocations, or workers connected to a leader."""
     count_local = partial(count_uses, context)
     parts = await query_partitions(
-        context, DEPLOYMENTS_AT, DeploymentUses, {}, read_local=count_local, is_patient=True
+        context, DEPLOYMENTS_AT, DeploymentUses, {}, read_local=count_local, wait_for_leader=True
     )
     parts.raise_if_missing()
     for partition, uses in parts.results.items():

@@ -38,7 +38,7 @@ class Views(msgspec.Struct):
     views: list[View]
 
 
-@ROUTES.add("GET", "/perdure/views", right=Right.LOOK, errors=(503,))
+@ROUTES.add("GET", "/perdure/views", permission=Right.LOOK, errors=(503,))
 async def list_views(context: Context, request: Request) -> Views:
     """List shared views, sorted by name."""
     _, views = await _read(context.metadata)
@@ -46,7 +46,11 @@ async def list_views(context: Context, request: Request) -> Views:
 
 
 @ROUTES.add(
-    "PUT", "/perdure/views/{view}", right=Right.ACT, body=ViewContent, errors=(409, 415, 422, 503)
+    "PUT",
+    "/perdure/views/{view}",
+    permission=Right.ACT,
+    body=ViewContent,
+    errors=(409, 415, 422, 503),
 )
 async def put_view(context: Context, request: Request) -> View:
     """Create or replace a shared view."""
@@ -62,7 +66,7 @@ async def put_view(context: Context, request: Request) -> View:
 @ROUTES.add(
     "DELETE",
     "/perdure/views/{view}",
-    right=Right.ACT,
+    permission=Right.ACT,
     status=200,
     meaning="The view was deleted.",
     errors=(404, 409, 503),

@@ -34,7 +34,7 @@ ROUTES = Routes("metadata")
 
 
 @ROUTES.add(
-    "GET", "/perdure/metadata/voters", right=Right.LOOK, is_filtered=True, errors=(409, 503)
+    "GET", "/perdure/metadata/voters", permission=Right.LOOK, is_filtered=True, errors=(409, 503)
 )
 async def get_voters(context: Context, request: Request) -> Voters:
     """List the metadata voters, and the nodes that the metadata is moving to."""
@@ -46,7 +46,7 @@ async def get_voters(context: Context, request: Request) -> Voters:
 @ROUTES.add(
     "PATCH",
     "/perdure/metadata/voters",
-    right=Right.OWN,
+    permission=Right.OWN,
     query=(NAMES, AUTO),
     returns=(
         Success(200, Voters, "These nodes are now the metadata voters."),
@@ -125,7 +125,7 @@ async def _wait(
             quorums = await read_quorum_register(store)
         except MetadataUnavailable:
             continue  # reading it took its time
-        plane_of(context).membership.hint_nodes()
+        plane_of(context).membership.notify_nodes_changed()
         if quorums.following is None and _voting(context) == names:
             return json_response(200, _voters(context, quorums, is_auto=is_auto))
         await asyncio.sleep(FD_TICK_MS / 1000)

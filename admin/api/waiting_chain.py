@@ -50,7 +50,7 @@ Search = Generator[str, Link | None, Chain]
 """Yields the id of an invocation to read, and is sent the invocation, or None if it is unknown."""
 
 
-def follow(start: Link) -> Search:
+def traverse(start: Link) -> Search:
     """Searches the invocations that one waits for."""
     search = _Search(start)
     circle = yield from search.visit([start.id])
@@ -58,9 +58,9 @@ def follow(start: Link) -> Search:
     return Chain([search.links[id] for id in path], circle, search.is_cut and not circle)
 
 
-def follow_here(start: Link, read: Callable[[str], Link | None]) -> Chain:
+def search_locally(start: Link, read: Callable[[str], Link | None]) -> Chain:
     """Runs a search with invocations that can be read at once."""
-    search = follow(start)
+    search = traverse(start)
     try:
         next_id = next(search)
         while True:
@@ -161,8 +161,8 @@ def _lead(link: Link, awaited: Link) -> str:
     if isinstance(reason, Reason) and reason.code == "call":
         return f"waiting for {_name(awaited)}"
     if isinstance(reason, Reason) and reason.code == "key_held" and reason.waits_for:
-        place = f", position {reason.place}" if reason.place and reason.place > 1 else ""
-        return f"waiting for key {reason.waits_for[0].name!r}{place}, held by {_name(awaited)}"
+        position = f", position {reason.place}" if reason.place and reason.place > 1 else ""
+        return f"waiting for key {reason.waits_for[0].name!r}{position}, held by {_name(awaited)}"
     return f"{_text(link)}; {_name(awaited)}"
 
 

@@ -13,15 +13,15 @@ from perdure.admin.api.requests import Request, Response, parse_invocation
 from perdure.core.errors import BadRequest, TooManyRequests
 from perdure.core.ids import InvocationId
 from perdure.core.limits import (
-    HINTS_GATHERED_MS,
-    HINTS_PAUSE_MS,
+    NOTIFICATIONS_BATCH_MS,
+    NOTIFICATIONS_PAUSE_MS,
     WATCH_COMMENT_MS,
     WATCH_STREAMS_MAX,
 )
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import check_right
+from perdure.node.access.gate import check_permission
 from perdure.node.access.rights import Right
-from perdure.node.partition.hints import Hints, PageHints, Topic
+from perdure.node.partition.hints import ChangeFeed, PageSubscription, Topic
 
 _TOPICS_MAX = 100
 _ALONE = ("overview", "cluster", "registry")
@@ -47,7 +47,7 @@ ROUTES = Routes("reading")
 @ROUTES.add(
     "GET",
     "/perdure/watch",
-    right=Right.LOOK,
+    permission=Right.LOOK,
     is_filtered=True,
     query=(TOPICS,),
     meaning="A stream of events (`text/event-stream`).",
@@ -62,12 +62,14 @@ async def watch(context: Context, request: Request) -> Response:
     topics = [_parse_topic(text) for text in (request.get(TOPICS) or "").split(",") if text]
     if not 0 < len(topics) <= _TOPICS_MAX:
         raise BadRequest(f"query parameter 'topics': specify 1 to {_TOPICS_MAX} topics")
-    if len(context.activity.hints) >= WATCH_STREAMS_MAX:
+    if len(context.activity.change_feed) >= WATCH_STREAMS_MAX:
         raise TooManyRequests(
             f"the limit of {WATCH_STREAMS_MAX} watch streams has been reached: poll instead"
         )
     topics = await _visible(context, request.caller, topics)
-    return Response(200, list(_HEADERS), b": watching\n\n", events(context.activity.hints, topics))
+    return Response(
+        200, list(_HEADERS), b": watching\n\n", events(context.activity.change_feed, topics)
+    )
 
 
 async def _visible(context: Context, caller: Caller, topics: list[Topic]) -> list[Topic]:
@@ -82,45 +84,45 @@ async def _visible(context: Context, caller: Caller, topics: list[Topic]) -> lis
     ids = list[InvocationId]()
     for topic in topics:
         if topic.topic == "service" and not caller.may_partly(Right.LOOK, topic.name):
-            check_right(caller, Right.LOOK, topic.name)
+            check_permission(caller, Right.LOOK, topic.name)
         if topic.topic == "invocation":
             ids.append(parse_invocation(topic.name))
     known, _ = await read_by_id(context, ids, viewer)
     return [topic for topic in topics if topic.topic != "invocation" or topic.name in known]
 
 
-async def events(hints: Hints, topics: list[Topic]) -> AsyncGenerator[bytes, None]:
+async def events(change_feed: ChangeFeed, topics: list[Topic]) -> AsyncGenerator[bytes, None]:
     """Yields hints as events, and comments while nothing changes.
 
     The pauses grow while totals change all the time. Other hints end them.
     """
     changed, is_urgent = asyncio.Event(), asyncio.Event()
 
-    def on_hint(topic: Topic) -> None:
+    def on_change(topic: Topic) -> None:
         changed.set()
         if topic.topic not in _TOTALS:
             is_urgent.set()
 
-    subscription = PageHints(topics, on_hint)
-    hints.subscribe(subscription)
+    subscription = PageSubscription(topics, on_change)
+    change_feed.subscribe(subscription)
     more_ms = 0
     try:
-        while not hints.is_closed:
+        while not change_feed.is_closed:
             if not changed.is_set():
                 more_ms = 0
                 if not await _happens(changed, WATCH_COMMENT_MS):
                     yield b": nothing new\n\n"
                     continue
-            await asyncio.sleep(HINTS_GATHERED_MS / 1000)
+            await asyncio.sleep(NOTIFICATIONS_BATCH_MS / 1000)
             changed.clear()
             is_urgent.clear()
-            taken = hints.take(subscription)
+            taken = change_feed.take(subscription)
             yield b"".join(b"data: %b\n\n" % _ENCODE(topic) for topic in taken)
-            await asyncio.sleep(HINTS_PAUSE_MS / 1000)
+            await asyncio.sleep(NOTIFICATIONS_PAUSE_MS / 1000)
             await _happens(is_urgent, more_ms)
-            more_ms = min(2 * more_ms + HINTS_PAUSE_MS, _TOTALS_PAUSE_MS_MAX)
+            more_ms = min(2 * more_ms + NOTIFICATIONS_PAUSE_MS, _TOTALS_PAUSE_MS_MAX)
     finally:
-        hints.unsubscribe(subscription)
+        change_feed.unsubscribe(subscription)
 
 
 async def _happens(event: asyncio.Event, within_ms: int) -> bool:

@@ -10,7 +10,7 @@ from perdure.admin.api.json_types import Time, format_time
 from perdure.admin.api.requests import Request
 from perdure.core.errors import Unprocessable
 from perdure.core.limits import WEBHOOKS_MAX
-from perdure.engine.apply_version import BOOK
+from perdure.engine.apply_version import RULE_SET
 from perdure.engine.tables.ruleset import Webhook
 from perdure.node.access.rights import Right
 from perdure.node.ruleset.named_entries import find_entry, with_entry, without_entry
@@ -37,14 +37,14 @@ class WebhookList(msgspec.Struct):
     webhooks: list[WebhookSummary]
 
 
-@ROUTES.add("GET", _AT, right=Right.LOOK)
+@ROUTES.add("GET", _AT, permission=Right.LOOK)
 async def list_webhooks(context: Context, request: Request) -> WebhookList:
     """List webhooks and their target handlers."""
     webhooks = sorted(context.rule_store.ruleset.webhooks.items())
     return WebhookList([_summary(context, *each) for each in webhooks])
 
 
-@ROUTES.add("GET", f"{_AT}/{{name}}", right=Right.LOOK, errors=(404,))
+@ROUTES.add("GET", f"{_AT}/{{name}}", permission=Right.LOOK, errors=(404,))
 async def get_webhook(context: Context, request: Request) -> WebhookSummary:
     """Get a webhook, including the URL to give to its sender."""
     name = request.parameters["name"]
@@ -55,13 +55,13 @@ async def get_webhook(context: Context, request: Request) -> WebhookSummary:
 @ROUTES.add(
     "PUT",
     f"{_AT}/{{name}}",
-    right=Right.RUN,
+    permission=Right.RUN,
     body=WebhookSettings,
     errors=(400, 415, 422, 501, 503),
 )
 async def put_webhook(context: Context, request: Request) -> WebhookSummary:
     """Create or replace a webhook. This node must be able to read its secrets."""
-    context.gateway.check_version(BOOK, "webhooks")
+    context.gateway.check_version(RULE_SET, "webhooks")
     name, settings = request.parameters["name"], request.json(WebhookSettings)
     webhook = make_webhook(name, settings, context.registry.catalogue, context.clock.now_ms())
     if settings.verify is not Scheme.HMAC:
@@ -71,8 +71,8 @@ async def put_webhook(context: Context, request: Request) -> WebhookSummary:
             encoding=settings.encoding is not Encoding.HEX,
         )
     try:
-        for place in webhook.secrets:
-            secret = read_secret(place).reveal()
+        for reference in webhook.secrets:
+            secret = read_secret(reference).reveal()
             if settings.verify is Scheme.STANDARD:
                 decode_secret(secret)
     except ValueError as error:
@@ -85,7 +85,7 @@ async def put_webhook(context: Context, request: Request) -> WebhookSummary:
     return _summary(context, name, ruleset.webhooks[name])
 
 
-@ROUTES.add("DELETE", f"{_AT}/{{name}}", right=Right.RUN, errors=(404, 503))
+@ROUTES.add("DELETE", f"{_AT}/{{name}}", permission=Right.RUN, errors=(404, 503))
 async def delete_webhook(context: Context, request: Request) -> None:
     """Remove a webhook. Further requests to it return 404."""
     name = request.parameters["name"]

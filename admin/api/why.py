@@ -31,11 +31,11 @@ from perdure.engine.tables.invocations import (
     Worker,
 )
 from perdure.engine.tables.journal import AttemptFailure, Event, EventKind
-from perdure.node.invoker.cancellation import ending_of
+from perdure.node.invoker.cancellation import outcome_of
 from perdure.node.invoker.session_statistics import SessionStatistics
 from perdure.proto.step_reports import StepReport
 
-ENDINGS = ("succeeded", "failed", "cancelled", "killed")
+OUTCOMES = ("succeeded", "failed", "cancelled", "killed")
 
 ReasonCode = Literal[
     "later",
@@ -181,7 +181,7 @@ def actions_on(row: Invocation, session: SessionStatistics | None) -> list[Actio
         case Inboxed():
             return ["cancel", "kill"]
         case Invoked():
-            if session is not None and (session.is_backing_off or session.is_misfit):
+            if session is not None and (session.is_backing_off or session.is_incompatible):
                 return ["retry", "pause", "cancel", "kill"]
             if session is not None and session.missing_host:
                 return ["move", "pause", "cancel", "kill"]
@@ -298,7 +298,7 @@ def _invoked(row: Invoked, facts: Facts) -> Reason:
         if session is None and facts.lacks_worker:
             return _no_worker(since)
         if session is not None and session.lacks_process:
-            return _without_process(session, since)
+            return _without_worker(session, since)
         if session is not None and session.is_held_back:
             return _held_back(session, since)
         text = "waiting for a free slot: the node is at its concurrency limit"
@@ -343,12 +343,12 @@ def _running_step(
 ) -> Reason:
     """Returns the reason of an invocation whose worker reports a running step."""
     since = format_time(report.since_ms)
-    place = f" on {worker_name(worker)}" if worker.id else ""
+    position = f" on {worker_name(worker)}" if worker.id else ""
     step = f"step {_clip(report.step, _SHORT_CHARACTERS)!r}"
     elapsed = _elapsed(facts.now_ms - report.since_ms)
-    text = f"{step} has been running{place} for {elapsed}"
+    text = f"{step} has been running{position} for {elapsed}"
     if limit := _clip(report.awaited_limit, _SHORT_CHARACTERS):
-        text = f"{step} has been waiting{place} for {elapsed}: all slots of {limit} are in use"
+        text = f"{step} has been waiting{position} for {elapsed}: all slots of {limit} are in use"
     if (failure := report.failure) is not None:
         name, message = (_clip(each, _SHORT_CHARACTERS) for each in (failure.name, failure.message))
         text += f" ({name!r} has failed at least {failure.count} times: {message})"
@@ -360,7 +360,7 @@ def _running_step(
             since=since,
         )
     if report.is_stopping:
-        text = f"waiting for a step that is being stopped{place}"
+        text = f"waiting for a step that is being stopped{position}"
         return Reason(code="step_stopping", short="a step is stopping", sentence=text, since=since)
     if limit:
         return Reason(code="service_busy", short="waiting for a slot", sentence=text, since=since)
@@ -371,7 +371,7 @@ def _running_step(
     return Reason(code="working", short=short, sentence=text, since=since)
 
 
-def _without_process(session: SessionStatistics, since: str) -> Reason:
+def _without_worker(session: SessionStatistics, since: str) -> Reason:
     """Returns the reason of an invocation whose program has no process that could continue it."""
     if host := session.missing_host:
         return Reason(
@@ -382,7 +382,7 @@ def _without_process(session: SessionStatistics, since: str) -> Reason:
             since=since,
         )
     failure = session.failure
-    if failure is not None and session.is_misfit:
+    if failure is not None and session.is_incompatible:
         message = _one_line(failure.message)
         return Reason(
             code="code_changed",
@@ -481,7 +481,7 @@ def _completed(row: Completed, result: Result | None) -> Reason:
     if row.is_success:
         return reason
     failure = result if isinstance(result, Failure) else Failure(500, "")
-    reason.code = ending_of(failure.code, failure.message)
+    reason.code = outcome_of(failure.code, failure.message)
     reason.short = reason.sentence = reason.code
     if reason.code == "failed":
         message = _one_line(failure.message)

@@ -35,7 +35,7 @@ class ReloadedWorkers(msgspec.Struct):
     draining: list[Count]
 
 
-@ROUTES.add("POST", _PATH, right=Right.DEPLOY, query=(TIMEOUT, ALONE), errors=(400, 409))
+@ROUTES.add("POST", _PATH, permission=Right.DEPLOY, query=(TIMEOUT, ALONE), errors=(400, 409))
 async def reload_workers(context: Context, request: Request) -> ReloadedWorkers:
     """Replace this node's workers with new ones that load the program from disk."""
     timeout_s, is_alone = request.get(TIMEOUT), request.get(ALONE)
@@ -61,12 +61,12 @@ async def _reload_sibling(socket: Path, timeout_s: int) -> ReloadedWorkers:
     failure = f"only some engine processes were reloaded, because {socket.parent.name} failed"
     try:
         target = f"{_PATH}?timeout={timeout_s}&alone=true"
-        answer = await send_alone(_url_of(socket), "POST", target, [])
+        response = await send_alone(_url_of(socket), "POST", target, [])
     except OSError as error:
         raise ReloadFailed(f"{failure}: {error}") from error
-    if answer.status != 200:
-        raise ReloadFailed(f"{failure}: {json.loads(answer.body)['message']}")
-    return msgspec.json.decode(answer.body, type=ReloadedWorkers)
+    if response.status != 200:
+        raise ReloadFailed(f"{failure}: {json.loads(response.body)['message']}")
+    return msgspec.json.decode(response.body, type=ReloadedWorkers)
 
 
 def _url_of(socket: Path) -> str:

@@ -14,12 +14,12 @@ from perdure.admin.api.partition_parts import query_other_nodes
 from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
 from perdure.node.access.rights import Right
-from perdure.node.connected.processes import Process
+from perdure.node.connected.processes import WorkerInfo
 from perdure.node.registry.model import Deployment
 from perdure.node.registry.versions import PROGRAM, VERSION
 
 _AT = "/perdure/workers"
-_ANSWER_SECONDS = 2.0
+_RESPONSE_TIMEOUT_S = 2.0
 ROUTES = Routes("reading")
 
 
@@ -74,27 +74,27 @@ class WorkerList(msgspec.Struct):
     workers: list[ListedWorker]
 
 
-@ROUTES.add("GET", _AT, right=Right.LOOK, is_filtered=True, routing=on_receiving_node)
+@ROUTES.add("GET", _AT, permission=Right.LOOK, is_filtered=True, routing=on_receiving_node)
 async def list_workers(context: Context, request: Request) -> WorkerList:
     """List connected workers and the steps that they are running."""
     viewer, deployments = limited_viewer(request.caller), context.registry.registry.deployments
     frozen = {each.id for each in context.unresponsive_processes()}
-    asked = [
+    requests = [
         _describe(
             context,
-            process,
+            worker,
             deployment,
-            None if process.id in frozen else context.workers.ask(process),
+            None if worker.id in frozen else context.workers.request_status(worker),
         )
-        for process in context.workers.workers()
-        if may_see_deployment(request.caller, deployment := deployments[process.deployment])
+        for worker in context.workers.workers()
+        if may_see_deployment(request.caller, deployment := deployments[worker.deployment])
     ]
     # A worker may not have reached every node, and some nodes take no workers.
     nodes = context.forwarder.other_nodes() if request.get(ONE_PARTITION) is None else []
     local, remote = await asyncio.gather(
-        asyncio.gather(*asked),
+        asyncio.gather(*requests),
         query_other_nodes(
-            context, _AT, WorkerList, {}, viewer, nodes=nodes, timeout_s=_ANSWER_SECONDS + 1
+            context, _AT, WorkerList, {}, viewer, nodes=nodes, timeout_s=_RESPONSE_TIMEOUT_S + 1
         ),
     )
     workers: dict[str, ListedWorker] = {}
@@ -107,28 +107,31 @@ async def list_workers(context: Context, request: Request) -> WorkerList:
 
 
 async def _describe(
-    context: Context, process: Process, deployment: Deployment, request: "asyncio.Task[bool] | None"
+    context: Context,
+    connected_worker: WorkerInfo,
+    deployment: Deployment,
+    request: "asyncio.Task[bool] | None",
 ) -> ListedWorker:
     is_responsive = False
     if request is not None:
-        await asyncio.wait([request], timeout=_ANSWER_SECONDS)
+        await asyncio.wait([request], timeout=_RESPONSE_TIMEOUT_S)
         is_responsive = request.done() and not request.cancelled() and request.result()
-    answer = context.workers.answers.get(process.id)
+    response = context.workers.responses.get(connected_worker.id)
     worker = ListedWorker(
-        id=process.id,
-        host=process.machine,
-        zone=process.effective_zone(context.workers.zone) or UNSET,
-        pid=process.pid,
-        deployment=process.deployment,
+        id=connected_worker.id,
+        host=connected_worker.machine,
+        zone=connected_worker.effective_zone(context.workers.zone) or UNSET,
+        pid=connected_worker.pid,
+        deployment=connected_worker.deployment,
         program=deployment.metadata.get(PROGRAM, ""),
         version=deployment.metadata.get(VERSION, ""),
-        connected_at=format_time(process.since_ms),
-        last_ping_at=format_time(answer.at_ms) if answer is not None else UNSET,
+        connected_at=format_time(connected_worker.since_ms),
+        last_ping_at=format_time(response.at_ms) if response is not None else UNSET,
         is_responsive=is_responsive,
-        is_draining=process.is_draining,
-        is_in_server=not process.id,
+        is_draining=connected_worker.is_draining,
+        is_in_server=not connected_worker.id,
     )
-    if worker.is_responsive and answer is not None and (status := answer.status) is not None:
+    if worker.is_responsive and response is not None and (status := response.status) is not None:
         worker.is_draining = status.is_draining
         worker.running_steps, worker.waiting_steps = status.running_steps, status.waiting_steps
         worker.concurrency = given(status.concurrency)

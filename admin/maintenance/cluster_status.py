@@ -34,7 +34,7 @@ from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
 from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.table_digests import TablesComparison, compare_replicas
 from perdure.cluster.protocol.zone_quorum import ZoneQuorumState, zone_quorum_state
-from perdure.cluster.transport.interface import Refusal, TransportStatistics
+from perdure.cluster.transport.interface import Rejection, TransportStatistics
 from perdure.core.invariant import invariant
 from perdure.node.runtime.base import PartitionStatistics, Runtime, partition_statistics
 from perdure.node.runtime.identity import Identity
@@ -146,7 +146,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     is_single_node: bool = False
     is_isolated: bool = False
     conflicts: int = 0
-    refusals: tuple[Refusal, ...] = ()
+    refusals: tuple[Rejection, ...] = ()
     claims_lost: int = 0
     pin_conflicts: int = 0
     clocks_apart_ms: int = 0

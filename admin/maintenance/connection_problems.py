@@ -12,7 +12,7 @@ from perdure.core.limits import CERTIFICATE_EXPIRY_DAYS
 _DAY_MS = 86_400_000
 _RENEW = "renew it: nodes reload changed files without a restart"
 # By error code. Other refusals end by themselves.
-_REFUSED_ADVICE = {
+_REJECTED_ADVICE = {
     WrongCluster.code: "that process uses the settings or data directory of another "
     "cluster: correct them, or stop it",
     NotAuthenticated.code: "all nodes need the same cluster.secret-file, and certificates from "
@@ -25,14 +25,16 @@ _REFUSED_ADVICE = {
 def connection_problems(status: ClusterStatus) -> Iterator[Problem]:
     """Yields the problems that this node has with connections to others."""
     name = status.name_of(status.seen_by)
-    for refusal in status.refusals:
-        if refusal.code in _REFUSED_ADVICE:
-            peer = status.name_of(refusal.node) if refusal.node is not None else refusal.address
+    for rejection in status.refusals:
+        if rejection.code in _REJECTED_ADVICE:
+            peer = (
+                status.name_of(rejection.node) if rejection.node is not None else rejection.address
+            )
             yield Problem(
                 Severity.WARNING,
-                f"{name} and {peer} reject each other's connections, {refusal.times} times so far: "
-                f"{refusal.reason}",
-                certificate_advice(refusal.reason, peer) or _REFUSED_ADVICE[refusal.code],
+                f"{name} and {peer} reject each other's connections, {rejection.times} times so "
+                f"far: {rejection.reason}",
+                certificate_advice(rejection.reason, peer) or _REJECTED_ADVICE[rejection.code],
             )
 
 

@@ -18,7 +18,7 @@ _MESSAGE_CHARACTERS = 1_000
 _NO_HANDLER = "the connected workers have no such handler, so it may have been renamed or removed"
 
 
-class Misfit(msgspec.Struct, frozen=True):
+class Incompatibility(msgspec.Struct, frozen=True):
     """Invocations of a handler that wait, because all connected code differs in one way."""
 
     handler: str
@@ -42,21 +42,21 @@ class HandlerFindings(msgspec.Struct, frozen=True):
     """
 
     processes: dict[str, int] = {}
-    misfits: tuple[Misfit, ...] = ()
+    incompatibilities: tuple[Incompatibility, ...] = ()
     missing_hosts: tuple[MissingHost, ...] = ()
 
 
-def find_misfits(sessions: Iterable[InvocationSession]) -> tuple[Misfit, ...]:
+def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incompatibility, ...]:
     """Returns the invocations that wait for code that fits, in groups."""
     groups: dict[tuple[str, str], list[InvocationSession]] = defaultdict(list)
     for session in sessions:
         if session.lacks_handler:
             groups[session.handler, _NO_HANDLER].append(session)
-        elif session.is_misfit and session.last_failure is not None:
+        elif session.is_incompatible and session.last_failure is not None:
             message = session.last_failure.failure.message
             groups[session.handler, mask_numbers(message)].append(session)
     return tuple(
-        Misfit(
+        Incompatibility(
             handler,
             _message(invocations[0]),
             format_invocation_id(invocations[0].id),
@@ -96,16 +96,16 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
             "start a worker on that host. If the host will not return, run: perdure invocations "
             f"move --from {shlex.quote(host)}",
         )
-    for misfit in findings.misfits:
+    for incompatibility in findings.incompatibilities:
         waits = (
             "1 invocation is waiting"
-            if misfit.count == 1
-            else (f"{misfit.count} invocations are waiting")
+            if incompatibility.count == 1
+            else (f"{incompatibility.count} invocations are waiting")
         )
         yield Problem(
             Severity.WARNING,
-            f"{waits} for compatible code, for example {misfit.example} of {misfit.handler}: "
-            f"{misfit.message}",
+            f"{waits} for compatible code, for example {incompatibility.example} of "
+            f"{incompatibility.handler}: {incompatibility.message}",
             "deploy a version that is compatible with the journal, such as the previous one (see "
             "`perdure check`), or cancel or kill the invocation",
         )

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from perdure.admin.maintenance.unsafe_close import UnsafeCloser
 from perdure.cluster.log.consistency_check import SegmentReport, Verifier, restrict_to_log
 from perdure.cluster.log.log_server import LogServer
-from perdure.cluster.log.log_server_rpc import ask_replica
+from perdure.cluster.log.log_server_rpc import query_replica
 from perdure.cluster.protocol.log_messages import SealSegment
 from perdure.cluster.protocol.log_types import Member, SegmentParams
 from perdure.cluster.protocol.segment_chain import PartitionMeta, open_segment
@@ -273,7 +273,7 @@ class LogMaintenance:
 
     async def _seal(self, params: SegmentParams, member: Member, epoch: int) -> bool:
         request = SealSegment(params.ref, epoch)
-        response = await ask_replica(self._server, self._transport, member, request)
+        response = await query_replica(self._server, self._transport, member, request)
         return (
             response is not None and response.reply is not None and response.reply.member == member
         )

@@ -15,7 +15,7 @@ from perdure.admin.maintenance.scrub_progress import find_stuck_scrubs
 from perdure.admin.maintenance.started_node import StartedNode
 from perdure.core.durations import format_duration
 from perdure.core.limits import LONG_JOURNAL_ENTRIES, SLOW_QUEUE_MS
-from perdure.node.connected.processes import Process
+from perdure.node.connected.processes import WorkerInfo
 from perdure.node.registry.calls import HANDLER_PREFIX
 from perdure.node.runtime.base import RuntimeStatistics
 from perdure.node.sources.edits import address_of, kind_of, name_of
@@ -176,18 +176,18 @@ def _slow_queues(node: StartedNode, _: RuntimeStatistics) -> Failing:
     }
 
 
-def _worker_name(worker: Process) -> str:
+def _worker_name(worker: WorkerInfo) -> str:
     return f"{worker.machine} (pid {worker.pid})"
 
 
 def _issuers(node: StartedNode, _: RuntimeStatistics) -> Failing:
-    issuers = node.doors.issuers
+    issuers = node.authenticators.issuers
     statuses = issuers.status() if issuers is not None else []
     return {each.name: each.failure for each in statuses if each.failure is not None}
 
 
 def _access_file(node: StartedNode, _: RuntimeStatistics) -> Failing:
-    problem = node.doors.store.file_problem
+    problem = node.authenticators.store.file_problem
     return {str(node.config.auth.access_file): problem} if problem else {}
 
 

@@ -4,26 +4,28 @@ from perdure.admin.maintenance.started_node import StartedNode
 from perdure.cluster.protocol.trim_policy import DurabilityMode
 from perdure.core.durations import format_duration
 from perdure.core.limits import SCRUB_DELAY_MS, SCRUB_OVERDUE_MS, SCRUB_PAUSE_MS_MAX
-from perdure.node.runtime.scrubber import Place
+from perdure.node.runtime.scrubber import ScrubTarget
 from perdure.node.runtime.snapshot_setup import trim_policy
 
-_CAUSES: dict[Place, str] = {
+_CAUSES: dict[ScrubTarget, str] = {
     "tables": "they haven't been rewritten",
     "log": "it hasn't been trimmed",
     "snapshots": "they haven't been replaced",
 }
 
 
-def estimate_wait_ms(node: StartedNode, place: Place, *, is_forced: bool = False) -> int | None:
+def estimate_wait_ms(
+    node: StartedNode, scrub_target: ScrubTarget, *, is_forced: bool = False
+) -> int | None:
     """Returns how long a place waits for snapshots and trimming after a scrub is due, if known."""
-    if place == "tables" or (place == "log" and not node.config.is_clustered):
+    if scrub_target == "tables" or (scrub_target == "log" and not node.config.is_clustered):
         return 0
     policy, snapshots = trim_policy(node.config), node.config.snapshots
-    if place == "log" and policy.mode is DurabilityMode.NONE:
+    if scrub_target == "log" and policy.mode is DurabilityMode.NONE:
         return None
     if is_forced:
         return 0
-    wait_ms = policy.delay_ms if place == "log" else 0
+    wait_ms = policy.delay_ms if scrub_target == "log" else 0
     if node.snapshotter is None:
         return wait_ms
     if snapshots.interval_ms is None:
@@ -31,12 +33,12 @@ def estimate_wait_ms(node: StartedNode, place: Place, *, is_forced: bool = False
     return wait_ms + (snapshots.retain + 1) * (snapshots.interval_ms + SCRUB_PAUSE_MS_MAX)
 
 
-def find_stuck_scrubs(node: StartedNode) -> dict[Place, str]:
+def find_stuck_scrubs(node: StartedNode) -> dict[ScrubTarget, str]:
     """Returns the reason for each place whose scrub fails, or takes much longer than estimated."""
-    overdue = dict[Place, str]()
-    for place, began_ms in node.scrubber.began_ms.items():
-        wait_ms = estimate_wait_ms(node, place)
+    overdue = dict[ScrubTarget, str]()
+    for scrub_target, began_ms in node.scrubber.began_ms.items():
+        wait_ms = estimate_wait_ms(node, scrub_target)
         limit_ms = SCRUB_DELAY_MS if wait_ms is None else wait_ms + SCRUB_OVERDUE_MS
         if node.runtime.clock.now_ms() - began_ms > limit_ms:
-            overdue[place] = f"{_CAUSES[place]} within {format_duration(limit_ms)}"
+            overdue[scrub_target] = f"{_CAUSES[scrub_target]} within {format_duration(limit_ms)}"
     return overdue | node.scrubber.failing

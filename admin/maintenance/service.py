@@ -91,7 +91,7 @@ class MaintenanceService:
 
     def status(self) -> ClusterStatus:
         """Returns the status of the cluster as this node sees it."""
-        snapshotter, doors = self._node.snapshotter, self._node.doors
+        snapshotter, authenticators = self._node.snapshotter, self._node.authenticators
         now_ms = self._node.machine_clock.now_ms()
         findings = MaintenanceResults(
             self.metadata.latest,
@@ -99,11 +99,11 @@ class MaintenanceService:
             snapshotter.problem if snapshotter is not None else None,
             self._certificates.read(),
             self._certificates.faults(),
-            tuple(gate.port.value for gate in doors.gates if gate.is_exposed),
-            expiring_keys(doors.store.table.access, now_ms),
-            doors.store.file_digests,
-            doors.refused_addresses(now_ms),
-            tuple(sorted(doors.headers.credentials)),
+            tuple(gate.port.value for gate in authenticators.gates if gate.is_exposed),
+            expiring_keys(authenticators.store.table.access, now_ms),
+            authenticators.store.file_digests,
+            authenticators.rejected_addresses(now_ms),
+            tuple(sorted(authenticators.headers.credentials)),
             self._read_handlers(),
             find_failing(self._node),
         )

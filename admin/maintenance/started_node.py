@@ -18,7 +18,7 @@ from perdure.core.task_supervisor import Supervisor
 from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.doors import Doors
 from perdure.node.config.model import Config
-from perdure.node.connected.processes import Process
+from perdure.node.connected.processes import WorkerInfo
 from perdure.node.ingress.application import IngressApplication
 from perdure.node.invoker.discovery import Discovery
 from perdure.node.partition.activity import Activity
@@ -49,9 +49,9 @@ class StartedNode(msgspec.Struct, frozen=True, kw_only=True):
     metadata: Registers
     registry: RegistryStore
     # Returns the workers that are connected to this node.
-    processes: Callable[[], list[Process]]
+    processes: Callable[[], list[WorkerInfo]]
     # Returns the connected workers that don't respond to pings.
-    unresponsive_processes: Callable[[], list[Process]]
+    unresponsive_processes: Callable[[], list[WorkerInfo]]
     # Returns the workers that keep crashing, each with the cause.
     crash_loops: Callable[[], dict[str, str]]
     workers: WorkerWatch
@@ -67,7 +67,7 @@ class StartedNode(msgspec.Struct, frozen=True, kw_only=True):
     transport: Transport | None
     client: HttpClient
     discovery: Discovery
-    doors: Doors
+    authenticators: Doors
     ingress: IngressApplication
     ingress_url: str
     snapshotter: SnapshotScheduler | None

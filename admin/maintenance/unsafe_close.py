@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from perdure.cluster.control.membership import Membership
 from perdure.cluster.log.consistency_check import Verifier
 from perdure.cluster.log.log_server import LogServer
-from perdure.cluster.log.log_server_rpc import ask_replica
+from perdure.cluster.log.log_server_rpc import query_replica
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.log_messages import GetSegmentStates
 from perdure.cluster.protocol.log_types import Member, NodeId, SegmentState
@@ -113,7 +113,7 @@ class UnsafeCloser:
         The state itself is None if the replica has nothing of the segment.
         """
         request = GetSegmentStates((segment.params(partition).ref,))
-        response = await ask_replica(self._server, self._transport, member, request)
+        response = await query_replica(self._server, self._transport, member, request)
         if response is None or response.member != member or not response.is_authoritative:
             return None
         return (response.states[0],)

@@ -16,7 +16,7 @@ import msgspec
 
 from perdure.core.clock import Clock
 from perdure.core.limits import WORKER_STATUS_BYTES_MAX, WORKER_STATUS_MS
-from perdure.node.connected.processes import Process
+from perdure.node.connected.processes import WorkerInfo
 from perdure.node.registry.catalogue import locate
 from perdure.node.registry.model import Deployment
 from perdure.node.registry.registry_store import RegistryStore
@@ -26,7 +26,7 @@ from perdure.web.request_stream import Origin
 from perdure.web.whole_response import WholeResponse, fetch
 
 
-class Answer(msgspec.Struct, frozen=True):
+class StatusResponse(msgspec.Struct, frozen=True):
     """A worker's last answer. ``status`` is None if it runs release 0.5.0."""
 
     at_ms: int
@@ -42,15 +42,15 @@ class WorkerWatch:
 
     def __init__(
         self,
-        connected: Callable[[], list[Process]],
-        unresponsive: Callable[[], list[Process]],
+        connected: Callable[[], list[WorkerInfo]],
+        unresponsive: Callable[[], list[WorkerInfo]],
         registry: RegistryStore,
         client: HttpClient,
         clock: Clock,
         zone: str = "",
     ) -> None:
         self.zone = zone
-        self.answers: dict[str, Answer] = {}
+        self.responses: dict[str, StatusResponse] = {}
         self._connected = connected
         self._unresponsive = unresponsive
         self._registry = registry
@@ -59,13 +59,13 @@ class WorkerWatch:
         self._started_at_ms = clock.now_ms()
         self._requests: dict[str, asyncio.Task[bool]] = {}
 
-    def workers(self) -> list[Process]:
+    def workers(self) -> list[WorkerInfo]:
         """Returns all workers. Services in the node's own process are one with an empty id."""
         deployments = self._registry.registry.deployments
         processes = [each for each in self._connected() if each.deployment in deployments]
         for deployment in deployments.values():
             if self._client.is_in_process(_origin_of(deployment)):
-                own = Process(
+                own = WorkerInfo(
                     id="",
                     machine=socket.gethostname(),
                     pid=os.getpid(),
@@ -76,12 +76,14 @@ class WorkerWatch:
                 return [own, *processes]
         return processes
 
-    def statuses(self) -> list[tuple[Process, WorkerStatus]]:
+    def statuses(self) -> list[tuple[WorkerInfo, WorkerStatus]]:
         """Returns the workers that have reported a status, each with its last one."""
-        answered = ((each, self.answers.get(each.id)) for each in self.workers())
-        return [(each, answer.status) for each, answer in answered if answer and answer.status]
+        responses = ((each, self.responses.get(each.id)) for each in self.workers())
+        return [
+            (each, response.status) for each, response in responses if response and response.status
+        ]
 
-    def ask(self, worker: Process) -> "asyncio.Task[bool]":
+    def request_status(self, worker: WorkerInfo) -> "asyncio.Task[bool]":
         """Returns the open request to a worker, or a new one. Its result: whether it answered."""
         request = self._requests.get(worker.id)
         if request is None or request.done():
@@ -98,11 +100,11 @@ class WorkerWatch:
                 workers = self.workers()
                 for gone in self._requests.keys() - {each.id for each in workers}:
                     self._requests.pop(gone).cancel()
-                    self.answers.pop(gone, None)
+                    self.responses.pop(gone, None)
                 frozen = {each.id for each in self._unresponsive()}
                 for worker in workers:
                     if worker.id not in frozen:
-                        self.ask(worker)
+                        self.request_status(worker)
                     elif worker.id in self._requests:
                         self._requests[worker.id].cancel()
         finally:
@@ -110,7 +112,7 @@ class WorkerWatch:
                 request.cancel()
 
     async def _fetch(self, id: str, origin: Origin) -> bool:
-        send = partial(self._client.open, origin, "GET", STATUS_PATH, [], process=id)
+        send = partial(self._client.open, origin, "GET", STATUS_PATH, [], worker_id=id)
         response = await fetch(send, b"", WORKER_STATUS_BYTES_MAX)
         if not isinstance(response, WholeResponse):
             return False
@@ -118,7 +120,7 @@ class WorkerWatch:
         if response.status == 200:
             with suppress(msgspec.DecodeError):
                 status = decode_status(response.body)
-        self.answers[id] = Answer(self._clock.now_ms(), status)
+        self.responses[id] = StatusResponse(self._clock.now_ms(), status)
         return True
 
 

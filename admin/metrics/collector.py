@@ -235,13 +235,13 @@ HANDLERS: tuple[Row[NodeStatistics], ...] = (
     counter(
         "perdure_gathered_calls_total",
         "Calls that were combined by debouncing or batching, in partitions that this node leads.",
-        lambda n: sorted(n.gathered_calls.items()),
+        lambda n: sorted(n.coalesced_calls.items()),
         "handler",
     ),
     counter(
         "perdure_gathered_runs_total",
         "Handler runs that resulted from debouncing or batching.",
-        lambda n: sorted(n.gathered_runs.items()),
+        lambda n: sorted(n.coalesced_runs.items()),
         "handler",
     ),
     gauge(
@@ -304,7 +304,7 @@ POOLS: tuple[Row[NodeStatistics], ...] = (
         "perdure_pool_refused_total",
         "Client calls rejected with status 429 because the queue limit of `rule` was reached. "
         "Counted by the pool's leader.",
-        lambda n: n.refused_calls.items(),
+        lambda n: n.rejected_calls.items(),
         "rule",
     ),
 )

@@ -17,7 +17,7 @@ from perdure.core.executor import Executor
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import run_for_good
-from perdure.node.access.gate import Gate, check_right, refusal_headers
+from perdure.node.access.gate import Gate, check_permission, rejection_headers
 from perdure.node.access.rights import Right
 from perdure.node.ingress.node_health import NodeHealth
 from perdure.web.server import Exchange
@@ -71,12 +71,12 @@ class MetricsEndpoint:
         """Responds to a complete request."""
         path = exchange.target.partition("?")[0]
         if path not in ("/health", "/ready", "/metrics"):
-            self._refuse(
+            self._reject(
                 exchange,
                 NotFound(f"{path} was not found: this port serves /health, /ready and /metrics"),
             )
         elif exchange.method not in ("GET", "HEAD"):
-            self._refuse(
+            self._reject(
                 exchange,
                 MethodNotAllowed(f"{path} only supports GET, not {exchange.method}", "GET, HEAD"),
             )
@@ -109,15 +109,15 @@ class MetricsEndpoint:
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
         """Rejects a request with a body above the limit."""
-        self._refuse(exchange, BodyTooLarge("requests to this port must not have a body"))
+        self._reject(exchange, BodyTooLarge("requests to this port must not have a body"))
 
     def _may_scrape(self, exchange: Exchange) -> bool:
         """Returns whether the caller may read metrics. Otherwise it has got its response."""
         try:
             if self._gate is not None:
-                check_right(self._gate.admit(exchange), Right.LOOK)
+                check_permission(self._gate.admit(exchange), Right.LOOK)
         except PerdureError as error:
-            self._refuse(exchange, error)
+            self._reject(exchange, error)
             return False
         return True
 
@@ -155,7 +155,7 @@ class MetricsEndpoint:
     ) -> None:
         def failed(error: BaseException) -> None:
             log.error("metrics.scrape.failed", cause=error)
-            self._refuse(exchange, PerdureError("internal error during the scrape: see the log"))
+            self._reject(exchange, PerdureError("internal error during the scrape: see the log"))
 
         def done(response: tuple[bytes, bytes]) -> None:
             content_type, body = response
@@ -163,9 +163,9 @@ class MetricsEndpoint:
 
         self.thread.submit(lambda: _render(node, others), done, failed)
 
-    def _refuse(self, exchange: Exchange, error: PerdureError) -> None:
+    def _reject(self, exchange: Exchange, error: PerdureError) -> None:
         document = {"message": str(error), "restate_code": error.code}
-        headers = [_JSON, *refusal_headers(error)]
+        headers = [_JSON, *rejection_headers(error)]
         if isinstance(error, MethodNotAllowed):
             headers.append((b"allow", error.allowed.encode()))
         exchange.respond(error.http_status, headers, msgspec.json.encode(document))

@@ -38,7 +38,7 @@ def merge(texts: Iterable[bytes]) -> bytes:
 async def _scrape(socket: Path) -> bytes:
     try:
         async with asyncio.timeout(ENGINE_SCRAPE_MS / 1000):
-            answer = await send_alone(f"{UNIX}:{socket}", "GET", "/metrics", [])
+            response = await send_alone(f"{UNIX}:{socket}", "GET", "/metrics", [])
     except OSError:  # includes the timeout
         return b""
-    return answer.body if answer.status == 200 else b""
+    return response.body if response.status == 200 else b""

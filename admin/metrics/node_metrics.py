@@ -448,14 +448,14 @@ PARTITION: tuple[Row[PartitionStatistics], ...] = (
         "perdure_invoker_without_process",
         "Invocations waiting because no compatible worker is connected. Beyond 100 per handler, "
         "they are counted as queued instead.",
-        lambda p: p.leader.invoker.without_process,
+        lambda p: p.leader.invoker.without_worker,
         "partition",
     ),
     gauge(
         "perdure_invoker_misfits",
         "Invocations waiting because the connected workers' code is incompatible with the journal "
         "or lacks the handler. `perdure doctor` shows the mismatch.",
-        lambda p: p.leader.invoker.misfits,
+        lambda p: p.leader.invoker.incompatible,
         "partition",
     ),
     gauge(

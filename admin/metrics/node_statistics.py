@@ -22,9 +22,10 @@ from perdure.web.connection_pool import ClientStatistics
 class NodeStatistics(msgspec.Struct, frozen=True, kw_only=True):
     """The data that health and metrics are computed from. ``age_ms`` is the age of the process.
 
-    ``refused_calls``: calls that found a full queue, by the pattern of its rule. ``gathered_calls``
-    and ``gathered_runs``: by ``Service/handler``. ``service_processes`` and ``service_waiting``:
-    by service. ``worker_problems``: the number of workers with each kind of problem.
+    ``rejected_calls``: calls that found a full queue, by the pattern of its rule.
+    ``coalesced_calls`` and ``coalesced_runs``: by ``Service/handler``. ``service_processes`` and
+    ``service_waiting``: by service. ``worker_problems``: the number of workers with each kind of
+    problem.
     """
 
     cluster_name: str
@@ -47,9 +48,9 @@ class NodeStatistics(msgspec.Struct, frozen=True, kw_only=True):
     cluster: ClusterStatistics | None = None
     problems: tuple[Problem, ...] = ()
     pools: tuple[PoolStatistics, ...] = ()
-    refused_calls: Mapping[str, int] = {}
-    gathered_calls: Mapping[str, int] = {}
-    gathered_runs: Mapping[str, int] = {}
+    rejected_calls: Mapping[str, int] = {}
+    coalesced_calls: Mapping[str, int] = {}
+    coalesced_runs: Mapping[str, int] = {}
     service_processes: Mapping[str, int] = {}
     service_waiting: Mapping[str, int] = {}
     worker_problems: Mapping[str, int] = {}

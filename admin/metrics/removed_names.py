@@ -46,8 +46,8 @@ def without_removed(
                 parked=_named(sources.parked, ruleset.subscriptions),
             ),
         ),
-        gathered_calls=of_handlers(node.gathered_calls),
-        gathered_runs=of_handlers(node.gathered_runs),
+        coalesced_calls=of_handlers(node.coalesced_calls),
+        coalesced_runs=of_handlers(node.coalesced_runs),
     )
 
 

@@ -10,7 +10,7 @@ from perdure.admin.metrics.metric_types import (
     metrics_of,
     summary,
 )
-from perdure.node.sources.statistics import PartStatistics, SourceStatistics
+from perdure.node.sources.statistics import SourcePartitionStatistics, SourceStatistics
 
 _KAFKA = "kafka://"
 
@@ -29,7 +29,7 @@ def _waiting_parts(sources: SourceStatistics) -> Series:
     return waiting.items()
 
 
-def _kafka_parts(sources: SourceStatistics) -> list[PartStatistics]:
+def _kafka_parts(sources: SourceStatistics) -> list[SourcePartitionStatistics]:
     return [part for part in sources.parts if part.source.startswith(_KAFKA)]
 
 

@@ -28,7 +28,7 @@ from perdure.admin.sql.read_view import RawRow, ReadView
 from perdure.admin.sql.status_index import ranges_of_statuses
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import format_edit_id, format_invocation_id, format_queue_id
-from perdure.engine.endings import ending_of
+from perdure.engine.endings import outcome_of
 from perdure.engine.tables.invocations import (
     Completed,
     Flow,
@@ -163,7 +163,7 @@ def _status(r: InvocationRow) -> str:
     if r.status is not Status.COMPLETED:
         return "started"
     failure = r.failed_with()
-    return "succeeded" if failure is None else ending_of(failure.code, failure.message)
+    return "succeeded" if failure is None else outcome_of(failure.code, failure.message)
 
 
 def _has_lock(r: InvocationRow) -> bool:

@@ -9,20 +9,20 @@ from perdure.admin.sql.key_ranges import Need, Range
 from perdure.admin.sql.read_view import ReadView
 from perdure.engine.tables.sources import (
     ParkedRecord,
-    SourcePart,
-    part_partition_key,
-    split_part_key,
+    SourcePartition,
+    partition_key_of_source,
+    split_source_partition_key,
 )
 
 _SUFFIX_BYTES = 8
-_PART = msgspec.msgpack.Decoder(SourcePart).decode
+_SOURCE_PARTITION = msgspec.msgpack.Decoder(SourcePartition).decode
 _PARKED = msgspec.msgpack.Decoder(ParkedRecord).decode
 
 
-class PartRow(NamedTuple):
+class SourcePartitionRow(NamedTuple):
     subscription: str
     part: str
-    row: SourcePart
+    row: SourcePartition
 
 
 class ParkedRow(NamedTuple):
@@ -32,10 +32,15 @@ class ParkedRow(NamedTuple):
     row: ParkedRecord
 
 
-def part_rows(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[PartRow]]:
+def source_partition_rows(
+    view: ReadView, need: Need, ranges: list[Range]
+) -> Iterator[list[SourcePartitionRow]]:
     """Yields parts in batches."""
     for batch in view.scan(ranges):
-        yield [PartRow(*split_part_key(raw.key), _PART(raw.value)) for raw in batch]
+        yield [
+            SourcePartitionRow(*split_source_partition_key(raw.key), _SOURCE_PARTITION(raw.value))
+            for raw in batch
+        ]
 
 
 def parked_rows(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[ParkedRow]]:
@@ -43,7 +48,7 @@ def parked_rows(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[lis
     for batch in view.scan(ranges):
         yield [
             ParkedRow(
-                *split_part_key(raw.key[:-_SUFFIX_BYTES]),
+                *split_source_partition_key(raw.key[:-_SUFFIX_BYTES]),
                 int.from_bytes(raw.key[-_SUFFIX_BYTES:]),
                 _PARKED(raw.value),
             )
@@ -55,8 +60,8 @@ def _text(content: bytes | None) -> str | None:
     return None if content is None else content.decode(errors="replace")
 
 
-PART: dict[str, Callable[[Any], Any]] = {
-    "partition_key": lambda record: part_partition_key(record.subscription, record.part),
+SOURCE_PARTITION: dict[str, Callable[[Any], Any]] = {
+    "partition_key": lambda record: partition_key_of_source(record.subscription, record.part),
     "subscription_id": lambda record: record.subscription,
     "part": lambda record: record.part,
     "position": lambda record: _text(record.row.position),
@@ -66,7 +71,7 @@ PART: dict[str, Callable[[Any], Any]] = {
     "changed_at": lambda record: record.row.changed_at_ms,
 }
 PARKED: dict[str, Callable[[Any], Any]] = {
-    "partition_key": lambda record: part_partition_key(record.subscription, record.part),
+    "partition_key": lambda record: partition_key_of_source(record.subscription, record.part),
     "subscription_id": lambda record: record.subscription,
     "part": lambda record: record.part,
     "number": lambda record: record.number,

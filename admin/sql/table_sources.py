@@ -36,7 +36,12 @@ from perdure.admin.sql.schedule_columns import (
     schedule_ranges,
     schedule_rows,
 )
-from perdure.admin.sql.source_columns import PARKED, PART, parked_rows, part_rows
+from perdure.admin.sql.source_columns import (
+    PARKED,
+    SOURCE_PARTITION,
+    parked_rows,
+    source_partition_rows,
+)
 from perdure.admin.sql.status_index import PUBLIC_STATUS_NAMES, STORED_STATUS_NAMES
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import (
@@ -573,7 +578,9 @@ SOURCES: dict[str, Source] = {
     "perdure_schedule_runs": Source(
         columns=RUN, rows=run_rows, ranges=partial(schedule_ranges, TableId.SCHEDULE_RUNS)
     ),
-    "perdure_sources": Source(columns=PART, rows=part_rows, ranges=_all_of(TableId.SOURCES)),
+    "perdure_sources": Source(
+        columns=SOURCE_PARTITION, rows=source_partition_rows, ranges=_all_of(TableId.SOURCES)
+    ),
     "perdure_parked": Source(columns=PARKED, rows=parked_rows, ranges=_all_of(TableId.PARKED)),
     "perdure_hooks": Source(
         columns=_HOOKS,

@@ -109,7 +109,7 @@ class Site:
             return _manual_page(_MANUAL / page[1], headers)
         return self._page(path.removeprefix(ROOT), headers) if path.startswith(ROOT) else None
 
-    def _page(self, place: str, headers: Headers) -> Answer:
+    def _page(self, location: str, headers: Headers) -> Answer:
         """Returns the one page, whose script shows what the address names.
 
         It lists all files and data for that, so that the browser loads them at once.
@@ -119,7 +119,7 @@ class Site:
             self._files = _read_files(changed_at)
             self._compressed.clear()
         page = self._files.contents["index.html"].decode()
-        shown = _shown_module(self._files.pages, place.split("/"))
+        shown = _shown_module(self._files.pages, location.split("/"))
         links = [
             f'<link rel="modulepreload" href="static/{{digest}}/{path}" />'
             for path in _with_imports(self._files.contents, [FIRST, *(file for file, _ in shown)])
@@ -130,7 +130,7 @@ class Site:
             for target in self._files.data[module]
         ]
         page = page.replace("{preload}", "\n    ".join(links))
-        base = "../" * place.count("/") or "./"
+        base = "../" * location.count("/") or "./"
         page = page.replace("{base}", base).replace("{digest}", self._files.digest)
         return _compressible(page.encode(), self._page_headers, headers)
 
@@ -228,8 +228,8 @@ def _manual_page(path: Path, headers: Headers) -> Answer:
     return _compressible(text, [kind, (b"cache-control", b"no-cache")], headers)
 
 
-def _compressible(body: bytes, own: Headers, asked: Headers) -> Answer:
-    if _accepts_gzip(asked):
+def _compressible(body: bytes, own: Headers, request_headers: Headers) -> Answer:
+    if _accepts_gzip(request_headers):
         return _encoded(gzip.compress(body, mtime=0), own)
     return Answer(200, [*own, *_SAFETY], body)
 

@@ -301,8 +301,8 @@ class ControlPlane:
             return
         try:
             await self.membership.edit_node(node, edits.serve_storage)
-        except MembershipRefused as refused:
-            log.error("membership.storage.refused", node=node, reason=refused.message)
+        except MembershipRefused as rejected:
+            log.error("membership.storage.refused", node=node, reason=rejected.message)
 
     def _on_probe(self, peer: Peer, probe: Identify, respond: Respond) -> None:
         respond(self.membership.me)
@@ -330,7 +330,7 @@ class ControlPlane:
             case Replaced(by):
                 self._on_replaced(by)
             case UnknownNode():
-                self.membership.hint_nodes()
+                self.membership.notify_nodes_changed()
 
     def _on_replaced(self, by: Writer) -> None:
         me = self.detector.me

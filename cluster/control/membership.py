@@ -259,15 +259,15 @@ class Membership(RegisterCache):
             if not value.is_removed and value.addresses.fabric
         }
 
-    def hint_nodes(self) -> None:
+    def notify_nodes_changed(self) -> None:
         """Schedules a read of all nodes' registers. Another node seems to know newer ones."""
-        self.hint(node_key(membership.next_id(self.nodes)))
+        self.notify_changed(node_key(membership.next_id(self.nodes)))
         for node in self.nodes:
-            self.hint(node_key(node))
+            self.notify_changed(node_key(node))
 
-    def hint_partition(self, partition: int) -> None:
+    def notify_partition_changed(self, partition: int) -> None:
         """Schedules a read of the partition's register, which may have changed."""
-        self.hint(f"{PARTITIONS_PREFIX}{partition}")
+        self.notify_changed(f"{PARTITIONS_PREFIX}{partition}")
 
     def record_partition(self, partition: int, register: Versioned) -> None:
         """Records a value that this process has read or written itself."""

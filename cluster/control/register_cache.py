@@ -14,7 +14,7 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import MetadataConflict, MetadataRegressed, MetadataUnavailable
 from perdure.core.limits import (
     FORMATION_LOG_INTERVAL_MS,
-    REGISTER_HINTS_MAX,
+    REGISTER_NOTIFICATIONS_MAX,
     REGISTER_REFRESH_MS,
     REGISTER_RETRY_MS,
 )
@@ -56,8 +56,8 @@ class RegisterCache:
         self._prefixes = tuple(prefixes)
         self._entropy = entropy
         self._newest: dict[str, Versioned] = {}
-        self._hinted: set[str] = set()
-        self._is_hinted = asyncio.Event()
+        self._changed_keys: set[str] = set()
+        self._has_changes = asyncio.Event()
 
     def on_register(self, key: str, register: Versioned) -> None:
         """Called with each new value, in the order of versions per key."""
@@ -67,11 +67,11 @@ class RegisterCache:
         """Returns the latest known value."""
         return self._newest.get(key)
 
-    def hint(self, key: str) -> None:
+    def notify_changed(self, key: str) -> None:
         """Schedules a read of the register, which may have changed."""
         if key.startswith(self._prefixes):
-            self._hinted.add(key)
-            self._is_hinted.set()
+            self._changed_keys.add(key)
+            self._has_changes.set()
 
     def record(self, key: str, register: Versioned) -> None:
         """Records a value that this process has read or written, if it is newer."""
@@ -103,11 +103,13 @@ class RegisterCache:
         Raises:
             MetadataRegressed: as ``refresh``.
         """
-        unsubscribe_all = [self.store.watch(prefix, self.hint) for prefix in self._prefixes]
+        unsubscribe_all = [
+            self.store.watch(prefix, self.notify_changed) for prefix in self._prefixes
+        ]
         try:
             while True:
                 try:
-                    await self._follow()
+                    await self._watch()
                 except MetadataUnavailable as failure:
                     log.warning("metadata.unavailable", reason=str(failure))
                     pause = REGISTER_RETRY_MS + self._entropy.jitter(REGISTER_RETRY_MS)
@@ -116,7 +118,7 @@ class RegisterCache:
             for unsubscribe in unsubscribe_all:
                 unsubscribe()
 
-    async def _follow(self) -> None:
+    async def _watch(self) -> None:
         """Reads all registers, then those with hints. Returns when all are to be read again."""
         await self.refresh()
         loop = asyncio.get_running_loop()
@@ -124,14 +126,14 @@ class RegisterCache:
         while loop.time() < due:
             try:
                 async with asyncio.timeout_at(due):
-                    await self._is_hinted.wait()
+                    await self._has_changes.wait()
             except TimeoutError:
                 return
-            self._is_hinted.clear()
-            hinted, self._hinted = self._hinted, set()
-            if len(hinted) > REGISTER_HINTS_MAX:
+            self._has_changes.clear()
+            changed_keys, self._changed_keys = self._changed_keys, set()
+            if len(changed_keys) > REGISTER_NOTIFICATIONS_MAX:
                 return
-            await run_together(*map(self._read, sorted(hinted)))
+            await run_together(*map(self._read, sorted(changed_keys)))
 
     async def _read(self, key: str) -> None:
         known = self._newest.get(key)

@@ -78,13 +78,13 @@ def plan_quorum(
 ) -> Quorum:
     """Returns a quorum of these nodes for ``begin_move``. The same nodes give the same list."""
     values = [nodes[node] for node in sorted(voters)]
-    places = range(1, len(values) + 1)
+    positions = range(1, len(values) + 1)
     return Quorum(
         number=0,
         cluster=fingerprint,
         members={value.name: value.addresses.fabric for value in values},
-        storages=draw_storages(places, entropy),
-        disks=dict(zip(places, (value.storage_uuid for value in values), strict=True)),
+        storages=draw_storages(positions, entropy),
+        disks=dict(zip(positions, (value.storage_uuid for value in values), strict=True)),
     )
 
 
@@ -131,8 +131,8 @@ class VoterMover:
             return
         try:
             await check_voters(store, [view.nodes[node] for node in sorted(voters)])
-        except MembershipRefused as refusal:
-            log.warning("controller.voters.unreachable", reason=refusal.message)
+        except MembershipRefused as rejection:
+            log.warning("controller.voters.unreachable", reason=rejection.message)
             self._planner.postpone(now, voters - voters_of(view.nodes))
             return
         assert membership.cluster is not None

@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from perdure.cluster.log.log_server import LogServer
-from perdure.cluster.log.log_server_rpc import ask_replica
+from perdure.cluster.log.log_server_rpc import query_replica
 from perdure.cluster.protocol.log_messages import DigestSegment, Extent, GetSegmentStates
 from perdure.cluster.protocol.log_types import Member, SegmentKey
 from perdure.cluster.protocol.quorum_math import QuorumRule
@@ -110,15 +110,15 @@ class Verifier:
         trimmed = max(trim_lsn - segment.base_lsn, 0)
         lower = max([trimmed, *(state.trim for state in states.values())])
         findings = _Findings(segment.rule)
-        answering = list(states)
+        responders = list(states)
         loop = asyncio.get_running_loop()
         for first in range(lower, upper, self._window):
             began = loop.time()
             end = min(first + self._window, upper)
-            await self._compare((partition, segment.index), answering, first, end, findings)
+            await self._compare((partition, segment.index), responders, first, end, findings)
             await asyncio.sleep((loop.time() - began) * (1 / self._share - 1))
         # Records that were trimmed during the comparison are not missing.
-        later = [await self._state(member, segment, partition) for member in answering]
+        later = [await self._state(member, segment, partition) for member in responders]
         trims = [state.trim for state in later if state is not None]
         lower = min(max([lower, *trims]), max(lower, upper))
         base = segment.base_lsn
@@ -126,8 +126,8 @@ class Verifier:
             segment=segment.index,
             lower=base + lower,
             upper=base + max(lower, upper),
-            answered=tuple(answering),
-            absent=tuple(m for m in segment.nodeset if m not in answering),
+            answered=tuple(responders),
+            absent=tuple(m for m in segment.nodeset if m not in responders),
             missing=_lsns(findings.missing, lower, base),
             under_replicated=_lsns(findings.short, lower, base),
             diverging=_lsns(findings.diverging, lower, base),
@@ -187,7 +187,7 @@ class Verifier:
     ) -> _HeldRange | None:
         """Returns a member's state, or None if it doesn't respond or has another disk."""
         request = GetSegmentStates((segment.params(partition).ref,))
-        response = await ask_replica(self._server, self._transport, member, request)
+        response = await query_replica(self._server, self._transport, member, request)
         if response is None or response.member != member:
             return None
         (state,) = response.states

@@ -139,7 +139,7 @@ class WalWriter:
         """Prepares the next file in the background, and notices a full disk."""
         self._is_preparing = True
         self._housekeeping.submit(
-            self._wal.ensure_spare, lambda _: self._on_room(), self._on_spare_failed
+            self._wal.ensure_spare, lambda _: self._on_capacity(), self._on_spare_failed
         )
 
     def release_space(self) -> None:
@@ -309,7 +309,7 @@ class WalWriter:
         if self._full_timer is None:
             self._full_timer = self._loop.call_later(DISK_FULL_RETRY_MS / 1000, self._retry_full)
 
-    def _on_room(self) -> None:
+    def _on_capacity(self) -> None:
         self._is_preparing = False
         if self.is_full and not self._is_failed:
             self.is_full = False

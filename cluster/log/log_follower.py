@@ -38,7 +38,7 @@ from perdure.cluster.protocol.segment_chain import PartitionMeta, unsafe_close_o
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import LogDamaged, LogTrimmed, PerdureError, Unreachable
 from perdure.core.limits import (
-    READER_GATHER_MS,
+    READER_BATCH_MS,
     READER_POLL_MS,
     READER_RETRY_MS,
     READER_SOURCE_MS,
@@ -78,13 +78,13 @@ class _News:
         self._delay_s = delay_s
         self._loop = asyncio.get_running_loop()
         self._waiting: asyncio.Future[None] | None = None
-        self._gathering: asyncio.TimerHandle | None = None
+        self._batch_timer: asyncio.TimerHandle | None = None
         self._has_news = False
 
     def add(self) -> None:
         """Notes that there are new records."""
-        if self._gathering is None:
-            self._gathering = self._loop.call_later(self._delay_s, self.wake)
+        if self._batch_timer is None:
+            self._batch_timer = self._loop.call_later(self._delay_s, self.wake)
 
     def wake(self) -> None:
         """Ends the wait, or the next one if the follower is busy."""
@@ -106,9 +106,9 @@ class _News:
 
     def stop(self) -> None:
         """Stops the timer for new records."""
-        if self._gathering is not None:
-            self._gathering.cancel()
-            self._gathering = None
+        if self._batch_timer is not None:
+            self._batch_timer.cancel()
+            self._batch_timer = None
 
 
 def _finish(waiting: "asyncio.Future[None] | None") -> None:
@@ -134,7 +134,7 @@ class Follower:
         self._ports = ports
         self._core = ReaderCore(partition, next_lsn, ports.server.member, epoch)
         self._meta: PartitionMeta
-        self._news = _News(ports.delay_factor * READER_GATHER_MS / 1000)
+        self._news = _News(ports.delay_factor * READER_BATCH_MS / 1000)
         self._watching: tuple[SegmentKey, Callable[[], object]] | None = None
         self._polled = 0
         # The local replica hears nothing of records that it missed long ago, unless more follow.
@@ -155,7 +155,7 @@ class Follower:
             LogDamaged: all replicas have lost a record (I-12), or its bytes have changed.
             HistoryForsaken: an unsafe close removed the record before ``next_lsn``.
         """
-        forget = self._ports.metadata.watch(partition_key(self._partition), self._on_hint)
+        forget = self._ports.metadata.watch(partition_key(self._partition), self._on_change)
         try:
             while until is None or self._core.next_lsn < until:
                 await self._advance(deliver)
@@ -213,7 +213,7 @@ class Follower:
 
     # --- The chain ------------------------------------------------------------------------------
 
-    def _on_hint(self, key: str) -> None:
+    def _on_change(self, key: str) -> None:
         if key == partition_key(self._partition):
             self._core.invalidate_chain()
             self._news.wake()

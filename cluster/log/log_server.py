@@ -292,13 +292,13 @@ class LogServer:
 
     # --- Internals ------------------------------------------------------------------------------
 
-    def _on_pin_conflict(self, item: Store, refused: StoreRefused) -> None:
+    def _on_pin_conflict(self, item: Store, rejected: StoreRefused) -> None:
         self.pin_conflicts += 1
         log.error(
             "log.writer.refused",
             partition=item.partition,
             segment=item.segment,
-            pinned=refused.detail,
+            pinned=rejected.detail,
         )
 
     def _on_stored(self, stored: Frame, tail: int, reply: AckReceiver) -> None:

@@ -35,7 +35,7 @@ from perdure.core.limits import READ_INLINE_BYTES_MAX, RECOVERY_REQUEST_MS, REPL
 R = TypeVar("R")
 
 
-async def ask_replica(
+async def query_replica(
     server: LogServer, transport: Transport | None, member: Member, request: Request[R]
 ) -> R | None:
     """Sends a request to a replica on this node or another one. Returns None without a response."""
@@ -65,10 +65,10 @@ class LogServerRpc:
         server.after_sync(self._send_replies)
         transport.serve(Stores, self._store)
         transport.serve(Releases, self._release)
-        transport.serve(GetSegmentStates, self._answer, guests=True)
-        transport.serve(ConfirmWriter, self._answer)
-        transport.serve(SealSegment, self._answer)
-        transport.serve(RepairSegment, self._answer)
+        transport.serve(GetSegmentStates, self._respond, guests=True)
+        transport.serve(ConfirmWriter, self._respond)
+        transport.serve(SealSegment, self._respond)
+        transport.serve(RepairSegment, self._respond)
         transport.serve(CloseSegment, self._close)
         transport.serve(TrimSegment, self._trim)
         transport.serve(ReadSegment, self._read_inline)
@@ -93,14 +93,14 @@ class LogServerRpc:
         replies, self._replies = self._replies, {}
         for respond, batch in replies.items():
             acks = tuple(each for each in batch if isinstance(each, StoreAck))
-            refusals = tuple(each for each in batch if isinstance(each, StoreRefused))
-            respond(StoreReplies(acks, refusals))
+            rejections = tuple(each for each in batch if isinstance(each, StoreRefused))
+            respond(StoreReplies(acks, rejections))
 
     def _release(self, peer: Peer, message: Releases, respond: Respond) -> None:
         for item in message.items:
             self._server.release(item.ref, item.kgt)
 
-    def _answer(self, peer: Peer, request: Message, respond: Respond) -> None:
+    def _respond(self, peer: Peer, request: Message, respond: Respond) -> None:
         self._server.answer(request, respond)
 
     def _close(self, peer: Peer, message: CloseSegment, respond: Respond) -> None:

@@ -74,15 +74,15 @@ class _Outgoing(msgspec.Struct):
 
     messages: list[list[Store]] = []
     size: int = 0
-    room: int = 0  # in the last message
+    capacity: int = 0  # in the last message
 
     def add(self, store: Store) -> None:
         size = sum(map(len, store.records))
-        if size > self.room:
+        if size > self.capacity:
             self.messages.append([])
-            self.room = STORE_BATCH_BYTES_MAX
+            self.capacity = STORE_BATCH_BYTES_MAX
         self.messages[-1].append(store)
-        self.room -= size
+        self.capacity -= size
         self.size += size
 
 

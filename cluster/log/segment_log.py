@@ -165,24 +165,24 @@ class SegmentLog(Generic[C]):
         """The exclusive end of the committed records."""
         return self.params.base_lsn + self._core.committed
 
-    def append(self, proposal: Proposal, context: C, *, waits_for_room: bool = False) -> None:
+    def append(self, proposal: Proposal, context: C, *, wait_for_capacity: bool = False) -> None:
         """Proposes a record. ``on_committed`` gets it back in order, or never.
 
         Raises:
-            DiskFull: there is no room for the record, unless it ``waits_for_room``.
+            DiskFull: there is no room for the record, unless it ``wait_for_capacity``.
             RecordTooLarge: the payload exceeds the limit of a record.
             Overloaded: too many proposals wait already.
             OutcomeUnknown: leadership is being handed over. Nothing was appended.
         """
         if self._is_draining:
             raise OutcomeUnknown("leadership is being handed over: try again shortly")
-        if self._server.is_full and not waits_for_room:
+        if self._server.is_full and not wait_for_capacity:
             raise DiskFull("the disk is full: free some space and try again; nothing is lost")
         if len(proposal.payload) > RECORD_BYTES_MAX:
             raise RecordTooLarge(
                 f"the record has {len(proposal.payload)} bytes, but the limit is {RECORD_BYTES_MAX}"
             )
-        if self._waiting or not self._core.has_room():
+        if self._waiting or not self._core.has_capacity():
             if (
                 len(self._waiting) >= WAITING_PROPOSALS_MAX
                 or self._waiting_bytes >= WAITING_BYTES_MAX
@@ -259,7 +259,7 @@ class SegmentLog(Generic[C]):
     async def confirm(self) -> bool:
         """Returns what ``check`` reports."""
         checked: asyncio.Future[bool] = self._loop.create_future()
-        self.check(lambda answer: None if checked.done() else checked.set_result(answer))
+        self.check(lambda response: None if checked.done() else checked.set_result(response))
         return await checked
 
     def trim(self, below_lsn: int) -> None:
@@ -303,7 +303,7 @@ class SegmentLog(Generic[C]):
         if self._is_abandoned:
             return
         if isinstance(reply, StoreRefused):
-            self._on_event(self._core.on_refused(node, reply, self._now()))
+            self._on_event(self._core.on_rejected(node, reply, self._now()))
             self._send()
             return
         committed = self._core.on_ack(node, reply, self._now())
@@ -422,7 +422,7 @@ class SegmentLog(Generic[C]):
         elif self._batcher.sender is not None:
             self._release_locally()
         self._on_committed(records)
-        while self._waiting and self._core.has_room():
+        while self._waiting and self._core.has_capacity():
             proposal, context = self._waiting.popleft()
             self._waiting_bytes -= len(proposal.payload)
             self._sequence(proposal, context)

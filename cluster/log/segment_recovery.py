@@ -6,7 +6,7 @@ from contextlib import aclosing
 from typing import TypeVar
 
 from perdure.cluster.log.log_server import LogServer
-from perdure.cluster.log.log_server_rpc import ask_replica
+from perdure.cluster.log.log_server_rpc import query_replica
 from perdure.cluster.log.replication_sender import ReplicationSender
 from perdure.cluster.protocol.log_messages import ReadSegment, Records, RepairSegment, SealSegment
 from perdure.cluster.protocol.log_types import Member, SealOk, SegmentParams
@@ -115,12 +115,12 @@ class Recoverer:
                 task.cancel()
 
     async def _seal_one(self, member: Member) -> SealOk | None:
-        response = await self._ask(member, SealSegment(self._params.ref, self._epoch))
+        response = await self._request(member, SealSegment(self._params.ref, self._epoch))
         return response.reply if response is not None else None
 
-    async def _ask(self, member: Member, request: Request[R]) -> R | None:
+    async def _request(self, member: Member, request: Request[R]) -> R | None:
         transport = self._sender.transport if self._sender is not None else None
-        return await ask_replica(self._server, transport, member, request)
+        return await query_replica(self._server, transport, member, request)
 
     async def _copy(self, core: RecoveryCore, repair: Repair) -> None:
         lower, upper = repair.first_offset, repair.first_offset + repair.count
@@ -169,7 +169,7 @@ class Recoverer:
 
     async def _repair(self, target: Member, lower: int, records: tuple[bytes, ...]) -> bool:
         request = RepairSegment(self._params.ref, self._epoch, lower, records)
-        response = await self._ask(target, request)
+        response = await self._request(target, request)
         return response is not None and response.refused is None and response.member == target
 
 

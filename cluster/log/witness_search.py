@@ -3,7 +3,7 @@
 import asyncio
 
 from perdure.cluster.log.log_server import LogServer
-from perdure.cluster.log.log_server_rpc import ask_replica
+from perdure.cluster.log.log_server_rpc import query_replica
 from perdure.cluster.log.segment_recovery import first_of
 from perdure.cluster.protocol.log_messages import (
     GetSegmentStates,
@@ -32,9 +32,11 @@ class WitnessSearch:
     ) -> tuple[list[Sighting], tuple[Member, ...]]:
         """Returns the partition's segments on the witnesses, and the witnesses that are silent."""
         request = GetSegmentStates(())
-        asked = (ask_replica(self._server, self._transport, each, request) for each in witnesses)
+        requests = (
+            query_replica(self._server, self._transport, each, request) for each in witnesses
+        )
         states: dict[Member, tuple[SegmentState | None, ...]] = {}
-        for member, response in zip(witnesses, await asyncio.gather(*asked), strict=True):
+        for member, response in zip(witnesses, await asyncio.gather(*requests), strict=True):
             if response is not None and response.member == member and response.is_authoritative:
                 states[member] = response.states
         silent = tuple(member for member in witnesses if member not in states)
@@ -49,7 +51,7 @@ class WitnessSearch:
         for member, state in sighting.states.items():
             # Only a sealed replica shows records that it doesn't know to be committed.
             seal = SealSegment(sighting.ref, self._epoch)
-            sealed = await ask_replica(self._server, self._transport, member, seal)
+            sealed = await query_replica(self._server, self._transport, member, seal)
             if sealed is None or sealed.reply is None:
                 raise Unreachable(f"node {member.node} doesn't seal segment {sighting.ref.key}")
             lower, upper = 0, max(state.local_tail, state.kgt)

@@ -76,9 +76,9 @@ class WriterChecks:
                     self._waiting[member.node] = [check]
                     idle.add(member.node)
         for node in sorted(idle):
-            self._ask(node)
+            self._send_checks(node)
 
-    def _ask(self, node: NodeId) -> None:
+    def _send_checks(self, node: NodeId) -> None:
         """Sends the checks that wait for a node, in one question."""
         checks = [check for check in self._waiting[node] if not check.is_decided]
         if not checks:
@@ -104,4 +104,4 @@ class WriterChecks:
             confirmed = dict(zip(refs, response.confirmed, strict=True))
         for check in checks:
             check.add(node, confirmed.get(check.params.ref, False))
-        self._ask(node)
+        self._send_checks(node)

@@ -43,5 +43,5 @@ class CompressedRegisters:
     async def cas(self, key: str, expected: int | None, value: bytes) -> CasOutcome:
         return await self._metadata.cas(key, expected, compress(value))
 
-    def watch(self, prefix: str, hint: Callable[[str], None]) -> Callable[[], None]:
-        return self._metadata.watch(prefix, hint)
+    def watch(self, prefix: str, on_change: Callable[[str], None]) -> Callable[[], None]:
+        return self._metadata.watch(prefix, on_change)

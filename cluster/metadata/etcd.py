@@ -25,9 +25,9 @@ from perdure.cluster.metadata.member_status import MemberStatus
 from perdure.cluster.metadata.register_store import (
     CasOutcome,
     Conflict,
-    Hints,
     Unknown,
     Versioned,
+    Watchers,
     check_size,
 )
 from perdure.core.clock import Clock
@@ -72,7 +72,7 @@ _ETCD_ERROR_PREFIX = "etcdserver:"
 # Status codes of gRPC after which a retry fails too.
 _FINAL_CODES = ("INVALID_ARGUMENT", "PERMISSION_DENIED", "FAILED_PRECONDITION", "UNAUTHENTICATED")
 _NO_SPACE = "database space exceeded"
-_REFUSAL_ADVICE = (
+_REJECTION_ADVICE = (
     (
         _NO_SPACE,
         "compact and defragment its database, then run `etcdctl alarm disarm`; or raise its "
@@ -118,7 +118,7 @@ class EtcdMetadata:
         self._channels = _open_channels(settings)
         self._old_channels: list[grpc.aio.Channel] = []  # a watch may still use them
         self._endpoint = 0
-        self._hints = Hints()
+        self._watchers = Watchers()
         self._watcher: asyncio.Task[None] | None = None
 
     async def get(self, key: str) -> Versioned | None:
@@ -153,10 +153,10 @@ class EtcdMetadata:
         kvs = response.responses[0].response_range.kvs
         return Conflict(kvs[0].version if kvs else None)
 
-    def watch(self, prefix: str, hint: Callable[[str], None]) -> Callable[[], None]:
+    def watch(self, prefix: str, on_change: Callable[[str], None]) -> Callable[[], None]:
         if self._watcher is None:
             self._watcher = run_for_good(self._watch_registers(), "metadata-watch")
-        return self._hints.add(prefix, hint)
+        return self._watchers.add(prefix, on_change)
 
     # --- For operators ----------------------------------------------------------------------------
 
@@ -320,7 +320,7 @@ class EtcdMetadata:
         cause = failure.__cause__ if isinstance(failure, _LoginFailed) else failure
         if isinstance(cause, grpc.aio.AioRpcError):
             user = self._settings.user
-            reason = _explain_refusal(cause.code().name, self._failure, user, self._prefix)
+            reason = _explain_rejection(cause.code().name, self._failure, user, self._prefix)
             if reason is not None:
                 raise MetadataUnavailable(reason) from failure
 
@@ -343,7 +343,7 @@ class EtcdMetadata:
                     response_deserializer=pb.WatchResponse.FromString,
                 )(metadata=_auth_metadata(token))
                 try:
-                    ended_in_silence = await self._follow(
+                    ended_in_silence = await self._watch(
                         call, pb.WatchRequest(create_request=create)
                     )
                 finally:
@@ -351,7 +351,7 @@ class EtcdMetadata:
             if not ended_in_silence:  # an idle endpoint is kept: the next one may be dead
                 await self._next_endpoint()
 
-    async def _follow(self, call: Any, request: Any) -> bool:
+    async def _watch(self, call: Any, request: Any) -> bool:
         """Hints at the changes of one watch until it ends.
 
         Returns True if it ended because nothing happened for ``METADATA_WATCH_MS``.
@@ -361,10 +361,10 @@ class EtcdMetadata:
             await call.write(request)
             response = await call.read()
         for key in await self.scan(""):  # the watch is active: read what changed before
-            self._hints.notify(key)
+            self._watchers.notify(key)
         while response is not grpc.aio.EOF and not response.canceled:
             for event in response.events:
-                self._hints.notify(self._short(event.kv.key))
+                self._watchers.notify(self._short(event.kv.key))
             # An idle watch is renewed: a dead stream may never report its end.
             try:
                 async with asyncio.timeout(METADATA_WATCH_MS / 1000):
@@ -434,7 +434,7 @@ def _was_not_sent(failure: Exception) -> bool:
     return is_unavailable and "failed to connect" in _details(failure)
 
 
-def _explain_refusal(code: str, details: str, user: str | None, prefix: str) -> str | None:
+def _explain_rejection(code: str, details: str, user: str | None, prefix: str) -> str | None:
     """Returns why etcd refused a call, and the next step. Returns None if a retry may help.
 
     ``code`` and ``details`` are the gRPC status of the call.
@@ -443,7 +443,7 @@ def _explain_refusal(code: str, details: str, user: str | None, prefix: str) -> 
         code in _FINAL_CODES or _NO_SPACE in details
     ):
         return None
-    advice = next((text for words, text in _REFUSAL_ADVICE if words in details), "see its log")
+    advice = next((text for words, text in _REJECTION_ADVICE if words in details), "see its log")
     reason = details.removeprefix(_ETCD_ERROR_PREFIX).strip()
     return (
         f"etcd rejected the request ({reason}): {advice.format(user=user or 'none', prefix=prefix)}"

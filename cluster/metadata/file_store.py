@@ -14,8 +14,8 @@ from functools import partial
 from perdure.cluster.metadata.register_store import (
     CasOutcome,
     Conflict,
-    Hints,
     Versioned,
+    Watchers,
     check_size,
 )
 from perdure.core.errors import DataDirectoryDamaged, DiskFull, MetadataUnavailable
@@ -38,7 +38,7 @@ class FileMetadata:
         self._threads = threads
         self._writes: dict[str, asyncio.Task[Versioned]] = {}  # those in progress, by key
         self._values: dict[str, Versioned] = {}
-        self._hints = Hints()
+        self._watchers = Watchers()
         self._failure: OSError | None = None
         disk.make_folder(FOLDER)
         for name in disk.list_folder(FOLDER):
@@ -100,11 +100,11 @@ class FileMetadata:
         finally:
             self._writes.pop(key, None)
         self._values[key] = written
-        self._hints.notify(key)
+        self._watchers.notify(key)
         return written
 
-    def watch(self, prefix: str, hint: Callable[[str], None]) -> Callable[[], None]:
-        return self._hints.add(prefix, hint)
+    def watch(self, prefix: str, on_change: Callable[[str], None]) -> Callable[[], None]:
+        return self._watchers.add(prefix, on_change)
 
     async def aclose(self) -> None:
         """Waits for writes in progress, and ends the threads."""

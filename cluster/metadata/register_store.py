@@ -54,7 +54,7 @@ class MetadataStore(Protocol):
         """
         ...
 
-    def watch(self, prefix: str, hint: Callable[[str], None]) -> Callable[[], None]:
+    def watch(self, prefix: str, on_change: Callable[[str], None]) -> Callable[[], None]:
         """Calls ``hint(key)`` when a key below ``prefix`` may have changed.
 
         Hints may be lost, late or repeated. Call the returned function to end them.
@@ -74,16 +74,16 @@ class Registers(MetadataStore, Protocol):
         ...
 
 
-class Hints:
+class Watchers:
     """The callbacks of the callers of ``watch``."""
 
     def __init__(self) -> None:
         self._callbacks: dict[object, tuple[str, Callable[[str], None]]] = {}
 
-    def add(self, prefix: str, hint: Callable[[str], None]) -> Callable[[], None]:
+    def add(self, prefix: str, on_change: Callable[[str], None]) -> Callable[[], None]:
         """Registers a callback for keys below ``prefix``. The returned function removes it."""
         entry = object()
-        self._callbacks[entry] = prefix, hint
+        self._callbacks[entry] = prefix, on_change
 
         def remove() -> None:
             self._callbacks.pop(entry, None)
@@ -91,9 +91,9 @@ class Hints:
         return remove
 
     def notify(self, key: str) -> None:
-        for prefix, hint in list(self._callbacks.values()):
+        for prefix, on_change in list(self._callbacks.values()):
             if key.startswith(prefix):
-                hint(key)
+                on_change(key)
 
 
 def check_size(key: str, value: bytes) -> None:

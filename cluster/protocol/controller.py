@@ -177,7 +177,7 @@ class ControllerCore:
         candidates = self._candidates(now, view)
         if not any(view.detector.state(each.node) is NodeState.ALIVE for each in candidates):
             return []
-        placement = self._place(now, view, candidates)
+        placement = self._compute_placement(now, view, candidates)
         changing = sum(
             _is_costly_to_copy(view, partition)
             for partition, meta in view.partitions.items()
@@ -217,7 +217,7 @@ class ControllerCore:
             if value.may_work and not (value.is_disk_lost and self._is_lost(now, node))
         ]
 
-    def _place(
+    def _compute_placement(
         self, now: int, view: View, candidates: list[WorkerCandidate]
     ) -> dict[int, tuple[NodeId, ...]]:
         """Returns the placement. It is computed only when its input has changed."""

@@ -126,7 +126,7 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
             raise InvalidConfiguration(f"a cluster secret has {shortest} to {longest} bytes")
 
 
-class RefusedByPeer(Exception):
+class RejectedByPeer(Exception):
     """The other side refuses this node."""
 
     def __init__(self, error: PerdureError) -> None:
@@ -172,7 +172,7 @@ class Handshake:
         """Checks the listener's response. Returns the next message to send, and the listener.
 
         Raises:
-            RefusedByPeer: close the stream.
+            RejectedByPeer: close the stream.
             PerdureError: send ``refusal``, then close the stream.
         """
         message = self._unpack(frame)
@@ -240,7 +240,7 @@ class Handshake:
         """Checks the dialler's second message. Returns the dialler and the purpose of the stream.
 
         Raises:
-            RefusedByPeer: the dialler refuses this node; close the stream.
+            RejectedByPeer: the dialler refuses this node; close the stream.
             PerdureError: send ``refusal``, then close the stream.
         """
         hello = self._hello
@@ -285,7 +285,7 @@ class Handshake:
         if message is None or isinstance(message, BadMessage):
             raise IncompatibleNode("the received bytes are not a handshake message")
         if isinstance(message, HandshakeRefused):
-            raise RefusedByPeer(Failed(message.code, message.reason).error())
+            raise RejectedByPeer(Failed(message.code, message.reason).error())
         return message
 
     def _check_cluster(self, name: str, fingerprint: bytes, peer: Peer) -> None:

@@ -242,9 +242,9 @@ class ReplicaCore:
         Send ``seal_reply`` once the frame is synced. If the segment has no records here yet, it is
         created and sealed, so that its writer can't start.
         """
-        refused = self._refuse_recoverer(ref)
-        if refused is not None:
-            return refused
+        rejected = self._reject_recoverer(ref)
+        if rejected is not None:
+            return rejected
         segment = self._segments.get(ref.key)
         if segment is None:
             segment = self._segments[ref.key] = Segment(ref.epoch, ref.incarnation)
@@ -284,9 +284,9 @@ class ReplicaCore:
         Neither kgt nor the tail at the seal changes. Call ``on_repaired`` once the frames are
         synced.
         """
-        refused = self._refuse_recoverer(ref)
-        if refused is not None:
-            return refused
+        rejected = self._reject_recoverer(ref)
+        if rejected is not None:
+            return rejected
         frames: list[Frame] = []
         segment = self._segments.get(ref.key)
         if segment is None or segment.tail_at_seal is None:
@@ -472,7 +472,7 @@ class ReplicaCore:
 
     # --- Checks ---------------------------------------------------------------------------------
 
-    def _refuse_recoverer(self, ref: SegmentRef) -> StoreRefused | None:
+    def _reject_recoverer(self, ref: SegmentRef) -> StoreRefused | None:
         if not self.is_authoritative:
             return StoreRefused(*ref.key, REFUSED_NO_STORAGE, 0)
         if ref.segment < self._floors.get(ref.partition, 0):

@@ -121,9 +121,9 @@ def encode(message: Message, *, request: int = 0, response_to: int = 0) -> list[
     if len(data) <= size or isinstance(message, Part):
         return [data]
     return [
-        piece
+        chunk
         for at in range(0, len(data), size)
-        for piece in encode(Part(data[at : at + size], at + size >= len(data)))
+        for chunk in encode(Part(data[at : at + size], at + size >= len(data)))
     ]
 
 

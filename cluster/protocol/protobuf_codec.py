@@ -159,7 +159,7 @@ class _Source:
         fills, reads = dict[Any, Fill](), dict[str | None, Read]()
         for kind, field in zip(kinds, oneof.fields, strict=True):
             fills[kind], reads[field.name] = field_converter(kind, field)
-        reads[None] = _read_nothing if is_optional else _refuse_missing
+        reads[None] = _read_nothing if is_optional else _reject_missing
         return (
             f"{self.name(fills)}[type({value})](m, {value})",
             f"{self.name(reads)}[m.WhichOneof('{oneof.name}')](m)",
@@ -170,7 +170,7 @@ def _read_nothing(_: Any) -> None:
     """Reads an optional oneof that is missing."""
 
 
-def _refuse_missing(message: Any) -> Any:
+def _reject_missing(message: Any) -> Any:
     raise ValueError(f"{message.DESCRIPTOR.name} lacks a choice, or has one of an unknown type")
 
 

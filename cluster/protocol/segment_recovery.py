@@ -106,7 +106,7 @@ class RecoveryCore:
             self._find_tail()
 
     @property
-    def unanswered(self) -> tuple[Member, ...]:
+    def awaited_members(self) -> tuple[Member, ...]:
         """The required members that have not responded to the seal yet."""
         return tuple(m for m in self._members if m not in self._replies)
 
@@ -141,8 +141,8 @@ class RecoveryCore:
     def step(self) -> Step:
         """Returns the next thing to do."""
         if self._tail is None:
-            asked = tuple(m for m in self.unanswered if m not in self._unavailable)
-            return Seal(asked) if asked else Wait("seal_quorum", self.unanswered)
+            queried = tuple(m for m in self.awaited_members if m not in self._unavailable)
+            return Seal(queried) if queried else Wait("seal_quorum", self.awaited_members)
         repairs: dict[tuple[Member, Member], list[int]] = {}
         is_short = False
         previous: set[Member] | None = None
@@ -175,7 +175,7 @@ class RecoveryCore:
 
     def _has_enough_seals(self) -> bool:
         if self._survivors is not None:
-            return not self.unanswered
+            return not self.awaited_members
         return self._rule.is_seal_quorum([member.node for member in self._replies])
 
     def _targets(self, copies: Collection[Member]) -> tuple[list[Member], bool]:

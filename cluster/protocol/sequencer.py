@@ -195,7 +195,7 @@ class SequencerCore:
         """The size of the batches that are kept for slower replicas."""
         return self._retained_bytes
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """True if the window accepts another record. An empty one accepts any record."""
         return (
             self.next_offset - self.committed < WINDOW_RECORDS_MAX
@@ -297,8 +297,8 @@ class SequencerCore:
                 continue
             if peer.is_deferred and not to_deferred:
                 continue
-            room = FABRIC_QUEUE_BYTES_HIGH - self._queued(peer.member.node)
-            if room <= 0:  # the batch stays in memory until the next tick
+            capacity = FABRIC_QUEUE_BYTES_HIGH - self._queued(peer.member.node)
+            if capacity <= 0:  # the batch stays in memory until the next tick
                 self._mark_slow(peer)
                 continue
             peer.start_timeout(now)
@@ -306,12 +306,12 @@ class SequencerCore:
             if peer.sent < first:
                 invariant(first <= self.committed, "only committed records are skipped (I-5)")
                 peer.sent = first
-            sends.extend((peer.member.node, store) for store in self._next_batches(peer, room))
+            sends.extend((peer.member.node, store) for store in self._next_batches(peer, capacity))
             if self._spans_zones and not peer.timed_tail and peer.sent > peer.acked:
                 peer.timed_tail, peer.timed_since = peer.sent, now
         return sends
 
-    def _next_batches(self, peer: ReplicaProgress, room: int) -> list[Store]:
+    def _next_batches(self, peer: ReplicaProgress, capacity: int) -> list[Store]:
         batches: list[Batch] = []
         in_flight = 0
         # Backwards: other replicas may lack thousands of batches, and this one only a few.
@@ -324,10 +324,10 @@ class SequencerCore:
                 break
         chosen: list[Batch] = []
         for batch in reversed(batches):
-            if in_flight >= PEER_IN_FLIGHT_BYTES_MAX or room <= 0:
+            if in_flight >= PEER_IN_FLIGHT_BYTES_MAX or capacity <= 0:
                 break
             in_flight += batch.size
-            room -= batch.size
+            capacity -= batch.size
             chosen.append(batch)
         if not chosen:
             return []
@@ -411,18 +411,18 @@ class SequencerCore:
         self._assign_deferred()
         return self._commit(now)
 
-    def on_refused(self, node: NodeId, refusal: StoreRefused, now: float = 0.0) -> Event | None:
+    def on_rejected(self, node: NodeId, rejection: StoreRefused, now: float = 0.0) -> Event | None:
         peer = self._peers.get(node)
         if peer is None or self.stopped is not None or peer.state is PeerState.LOST:
             return None
-        if refusal.reason == REFUSED_GAP:
-            self._rewind(peer, refusal.detail, now)
+        if rejection.reason == REFUSED_GAP:
+            self._rewind(peer, rejection.detail, now)
             return None
-        if refusal.reason == REFUSED_WRONG_WRITER:
+        if rejection.reason == REFUSED_WRONG_WRITER:
             return self._stop(REFUSED_WRONG_WRITER)
-        if refusal.reason in (REFUSED_SEALED, REFUSED_STALE_EPOCH):
-            return self._on_sealed(peer, refusal.reason)
-        return self._exclude(peer, refusal.reason)
+        if rejection.reason in (REFUSED_SEALED, REFUSED_STALE_EPOCH):
+            return self._on_sealed(peer, rejection.reason)
+        return self._exclude(peer, rejection.reason)
 
     def on_down(self, node: NodeId) -> None:
         """Notes a lost connection. Stores without an acknowledgement may be lost, too."""

@@ -106,7 +106,7 @@ def examine(
         tail_lsn=max(known_lsn, held),
         begins_lsn=max(ends, default=0),
     )
-    return _with_refusal(examination, applied)
+    return _with_rejection(examination, applied)
 
 
 def _replica(member: Member, base_lsn: int, state: SegmentState | None) -> SurvivingReplica:
@@ -117,24 +117,24 @@ def _replica(member: Member, base_lsn: int, state: SegmentState | None) -> Survi
     )
 
 
-def _with_refusal(report: Examination, applied_lsn: int) -> Examination:
-    refusal: str | None = None
+def _with_rejection(report: Examination, applied_lsn: int) -> Examination:
+    rejection: str | None = None
     count = len(report.counted)
     if report.segment.rule.is_seal_quorum([replica.member.node for replica in report.counted]):
-        refusal = (
+        rejection = (
             f"{count} of its replicas respond, which is enough for a regular "
             "takeover, which loses nothing: `perdure cluster status` shows what it waits for"
         )
     elif report.unreachable:
         nodes = ", ".join(str(member.node) for member in report.unreachable)
-        refusal = (
+        rejection = (
             f"replicas on nodes {nodes} don't respond and may return: start these nodes, or mark "
             "a disk that is permanently lost with `perdure nodes mark-lost`"
         )
     elif applied_lsn + 1 < report.begins_lsn:
-        refusal = (
+        rejection = (
             f"records below {report.begins_lsn} may be on no surviving replica, and no node has "
             f"applied more than record {applied_lsn}: start a node that has applied more, or "
             "restore the cluster from its snapshots"
         )
-    return replace(report, refusal=refusal)
+    return replace(report, refusal=rejection)

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import asdict
 
-from perdure.cluster.protocol.handshake import ClusterIdentity, Purpose, RefusedByPeer
+from perdure.cluster.protocol.handshake import ClusterIdentity, Purpose, RejectedByPeer
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import GUEST, Message, Peer, Request
 from perdure.cluster.protocol.peer_admission import Admission
@@ -202,7 +202,7 @@ class Fabric:
             raise _no_session(to)
         try:
             stream, peer = await self._handshaker.dial(member.address, to, Purpose.STREAM)
-        except (ConnectionBroken, RefusedByPeer, PerdureError) as failure:
+        except (ConnectionBroken, RejectedByPeer, PerdureError) as failure:
             raise Unreachable(f"can't open a stream to node {to}: {failure}") from failure
         if peer != session.peer or not session.is_open:
             stream.close()
@@ -302,7 +302,7 @@ class Fabric:
             member.dial_now.clear()
             try:
                 stream, peer = await self._handshaker.dial(member.address, node, Purpose.SESSION)
-            except (ConnectionBroken, RefusedByPeer, PerdureError) as failure:
+            except (ConnectionBroken, RejectedByPeer, PerdureError) as failure:
                 self._on_dial_failed(node, member.address, failure)
                 attempts += 1
             else:
@@ -321,8 +321,8 @@ class Fabric:
         try:
             async with asyncio.timeout_at(deadline):
                 stream, peer = await self._handshaker.dial(address, None, Purpose.SINGLE_REQUEST)
-        except RefusedByPeer as refused:
-            raise refused.error from refused
+        except RejectedByPeer as rejected:
+            raise rejected.error from rejected
         except (ConnectionBroken, TimeoutError) as failure:
             reason = str(failure).removeprefix(f"{address}: ") or "no response in time"
             raise Unreachable(
@@ -377,13 +377,13 @@ class Fabric:
     ) -> None:
         try:
             self._handshaker.check_single_call(certificate_names)
-        except NotAuthenticated as refused:
-            respond(refused)
+        except NotAuthenticated as rejected:
+            respond(rejected)
         else:
             if (failure := self._handlers.handle(_ANONYMOUS, request, respond)) is not None:
                 respond(failure)
 
-    def refuse(self, address: str, error: PerdureError) -> None:
+    def reject(self, address: str, error: PerdureError) -> None:
         self._handshaker.record_failure(error, address, None)
 
     async def _handle_stream(self, stream: FrameStream) -> None:
@@ -391,7 +391,7 @@ class Fabric:
         try:
             async with asyncio.timeout(limits.FABRIC_HANDSHAKE_MS / 1000):
                 accepted = await self._handshaker.accept(stream)
-        except (TimeoutError, ConnectionBroken, RefusedByPeer) as failure:
+        except (TimeoutError, ConnectionBroken, RejectedByPeer) as failure:
             self._handshaker.record_failure(failure, stream.remote, None)
         finally:
             self._pending_handshakes.pop(stream, None)

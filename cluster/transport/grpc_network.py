@@ -63,7 +63,7 @@ class GrpcNetwork:
         self._certificates = certificates
         self._client_context: CurrentContext | None = None
         if certificates is not None:
-            self._client_context = _follow(certificates, ssl.PROTOCOL_TLS_CLIENT)
+            self._client_context = _watch_certificates(certificates, ssl.PROTOCOL_TLS_CLIENT)
         self._clock, self._entropy = clock, entropy
         self._server: HttpServer | None = None
         self._streams = WeakSet[_Stream]()
@@ -103,15 +103,15 @@ class GrpcNetwork:
             loop = asyncio.get_running_loop()
             await loop.create_connection(lambda: request, sock=sock, **tls)
             async with asyncio.timeout(timeout_s):
-                answer = await request.answer
+                response = await request.answer
         except (InvalidConfiguration, OSError, ValueError) as failure:
             reason = str(failure) or type(failure).__name__
             raise ConnectionBroken(f"{address}: {reason}") from failure
         finally:
             request.close()
-        if answer.transport is None:
-            raise ConnectionBroken(f"{address} responded with HTTP status {answer.status}")
-        return answer.transport, answer.data
+        if response.transport is None:
+            raise ConnectionBroken(f"{address} responded with HTTP status {response.status}")
+        return response.transport, response.data
 
     async def listen(self, listener: Listener) -> str:
         certificates = self._certificates
@@ -201,24 +201,24 @@ class GrpcNetwork:
         return {"sslcontext": self._client_context.get(), "server_hostname": name}
 
     def _server_tls(self, certificates: Certificates, listener: Listener) -> ServerTls:
-        context = _follow(certificates, ssl.PROTOCOL_TLS_SERVER)
+        context = _watch_certificates(certificates, ssl.PROTOCOL_TLS_SERVER)
         context.get()  # unusable files prevent the start
 
-        def refuse_plain(transport: asyncio.Transport, data: bytes) -> None:
+        def reject_plain(transport: asyncio.Transport, data: bytes) -> None:
             error: PerdureError = NotAuthenticated("the dialling process doesn't use TLS")
             if old_wires.is_hello(data):
                 error = old_wires.upgrade_error()
-                transport.write(old_wires.refusal())
-            listener.refuse(address_of(transport.get_extra_info("peername")), error)
+                transport.write(old_wires.rejection())
+            listener.reject(address_of(transport.get_extra_info("peername")), error)
 
         def on_failed(peer: Any, reason: str) -> None:
             error = NotAuthenticated(
                 f"TLS with the dialling process failed ({reason}): if this repeats, check that "
                 "both nodes have the same cluster secret, or certificates from the same authority"
             )
-            listener.refuse(address_of(peer), error)
+            listener.reject(address_of(peer), error)
 
-        return ServerTls(context.get, refuse_plain=refuse_plain, on_failed=on_failed)
+        return ServerTls(context.get, reject_plain=reject_plain, on_failed=on_failed)
 
 
 class _Call(Protocol):
@@ -380,7 +380,7 @@ async def _connect(address: str) -> socket.socket:
     return await connect([(each, int(port)) for each in addresses], limits.FABRIC_ADDRESS_MS)
 
 
-def _follow(certificates: Certificates, protocol: int) -> CurrentContext:
+def _watch_certificates(certificates: Certificates, protocol: int) -> CurrentContext:
     """Returns a context that follows changes of the certificates."""
     return CurrentContext(certificates.version, partial(make_context, certificates, protocol))
 

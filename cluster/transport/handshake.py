@@ -11,12 +11,12 @@ from perdure.cluster.protocol.handshake import (
     ClusterIdentity,
     Handshake,
     Purpose,
-    RefusedByPeer,
+    RejectedByPeer,
 )
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer
 from perdure.cluster.protocol.peer_admission import STILL_STARTING, Admission, names_match
-from perdure.cluster.transport.interface import Counters, Refusal
+from perdure.cluster.transport.interface import Counters, Rejection
 from perdure.cluster.transport.network import ConnectionBroken, FrameStream, Network
 from perdure.core import limits
 from perdure.core.entropy import Entropy
@@ -24,9 +24,9 @@ from perdure.core.errors import NotAuthenticated, PerdureError, UnknownMember
 from perdure.core.limits import (
     FABRIC_HANG_UP_GRACE_MS,
     FABRIC_NEW_MEMBER_GRACE_MS,
-    FABRIC_REFUSED_ACTIVE_MS,
-    FABRIC_REFUSED_LOG_INTERVAL_MS,
-    FABRIC_REFUSED_PEERS_MAX,
+    FABRIC_REJECTED_ACTIVE_MS,
+    FABRIC_REJECTED_LOG_INTERVAL_MS,
+    FABRIC_REJECTED_PEERS_MAX,
 )
 from perdure.core.structured_logging import logger
 
@@ -45,13 +45,13 @@ _HUNG_UP = (
 )
 
 
-class _RepeatedRefusal(msgspec.Struct):
+class _RepeatedRejection(msgspec.Struct):
     """A refusal and its repetitions. Times are those of the event loop.
 
     ``lasting_at``: from then on it is reported. ``logged_at``: None if it wasn't logged yet.
     """
 
-    refusal: Refusal
+    refusal: Rejection
     last_at: float
     lasting_at: float
     logged_at: float | None = None
@@ -79,7 +79,7 @@ class Handshaker:
         self._entropy = entropy
         self._allowed_names = tuple(allowed_names)
         self._counters = counters
-        self._refusals: dict[tuple[str, str], _RepeatedRefusal] = {}
+        self._rejections: dict[tuple[str, str], _RepeatedRejection] = {}
         self._loop = asyncio.get_running_loop()
 
     async def dial(
@@ -89,7 +89,7 @@ class Handshaker:
 
         Raises:
             ConnectionBroken: the connection failed or timed out.
-            RefusedByPeer: the other side refuses this node.
+            RejectedByPeer: the other side refuses this node.
             PerdureError: this node refuses the other side.
         """
         try:
@@ -125,7 +125,7 @@ class Handshaker:
         Returns None if it hung up or was refused.
 
         Raises:
-            RefusedByPeer: the dialling process refuses this node.
+            RejectedByPeer: the dialling process refuses this node.
         """
         side = self._begin()
         try:
@@ -162,10 +162,10 @@ class Handshaker:
         if isinstance(failure, ConnectionBroken) and any(word in words for word in _TLS_WORDS):
             # A side that rejects a certificate ends the TLS handshake without sending a refusal.
             rejection = NotAuthenticated(reason)
-            failure = rejection if _OWN_CHECK in words else RefusedByPeer(rejection)
-        if isinstance(failure, RefusedByPeer):
+            failure = rejection if _OWN_CHECK in words else RejectedByPeer(rejection)
+        if isinstance(failure, RejectedByPeer):
             self._counters.refused_out += 1
-            refusal = self._count_refusal(Refusal(address, node, failure.error.code, reason, 1))
+            refusal = self._count_rejection(Rejection(address, node, failure.error.code, reason, 1))
             if refusal is not None:
                 log.warning(
                     "fabric.peer.refused",
@@ -176,7 +176,7 @@ class Handshaker:
                 )
         elif isinstance(failure, PerdureError):
             self._counters.refused_in += 1
-            refusal = self._count_refusal(Refusal(address, node, failure.code, reason, 1))
+            refusal = self._count_rejection(Rejection(address, node, failure.code, reason, 1))
             if refusal is not None:
                 log.warning(
                     "fabric.hello.refused", address=address, reason=reason, times=refusal.times
@@ -184,10 +184,10 @@ class Handshaker:
         else:
             log.debug("fabric.dial.failed", address=address, node=node, reason=reason)
 
-    def refusals(self) -> tuple[Refusal, ...]:
+    def refusals(self) -> tuple[Rejection, ...]:
         """Returns the recent refusals of both directions, without those that soon pass."""
-        since = self._loop.time() - FABRIC_REFUSED_ACTIVE_MS / 1000
-        entries = self._refusals.values()
+        since = self._loop.time() - FABRIC_REJECTED_ACTIVE_MS / 1000
+        entries = self._rejections.values()
         return tuple(each.refusal for each in entries if each.last_at >= since and each.is_lasting)
 
     def _check_names(self, certificate_names: Sequence[str] | None) -> None:
@@ -199,21 +199,21 @@ class Handshaker:
                 "allowed name"
             )
 
-    def _count_refusal(self, refusal: Refusal) -> Refusal | None:
+    def _count_rejection(self, rejection: Rejection) -> Rejection | None:
         """Counts a refusal, and returns it with its count if it is due to be logged."""
         now = self._loop.time()
-        if len(self._refusals) >= FABRIC_REFUSED_PEERS_MAX:
-            self._refusals.clear()
+        if len(self._rejections) >= FABRIC_REJECTED_PEERS_MAX:
+            self._rejections.clear()
         # A dialling process has a new port each time, so only its host is compared.
-        source = refusal.address if refusal.node else refusal.address.rpartition(":")[0]
-        known = self._refusals.get((source, refusal.reason))
-        if known is None or now - known.last_at > FABRIC_REFUSED_ACTIVE_MS / 1000:
-            known = _RepeatedRefusal(refusal, now, now + _grace_ms(refusal) / 1000)
-            self._refusals[source, refusal.reason] = known
+        source = rejection.address if rejection.node else rejection.address.rpartition(":")[0]
+        known = self._rejections.get((source, rejection.reason))
+        if known is None or now - known.last_at > FABRIC_REJECTED_ACTIVE_MS / 1000:
+            known = _RepeatedRejection(rejection, now, now + _grace_ms(rejection) / 1000)
+            self._rejections[source, rejection.reason] = known
         else:
-            known.refusal = replace(refusal, times=known.refusal.times + 1)
+            known.refusal = replace(rejection, times=known.refusal.times + 1)
             known.last_at = now
-        pause_s = FABRIC_REFUSED_LOG_INTERVAL_MS / 1000
+        pause_s = FABRIC_REJECTED_LOG_INTERVAL_MS / 1000
         if known.logged_at is not None and now - known.logged_at < pause_s:
             return None
         if not known.is_lasting:
@@ -226,11 +226,11 @@ class Handshaker:
         return Handshake(self._cluster, self._admission, nonce)
 
 
-def _grace_ms(refusal: Refusal) -> int:
+def _grace_ms(rejection: Rejection) -> int:
     """Returns how long a refusal may last until it is reported."""
-    if STILL_STARTING in refusal.reason:
+    if STILL_STARTING in rejection.reason:
         return FABRIC_HANG_UP_GRACE_MS
-    if refusal.code == UnknownMember.code:
+    if rejection.code == UnknownMember.code:
         return FABRIC_NEW_MEMBER_GRACE_MS  # the member lists differ for a moment
-    reason = refusal.reason.lower().replace("_", " ")
+    reason = rejection.reason.lower().replace("_", " ")
     return FABRIC_HANG_UP_GRACE_MS if any(words in reason for words in _HUNG_UP) else 0

@@ -62,7 +62,7 @@ Directory = Mapping[NodeId, PeerAddress]
 """The members of the cluster, this node possibly included. Only members may have sessions."""
 
 
-class Refusal(msgspec.Struct, frozen=True):
+class Rejection(msgspec.Struct, frozen=True):
     """Failed handshakes of one kind with one node or address, for status output.
 
     ``node``: the node that this one dialled; None if the other side dialled. ``times``: how often
@@ -114,7 +114,7 @@ class TransportStatistics(Counters, kw_only=True):
     streams: int  # open, in both directions
     requests_waiting: int
     queued_bytes: int  # not yet written to the network
-    refusals: tuple[Refusal, ...] = ()  # recent ones
+    refusals: tuple[Rejection, ...] = ()  # recent ones
 
 
 class Transport(Protocol):

@@ -90,7 +90,7 @@ class Listener(Protocol):
         """
         ...
 
-    def refuse(self, address: str, error: PerdureError) -> None:
+    def reject(self, address: str, error: PerdureError) -> None:
         """Called if a process was refused before it could open a stream."""
         ...
 

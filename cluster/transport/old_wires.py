@@ -13,7 +13,7 @@ from perdure.core.errors import IncompatibleNode
 METHOD = "/perdure.Fabric/Wire"
 """What such nodes call if they have certificates."""
 
-_REFUSED, _HELLO = 0x0013, 0x0010
+_REJECTED, _HELLO = 0x0013, 0x0010
 _HEAD = Struct("<IHH")  # length of the frame, then number and length of its message
 
 
@@ -33,8 +33,8 @@ def is_hello(data: bytes) -> bool:
     return bool(number == _HELLO and frame_length == length + 4)
 
 
-def refusal() -> bytes:
+def rejection() -> bytes:
     """Returns the refusal in the old form."""
     error = upgrade_error()
-    body = msgspec.msgpack.encode((_REFUSED, error.code, error.message))
-    return _HEAD.pack(len(body) + 4, _REFUSED, len(body)) + body
+    body = msgspec.msgpack.encode((_REJECTED, error.code, error.message))
+    return _HEAD.pack(len(body) + 4, _REJECTED, len(body)) + body

@@ -59,7 +59,7 @@ class SingleCalls:
             self._open_pipe(exchange)
             return
         if exchange.target == old_wires.METHOD:
-            self._listener.refuse(exchange.remote, old_wires.upgrade_error())
+            self._listener.reject(exchange.remote, old_wires.upgrade_error())
         kind = catalogue().get(_numbers().get(exchange.target, 0))
         if kind is None:
             _end(exchange, trailers(UNIMPLEMENTED, f"{exchange.target} is not served here"))
@@ -83,7 +83,7 @@ class SingleCalls:
         """Gives the connection to what has expected it."""
         take = self._listener.redeem(exchange.target.removeprefix(pipes.PATH))
         if take is None:
-            exchange.refuse(_NOT_FOUND, "the ticket of the pipe isn't valid")
+            exchange.reject(_NOT_FOUND, "the ticket of the pipe isn't valid")
             return
         headers = [(b"connection", b"Upgrade"), (b"upgrade", pipes.PROTOCOL)]
         if (transport := exchange.upgrade(headers)) is not None:

@@ -50,7 +50,7 @@ class AsgiService:
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
         """Rejects a request that is too large."""
-        exchange.refuse(413, "the request is too long")
+        exchange.reject(413, "the request is too long")
 
     async def _run(self, exchange: Exchange) -> None:
         path, _, query = exchange.target.partition("?")

@@ -3,7 +3,7 @@
 | table | key | row |
 | --- | --- | --- |
 | ``gathering`` | group | ``OpenGroup``, until its run starts |
-| ``gathered`` | id of the run, u32 number | ``GatheredInput``, until the run of a batch starts |
+| ``gathered`` | id of the run, u32 number | ``CoalescedInput``, until the run of a batch starts |
 | ``joined`` | id of a call | id of the run that has its input, while the call may be repeated |
 
 The run is a scheduled invocation with the id of the first call.
@@ -38,7 +38,7 @@ class Gather(msgspec.Struct, frozen=True, array_like=True, gc=False):
     on_conflict: int = 0
 
 
-class Gathering(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="gathering"):
+class CoalescingRow(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="gathering"):
     """Settings of a handler that gathers calls: a row of the rules, by ``Service/handler``.
 
     ``by``: a template, which separates groups. For the other fields see ``Gather``. Calls don't
@@ -58,7 +58,7 @@ class Gathering(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, t
         return not self.wait_ms
 
 
-class GatheredInput(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class CoalescedInput(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The input of a call in a batch, in JSON.
 
     ``call``: suffix of its row in ``attachers``. Rows that were stored before callers could leave

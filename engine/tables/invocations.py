@@ -121,8 +121,8 @@ class CallerSink(msgspec.Struct, frozen=True, array_like=True, gc=False):
     type: int
 
 
-URGENCY_DEFAULT = 3
-URGENCY_LAST = 7
+PRIORITY_DEFAULT = 3
+PRIORITY_LOWEST = 7
 
 
 class Flow(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -142,14 +142,14 @@ class Flow(msgspec.Struct, frozen=True, array_like=True, gc=False):
     pools: tuple[str, ...] = ()
 
     @property
-    def urgency(self) -> int:
+    def priority(self) -> int:
         """The priority, from 0 (highest) to 7 (lowest)."""
-        return URGENCY_DEFAULT + self.lateness
+        return PRIORITY_DEFAULT + self.lateness
 
 
-def make_flow(scope: str, limit_key: str, urgency: int, pools: tuple[str, ...] = ()) -> Flow:
+def make_flow(scope: str, limit_key: str, priority: int, pools: tuple[str, ...] = ()) -> Flow:
     """Builds a flow from an absolute priority."""
-    return Flow(scope, limit_key, urgency - URGENCY_DEFAULT, pools)
+    return Flow(scope, limit_key, priority - PRIORITY_DEFAULT, pools)
 
 
 class Pin(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -25,10 +25,10 @@ _RUN = b"r"
 class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Child invocation and options of a call. They are determined once, when the call is recorded.
 
-    ``traceparent`` continues the trace of the caller, if there is one. ``gather``: the call joins
-    others, and ``child`` is not the id of the run. ``flow``: scope and limit key with an urgency,
-    or with shared pools; None if the call only has what its command says. ``labels``: changes to
-    those that the child inherits.
+    ``traceparent`` continues the trace of the caller, if there is one. ``coalescing``: the call
+    joins others, and ``child`` is not the id of the run. ``flow``: scope and limit key with an
+    urgency, or with shared pools; None if the call only has what its command says. ``labels``:
+    changes to those that the child inherits.
     """
 
     child: InvocationId
@@ -37,7 +37,7 @@ class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
     completion_retention_ms: int
     journal_retention_ms: int
     traceparent: str | None = None
-    gather: Gather | None = None
+    coalescing: Gather | None = None
     flow: Flow | None = None
     labels: Labels = ()
     deadline_ms: int = 0
@@ -45,7 +45,7 @@ class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def own_child(self) -> InvocationId | None:
         """The invocation that this call alone has made, if there is one."""
-        return self.child if self.gather is None else None
+        return self.child if self.coalescing is None else None
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):

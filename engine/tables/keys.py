@@ -37,10 +37,10 @@ def object_group(service: str, key: str) -> bytes:
     encoded = _escape(service) + _escape(key)
     if len(encoded) < GROUP_BYTES_MAX:
         return encoded
-    room = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
+    capacity = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
     # If the cut is within an escape sequence, its first half must not join with the marker.
-    head = encoded[:room].rstrip(b"\x00")
-    marker = _HASHED.ljust(len(_HASHED) + room - len(head), b"\x01")
+    head = encoded[:capacity].rstrip(b"\x00")
+    marker = _HASHED.ljust(len(_HASHED) + capacity - len(head), b"\x01")
     return head + marker + hashlib.sha256(encoded).digest()
 
 
@@ -79,9 +79,9 @@ def group_length(key: bytes) -> int:
 def service_prefix(service: str) -> bytes:
     """Returns the common prefix of the groups of a service's objects."""
     encoded = _escape(service)
-    room = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
+    capacity = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
     # If a group is cut right after the terminator, ``object_group`` strips the terminator.
-    return encoded if len(encoded) + 2 <= room else encoded[:room].rstrip(b"\x00")
+    return encoded if len(encoded) + 2 <= capacity else encoded[:capacity].rstrip(b"\x00")
 
 
 def service_of_group(key: bytes) -> str | None:
@@ -98,8 +98,8 @@ def scoped_prefix(service: str) -> bytes:
     ``engine/tables/invocations.filed_service`` makes the names under which they are filed.
     """
     encoded = _escape(service)[: -len(_TERMINATOR)] + b"\x01"
-    room = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
-    return encoded if len(encoded) <= room else encoded[:room].rstrip(b"\x00")
+    capacity = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
+    return encoded if len(encoded) <= capacity else encoded[:capacity].rstrip(b"\x00")
 
 
 def key_range(service: str, prefix: str) -> tuple[bytes, bytes]:
@@ -108,8 +108,8 @@ def key_range(service: str, prefix: str) -> tuple[bytes, bytes]:
     If keys are long, it may contain further ones.
     """
     lower = service_prefix(service) + _escape(prefix)[: -len(_TERMINATOR)]
-    room = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
-    lower = lower if len(lower) <= room else lower[:room].rstrip(b"\x00")
+    capacity = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
+    lower = lower if len(lower) <= capacity else lower[:capacity].rstrip(b"\x00")
     return lower, after_prefix(lower)
 
 
@@ -203,7 +203,7 @@ def _unescape(buffer: bytes, start: int) -> tuple[str | None, int]:
     return text, position + 2
 
 
-def _hash_if_long(encoded: bytes, room: int) -> bytes:
-    if len(encoded) < room:
+def _hash_if_long(encoded: bytes, capacity: int) -> bytes:
+    if len(encoded) < capacity:
         return encoded
-    return encoded[: room - _HASH_BYTES] + hashlib.sha256(encoded).digest()
+    return encoded[: capacity - _HASH_BYTES] + hashlib.sha256(encoded).digest()

@@ -17,7 +17,7 @@ import msgspec
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
-from perdure.engine.tables.gathering import GatheredInput, OpenGroup
+from perdure.engine.tables.gathering import CoalescedInput, OpenGroup
 from perdure.engine.tables.invocations import CallerSink, Invocation, Result, Status
 from perdure.engine.tables.invoked_index import InvokedIndex
 from perdure.engine.tables.journal import Event
@@ -36,7 +36,7 @@ from perdure.engine.tables.pools import Pool, PoolMember, PoolTicket
 from perdure.engine.tables.rule_table import RuleTable
 from perdure.engine.tables.schedules import Schedule, ScheduleRun
 from perdure.engine.tables.scrubs import Scrub
-from perdure.engine.tables.sources import ParkedRecord, SourcePart
+from perdure.engine.tables.sources import ParkedRecord, SourcePartition
 from perdure.engine.tables.streams import Stream, StreamItem, StreamWriter
 from perdure.engine.tables.table_rows import ENCODE_KEY, TABLE_COUNT, Groups, Layers, Rows, TableId
 from perdure.engine.tables.timers import Outgoing
@@ -133,12 +133,14 @@ class PartitionStore(Layers):
         self.ruleset = RuleTable(self)
         self.pools: Rows[Pool] = Rows(self, TableId.POOLS, Pool)
         self.pool_turns: Rows[bytes] = Rows(self, TableId.POOL_TURNS, bytes)
-        self.gathering: Rows[OpenGroup] = Rows(self, TableId.GATHERING, OpenGroup)
+        self.coalescing_groups: Rows[OpenGroup] = Rows(self, TableId.GATHERING, OpenGroup)
         self.unique: Rows[KeyHolder] = Rows(self, TableId.UNIQUE, KeyHolder)
-        self.gathered: Groups[GatheredInput] = Groups(self, TableId.GATHERED, GatheredInput)
+        self.coalesced_inputs: Groups[CoalescedInput] = Groups(
+            self, TableId.GATHERED, CoalescedInput
+        )
         self.joined: Rows[InvocationId] = Rows(self, TableId.JOINED, bytes)
         self.pool_times: Rows[int] = Rows(self, TableId.POOL_TIMES, int)
-        self.sources: Rows[SourcePart] = Rows(self, TableId.SOURCES, SourcePart)
+        self.sources: Rows[SourcePartition] = Rows(self, TableId.SOURCES, SourcePartition)
         self.parked: Groups[ParkedRecord] = Groups(self, TableId.PARKED, ParkedRecord)
         self.pool_tickets: Rows[PoolTicket] = Rows(self, TableId.POOL_TICKETS, PoolTicket)
         self.pool_members: Rows[PoolMember] = Rows(self, TableId.POOL_MEMBERS, PoolMember)

@@ -27,7 +27,7 @@ import msgspec
 
 from perdure.core.hashing import key_partition_key
 from perdure.engine.tables.invocations import (
-    URGENCY_LAST,
+    PRIORITY_LOWEST,
     Flow,
     HandlerKind,
     Target,
@@ -35,7 +35,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.keys import object_group
 
-STARTED = URGENCY_LAST + 1
+STARTED = PRIORITY_LOWEST + 1
 """Branches have a line for each urgency, which is its number. With this added, it is the line for
 invocations that ran before. These need no start of a rate."""
 
@@ -83,15 +83,15 @@ class PoolTicket(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     - ``number``: unique in the partition. The pool's answers have it.
     - ``granted``: so many pools have given it a place. It asks one after the other.
-    - ``asked_at_ms``: when it asked the present one.
-    - ``may_refuse``: its client doesn't know yet that the call is accepted.
+    - ``requested_at_ms``: when it asked the present one.
+    - ``may_reject``: its client doesn't know yet that the call is accepted.
     - ``order``: the pools in the order in which it asks, if that isn't the one in its call.
     """
 
     number: int
     granted: int
-    asked_at_ms: int
-    may_refuse: bool = False
+    requested_at_ms: int
+    may_reject: bool = False
     order: tuple[str, ...] = ()
 
     def pools(self, flow: Flow) -> tuple[str, ...]:
@@ -162,7 +162,7 @@ def queue_of(flow: Flow, target: Target) -> bytes:
 
 def line_of(flow: Flow, is_new: bool) -> int:
     """Returns the number of the queue's line for an invocation. ``is_new``: it hasn't started."""
-    return 2 * flow.urgency + is_new
+    return 2 * flow.priority + is_new
 
 
 def branch_line(line: int) -> int:

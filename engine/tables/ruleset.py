@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from perdure.engine.tables.gathering import Gathering
+from perdure.engine.tables.gathering import CoalescingRow
 from perdure.engine.tables.invocations import Target
 
 VERSION_KEY = "version"
@@ -149,7 +149,9 @@ class Subscription(
     seek_version: int = 0
 
 
-RuleRow = RulesVersion | Rule | Hook | Webhook | Membership | Connection | Subscription | Gathering
+RuleRow = (
+    RulesVersion | Rule | Hook | Webhook | Membership | Connection | Subscription | CoalescingRow
+)
 
 
 def rule_key(pattern: str) -> str:
@@ -227,12 +229,12 @@ def subscriptions_in(rows: dict[str, RuleRow]) -> dict[str, Subscription]:
     return {key[start:]: row for key, row in rows.items() if isinstance(row, Subscription)}
 
 
-def gathering_key(handler: str) -> str:
+def coalescing_key(handler: str) -> str:
     """Returns the key of a handler's gathering in the table."""
     return f"gathering:{handler}"
 
 
-def gatherings_in(rows: dict[str, RuleRow]) -> dict[str, Gathering]:
+def coalescing_rows_in(rows: dict[str, RuleRow]) -> dict[str, CoalescingRow]:
     """Returns the gatherings among the rows, by handler."""
-    start = len(gathering_key(""))
-    return {key[start:]: row for key, row in rows.items() if isinstance(row, Gathering)}
+    start = len(coalescing_key(""))
+    return {key[start:]: row for key, row in rows.items() if isinstance(row, CoalescingRow)}

@@ -2,11 +2,11 @@
 
 | table | key | row |
 | --- | --- | --- |
-| ``sources`` | subscription, part | ``SourcePart`` |
+| ``sources`` | subscription, part | ``SourcePartition`` |
 | ``parked`` | subscription and part, number | ``ParkedRecord`` |
 
 A part is what one reader reads in order, such as a partition of a Kafka topic. Its rows are in the
-partition that ``part_partition_key`` names, whose leader reads it.
+partition that ``partition_key_of_source`` names, whose leader reads it.
 """
 
 import msgspec
@@ -15,7 +15,7 @@ from perdure.core.hashing import hash_parts
 from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId, make_invocation_id
 
 
-class SourcePart(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class SourcePartition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A part, and the progress of its reader.
 
     - ``position``: the next record, in the words of its source. It changes only in the record that
@@ -56,9 +56,9 @@ class ParkedRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_cut: bool = False
 
 
-def part_key(subscription: str, part: str) -> bytes:
+def source_partition_key(subscription: str, source_partition: str) -> bytes:
     """Returns the key of a part, which is also the group of its parked records."""
-    return f"{subscription}\0{part}\0".encode()
+    return f"{subscription}\0{source_partition}\0".encode()
 
 
 def subscription_prefix(subscription: str) -> bytes:
@@ -66,10 +66,10 @@ def subscription_prefix(subscription: str) -> bytes:
     return f"{subscription}\0".encode()
 
 
-def split_part_key(key: bytes) -> tuple[str, str]:
+def split_source_partition_key(key: bytes) -> tuple[str, str]:
     """Returns subscription and part."""
-    subscription, part, _ = key.decode().split("\0")
-    return subscription, part
+    subscription, source_partition, _ = key.decode().split("\0")
+    return subscription, source_partition
 
 
 def parked_suffix(number: int) -> bytes:
@@ -77,20 +77,20 @@ def parked_suffix(number: int) -> bytes:
     return number.to_bytes(8)
 
 
-def part_partition_key(subscription: str, part: str) -> int:
+def partition_key_of_source(subscription: str, source_partition: str) -> int:
     """Returns the partition key of a part."""
-    return hash_parts(subscription, part)
+    return hash_parts(subscription, source_partition)
 
 
-def part_address(subscription: str, part: str) -> InvocationId:
+def source_partition_address(subscription: str, source_partition: str) -> InvocationId:
     """Returns the address for the ends of a part's samples.
 
     Like an invocation id, it begins with a partition key. It is longer, and ends in the part's key.
     """
-    home = make_invocation_id(part_partition_key(subscription, part), 0)
-    return InvocationId(home + part_key(subscription, part))
+    home = make_invocation_id(partition_key_of_source(subscription, source_partition), 0)
+    return InvocationId(home + source_partition_key(subscription, source_partition))
 
 
-def split_part_address(address: InvocationId) -> bytes:
+def split_source_partition_address(address: InvocationId) -> bytes:
     """Returns the key of the part with this address."""
     return address[INVOCATION_ID_BYTES:]

@@ -128,7 +128,7 @@ class StreamItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     payload: bytes
     count: int
-    piece: str = ""
+    chunk: str = ""
 
     @property
     def size(self) -> int:
@@ -218,15 +218,15 @@ def producer_suffix(attempt: int, producer: str) -> bytes:
     return b"p" + attempt.to_bytes(8) + _fitted(producer.encode(), _KEY_BYTES_MAX)
 
 
-def piece_suffix(piece: str) -> bytes:
-    return b"q" + _fitted(piece.encode(), _KEY_BYTES_MAX)
+def chunk_suffix(chunk: str) -> bytes:
+    return b"q" + _fitted(chunk.encode(), _KEY_BYTES_MAX)
 
 
 def fork_suffix(fork: str, number: int) -> bytes:
     return b"f" + number.to_bytes(8) + _fitted(fork.encode(), _KEY_BYTES_MAX)
 
 
-def _fitted(encoded: bytes, room: int) -> bytes:
-    if len(encoded) < room:
+def _fitted(encoded: bytes, capacity: int) -> bytes:
+    if len(encoded) < capacity:
         return encoded
-    return encoded[: room - _HASH_BYTES] + hashlib.sha256(encoded).digest()
+    return encoded[: capacity - _HASH_BYTES] + hashlib.sha256(encoded).digest()

@@ -358,11 +358,11 @@ class Groups(Generic[V]):
             prefix = self._prefix + self._encode_key(group)
             size = len(prefix)
             # Rows in memory may be deletions. So as many more are read as there are of those.
-            room = limit + len(overlay)
+            capacity = limit + len(overlay)
             for raw_key, raw in self._store.kv_store.scan(prefix + lower, after_prefix(prefix)):
                 overlay.setdefault(raw_key[size:], raw)
-                room -= 1
-                if room == 0:
+                capacity -= 1
+                if capacity == 0:
                     break
         decode = self._decode
         live_rows = _without_tombstones(overlay)[:limit]

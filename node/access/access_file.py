@@ -27,7 +27,7 @@ from perdure.node.access.rules import (
 )
 
 
-class _Doors(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _AuthModes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ingress: Door = Door.AUTO
     admin: Door = Door.AUTO
 
@@ -74,7 +74,7 @@ class _Proxy(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="ke
 
 
 class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    doors: _Doors = _Doors()
+    doors: _AuthModes = _AuthModes()
     keys: dict[str, _Key] = {}
     issuers: dict[str, _Issuer] = {}
     certificates: _Certificates = _Certificates()

@@ -22,7 +22,7 @@ REDACTED = "redact_audit_line"
 ERASED_TEXT = "(erased)"
 SHOWN_VALUE_MAX = 200
 """Longer values of a request's fields are cut off in the subject."""
-REFUSED = "refused"
+REJECTED = "refused"
 """Stands for the operation of a refused request, whose subject is the code of the error."""
 
 

@@ -21,12 +21,12 @@ from perdure.core.clock import Clock
 from perdure.core.errors import AuditUnwritable, DiskFull, MetadataUnavailable
 from perdure.core.executor import Executor, run_in_executor
 from perdure.core.limits import (
+    AUDIT_AGGREGATION_MS,
     AUDIT_CLOSE_MS,
-    AUDIT_GATHER_MS,
     AUDIT_KINDS_MAX,
     AUDIT_PUBLISH_MS,
     AUDIT_READ_MS,
-    AUDIT_REFUSAL_MS,
+    AUDIT_REJECTION_MS,
 )
 from perdure.core.structured_logging import logger
 from perdure.node.access.audit import AuditedRequest, Event, Head, Sealed
@@ -69,7 +69,7 @@ class AuditLog:
         self._is_idle = asyncio.Event()
         self._is_idle.set()
         self._has_grown = asyncio.Event()
-        self._refusals = RepeatedEvents[Event](AUDIT_REFUSAL_MS, AUDIT_KINDS_MAX)
+        self._rejections = RepeatedEvents[Event](AUDIT_REJECTION_MS, AUDIT_KINDS_MAX)
         self._reads = RepeatedEvents[Event](AUDIT_READ_MS, AUDIT_KINDS_MAX)
         self._line_count = self._failure_count = 0
         self.problem = ""
@@ -107,11 +107,11 @@ class AuditLog:
         """Records something that has ended and changes nothing, such as a sign-in."""
         self._append(replace(self._event(audited), outcome=status))
 
-    def refuse(self, audited: AuditedRequest, status: int) -> None:
+    def reject(self, audited: AuditedRequest, status: int) -> None:
         """Records a refusal. A caller has a line a minute for each reason, with their number."""
         event = replace(self._event(audited), outcome=status)
         kind = (audited.caller, audited.source, audited.subject)
-        if self._refusals.is_first(kind, event, event.at_ms):
+        if self._rejections.is_first(kind, event, event.at_ms):
             self._append(event)
 
     def read(self, audited: AuditedRequest) -> None:
@@ -150,22 +150,22 @@ class AuditLog:
 
     # --- Publishing and closing -----------------------------------------------------------------
 
-    async def follow(self) -> None:
+    async def run(self) -> None:
         """Publishes the end of the log once it has grown, and writes the gathered lines."""
         while not self._is_closed:
             with suppress(TimeoutError):
-                async with asyncio.timeout(AUDIT_GATHER_MS / 1000):
+                async with asyncio.timeout(AUDIT_AGGREGATION_MS / 1000):
                     await self._has_grown.wait()
             await asyncio.sleep(AUDIT_PUBLISH_MS / 1000)
             self._has_grown.clear()
-            self._write_gathered()
+            self._write_aggregated()
             if self.problem and self._is_idle.is_set():
                 self._write([])  # the cause may be gone
             await self._publish_head()
 
     async def aclose(self) -> None:
         """Writes and publishes what is left."""
-        self._write_gathered(is_last=True)
+        self._write_aggregated(is_last=True)
         self._is_closed = True
         await self._is_idle.wait()
         with suppress(TimeoutError):
@@ -180,9 +180,9 @@ class AuditLog:
     def _event(self, audited: AuditedRequest) -> Event:
         return Event(at_ms=self._clock.now_ms(), audited=audited)
 
-    def _write_gathered(self, *, is_last: bool = False) -> None:
-        for gathered in (self._refusals, self._reads):
-            for event, count in gathered.take_due(inf if is_last else self._clock.now_ms()):
+    def _write_aggregated(self, *, is_last: bool = False) -> None:
+        for aggregated in (self._rejections, self._reads):
+            for event, count in aggregated.take_due(inf if is_last else self._clock.now_ms()):
                 self._append(replace(event, times=count))
 
     async def _publish_head(self) -> None:

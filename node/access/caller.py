@@ -26,20 +26,20 @@ class Caller:
     ``name``: the kind of its credentials and their name, such as ``key/shop``.
     """
 
-    __slots__ = ("_everywhere", "_limited", "grants", "limits", "name", "rights")
+    __slots__ = ("_everywhere", "_limited", "grants", "limits", "name", "permissions")
 
     def __init__(self, name: str, grants: Iterable[Grant], limits: Limits = NO_LIMITS) -> None:
         self.name = name
         self.limits = limits
         self.grants = tuple(grants)
         self._everywhere = _union(each for each in self.grants if not each.is_limited)
-        self._limited = [(each.all_rights(), each) for each in self.grants if each.is_limited]
-        self.rights = _union(self.grants)
+        self._limited = [(each.all_permissions(), each) for each in self.grants if each.is_limited]
+        self.permissions = _union(self.grants)
         """Those that the caller has for at least some target."""
 
     def may(
         self,
-        right: Right,
+        permission: Right,
         service: str | None = None,
         handler: str | None = None,
         key: str | None = None,
@@ -49,15 +49,16 @@ class Caller:
         ``service`` None: for all services. ``handler`` None: for all handlers of the service.
         ``key`` None: for all objects, or for a service without keys.
         """
-        return right in self._everywhere or any(
-            right in rights and grant.reaches(service, handler, key)
-            for rights, grant in self._limited
+        return permission in self._everywhere or any(
+            permission in permissions and grant.reaches(service, handler, key)
+            for permissions, grant in self._limited
         )
 
-    def may_partly(self, right: Right, service: str) -> bool:
+    def may_partly(self, permission: Right, service: str) -> bool:
         """Returns whether the caller has a right for some handler and object of a service."""
-        return right in self._everywhere or any(
-            right in rights and grant.reaches_part(service) for rights, grant in self._limited
+        return permission in self._everywhere or any(
+            permission in permissions and grant.reaches_part(service)
+            for permissions, grant in self._limited
         )
 
     def __repr__(self) -> str:
@@ -65,11 +66,11 @@ class Caller:
 
 
 def _union(grants: Iterable[Grant]) -> frozenset[Right]:
-    return frozenset(right for grant in grants for right in grant.all_rights())
+    return frozenset(permission for grant in grants for permission in grant.all_permissions())
 
 
 EVERYTHING = Grant(rights=tuple(sorted(set(Right) - {Right.SPEAK})))
 ANONYMOUS = Caller("anonymous", [EVERYTHING])
 """A caller without credentials at an open port."""
-STRANGER = Caller("anonymous", ())
+UNAUTHENTICATED = Caller("anonymous", ())
 """A caller without credentials at a closed port: health checks and preflights are free."""

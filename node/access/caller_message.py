@@ -33,7 +33,7 @@ def to_message(caller: Caller) -> CallerMessage:
         caller.name,
         tuple(
             GrantMessage(
-                tuple(sorted(grant.all_rights())), grant.services, grant.handlers, grant.keys
+                tuple(sorted(grant.all_permissions())), grant.services, grant.handlers, grant.keys
             )
             for grant in caller.grants
         ),
@@ -48,7 +48,9 @@ def from_message(message: CallerMessage | None) -> Caller:
         message.name,
         (
             Grant(
-                rights=tuple(Right(right) for right in grant.rights if right in _KNOWN),
+                rights=tuple(
+                    Right(permission) for permission in grant.rights if permission in _KNOWN
+                ),
                 services=grant.services,
                 handlers=grant.handlers,
                 keys=grant.keys,

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from perdure.core.limits import REFUSED_NOTED, REFUSED_NOTED_MS
+from perdure.core.limits import REJECTED_NOTED, REJECTED_NOTED_MS
 from perdure.node.access.gate import Gate, PortStatistics
 from perdure.node.access.key_use import KeyUse
 from perdure.node.access.lazy_identities import LazyIdentities
@@ -37,14 +37,14 @@ class Doors(msgspec.Struct, frozen=True):
         """The issuers of accepted tokens; None if there were none yet."""
         return self.identities.issuers
 
-    def refused_addresses(self, now_ms: int) -> dict[str, int]:
+    def rejected_addresses(self, now_ms: int) -> dict[str, int]:
         """Returns addresses that keep sending wrong credentials, and how often they did."""
         counts = Counter[str]()
         for gate in self.gates:
             for caller in gate.refused.all():
-                if now_ms - caller.last_at_ms < REFUSED_NOTED_MS:
+                if now_ms - caller.last_at_ms < REJECTED_NOTED_MS:
                     counts[caller.address] += caller.times
-        return {address: times for address, times in counts.items() if times >= REFUSED_NOTED}
+        return {address: times for address, times in counts.items() if times >= REJECTED_NOTED}
 
     def statistics(self) -> tuple[PortStatistics, ...]:
         others = () if self.metrics is None else (self.metrics,)

@@ -22,7 +22,7 @@ from perdure.core.limits import SESSION_MS
 from perdure.node.access.caller import ANONYMOUS, NO_LIMITS, Caller, Limits
 from perdure.node.access.keys import DIGEST_BYTES, LENGTH, PREFIX, digest_of, is_whole
 from perdure.node.access.register import Access, Door, Port
-from perdure.node.access.rights import RIGHTS, Right, Role
+from perdure.node.access.rights import ROLE_PERMISSIONS, Right, Role
 from perdure.node.access.sessions import (
     Sessions,
     find_sessions,
@@ -149,7 +149,7 @@ class Gate:
         self.is_local = is_local
         self.unidentified = UnidentifiedCallers()
         self.refused = UnidentifiedCallers()
-        self._refused_count = 0
+        self._rejected_count = 0
         self.throttle = Throttle(clock)
         self.setting = setting
         self._table = table
@@ -161,12 +161,12 @@ class Gate:
     @property
     def is_closed(self) -> bool:
         """True if callers need credentials."""
-        door = self.setting
-        if door is Door.AUTO:
-            door = self._table().access.door(self.port)
-        if door is Door.AUTO:
+        auth_mode = self.setting
+        if auth_mode is Door.AUTO:
+            auth_mode = self._table().access.auth_mode(self.port)
+        if auth_mode is Door.AUTO:
             return self.port is Port.ADMIN and not self.is_local
-        return door is Door.CLOSED
+        return auth_mode is Door.CLOSED
 
     @property
     def is_exposed(self) -> bool:
@@ -182,7 +182,7 @@ class Gate:
         )
 
     def statistics(self) -> PortStatistics:
-        return PortStatistics(self.port, self.is_exposed, self._refused_count)
+        return PortStatistics(self.port, self.is_exposed, self._rejected_count)
 
     def admit(self, exchange: Exchange, *, needs_key: bool = True) -> Caller:
         """Identifies the caller of a request, and puts its name in place of its credentials.
@@ -203,12 +203,12 @@ class Gate:
             try:
                 caller, is_token = self._identify(credentials, exchange)
             except CredentialsRefused:
-                self._refused_count += 1
+                self._rejected_count += 1
                 self._count(self.refused, exchange)
                 raise
         else:  # the port knows its callers, as a socket does
             caller, is_token = exchange.caller, False
-        if self.identities is not None and Right.SPEAK in caller.rights:
+        if self.identities is not None and Right.SPEAK in caller.permissions:
             caller = self.identities.behind_proxy(caller, exchange)
         if caller.limits is not NO_LIMITS:
             self.throttle.count(caller)
@@ -375,7 +375,7 @@ def _read_authorization(value: str) -> tuple[str | None, str | None, str]:
     return (token, None, "") if token.startswith(PREFIX) else (None, token, "another bearer token")
 
 
-def refusal_headers(error: PerdureError) -> Headers:
+def rejection_headers(error: PerdureError) -> Headers:
     """Returns the headers from which clients learn how to go on after a refusal."""
     if isinstance(error, KeyLimitReached):
         return [(b"retry-after", b"1")]
@@ -384,9 +384,9 @@ def refusal_headers(error: PerdureError) -> Headers:
     return [(b"www-authenticate", b"Bearer")] if error.http_status == _UNAUTHORIZED else []
 
 
-def check_right(
+def check_permission(
     caller: Caller,
-    right: Right,
+    permission: Right,
     service: str | None = None,
     handler: str | None = None,
     key: str | None = None,
@@ -396,23 +396,23 @@ def check_right(
     Raises:
         RightMissing: the caller lacks it.
     """
-    if caller.may(right, service, handler, key):
+    if caller.may(permission, service, handler, key):
         return
-    check_somewhere(caller, right)
+    check_somewhere(caller, permission)
     where = "/".join(part for part in (service, key, handler) if part is not None)
     raise RightMissing(
-        f"{caller.name} has the permission {right.value!r} only for some services, handlers or "
-        f"object keys, and not for {where or 'all of them'}"
+        f"{caller.name} has the permission {permission.value!r} only for some services, handlers "
+        f"or object keys, and not for {where or 'all of them'}"
     )
 
 
-def check_somewhere(caller: Caller, right: Right) -> None:
+def check_somewhere(caller: Caller, permission: Right) -> None:
     """Checks that a caller has a right for at least some target.
 
     Raises:
         RightMissing: the caller lacks it.
     """
-    if right not in caller.rights:
-        roles = ", ".join(role for role in Role if right in RIGHTS[role])
+    if permission not in caller.permissions:
+        roles = ", ".join(role for role in Role if permission in ROLE_PERMISSIONS[role])
         advice = f": use a key with one of the roles {roles}" if roles else ""
-        raise RightMissing(f"{caller.name} lacks the permission {right.value!r}{advice}")
+        raise RightMissing(f"{caller.name} lacks the permission {permission.value!r}{advice}")

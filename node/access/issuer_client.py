@@ -9,7 +9,7 @@ from typing import Self, cast
 from urllib.parse import urlencode, urlsplit
 
 from perdure.core.entropy import Entropy
-from perdure.core.limits import ISSUER_ANSWER_BYTES_MAX
+from perdure.core.limits import ISSUER_RESPONSE_BYTES_MAX
 from perdure.node.access.rules import Issuer, check_issuer_url
 from perdure.node.access.tokens import KeySet, read_json, read_key_set
 from perdure.web.codec_interface import Headers
@@ -92,12 +92,12 @@ class IssuerClient:
             headers.append((b"authorization", b"Bearer " + read_file(Path(token_file)).strip()))
         target = f"{parts.path or '/'}{'?' * bool(parts.query)}{parts.query}"
         open_stream = partial(self._http.open, origin, method, target, headers)
-        answer = await fetch(open_stream, body, ISSUER_ANSWER_BYTES_MAX)
-        if isinstance(answer, StreamFailure):
-            raise OSError(answer.message)
-        if answer.status != 200:
-            raise OSError(f"{url} responded with status {answer.status}")
-        return answer.body
+        response = await fetch(open_stream, body, ISSUER_RESPONSE_BYTES_MAX)
+        if isinstance(response, StreamFailure):
+            raise OSError(response.message)
+        if response.status != 200:
+            raise OSError(f"{url} responded with status {response.status}")
+        return response.body
 
     def _make_tls(self) -> ssl.SSLContext:
         context = ssl.create_default_context()

@@ -95,7 +95,7 @@ class _Source:
 
 
 class Issuers:
-    """Identifies callers by their tokens. ``follow`` fetches the keys of the issuers."""
+    """Identifies callers by their tokens. ``run`` fetches the keys of the issuers."""
 
     def __init__(self, clock: Clock, entropy: Entropy) -> None:
         self._clock = clock
@@ -183,7 +183,7 @@ class Issuers:
         if not sources:
             raise CredentialsRefused("the issuer of this token is not trusted here")
         self._count_check(address)
-        refusal: CredentialsRefused | None = None
+        rejection: CredentialsRefused | None = None
         for source in sources:  # the same issuer may be there for several audiences
             claims = self._check_signature(token, source)
             try:
@@ -191,11 +191,11 @@ class Issuers:
                     claims, source.issuer.url, source.issuer.audience, self._clock.now_ms() / 1000
                 )
             except CredentialsRefused as error:
-                refusal = error
+                rejection = error
             else:
                 return source.name, source.issuer, claims
-        assert refusal is not None
-        raise refusal
+        assert rejection is not None
+        raise rejection
 
     def _check_signature(self, token: str, source: _Source) -> Claims:
         age_ms = (self._clock.monotonic() - source.fetched_at) * 1000
@@ -245,7 +245,7 @@ class Issuers:
 
     # --- Keys -------------------------------------------------------------------------------------
 
-    async def follow(self) -> None:
+    async def run(self) -> None:
         """Fetches keys when they are due; runs until cancelled."""
         while True:
             self._changed.clear()

@@ -13,7 +13,7 @@ import msgspec
 from perdure.cluster.metadata.register_store import Registers
 from perdure.core.clock import Clock
 from perdure.core.errors import MetadataUnavailable
-from perdure.core.limits import KEY_USE_LOOK_MS, KEY_USE_WRITE_MS
+from perdure.core.limits import KEY_USE_POLL_MS, KEY_USE_WRITE_MS
 
 _PREFIX = "access-used/"
 Times = dict[bytes, int]
@@ -33,19 +33,19 @@ class KeyUse:
 
     async def read_all(self) -> Times:
         """Returns the latest times of all nodes; without metadata, only those of this node."""
-        self._look()
+        self._poll()
         node_times = [self._times]
         with suppress(MetadataUnavailable):
             registers = await self._registers.scan(_PREFIX)
             node_times += [_decode(each.value) for each in registers.values()]
         return _merge(node_times)
 
-    async def follow(self, digests: Callable[[], Collection[bytes]]) -> None:
+    async def run(self, digests: Callable[[], Collection[bytes]]) -> None:
         """Writes the register once an hour. ``digests``: those of the present keys."""
         while True:
-            for _ in range(KEY_USE_WRITE_MS // KEY_USE_LOOK_MS):
-                await asyncio.sleep(KEY_USE_LOOK_MS / 1000)
-                self._look()
+            for _ in range(KEY_USE_WRITE_MS // KEY_USE_POLL_MS):
+                await asyncio.sleep(KEY_USE_POLL_MS / 1000)
+                self._poll()
             with suppress(MetadataUnavailable):
                 await self.write(digests())
 
@@ -55,7 +55,7 @@ class KeyUse:
         Raises:
             MetadataUnavailable: it can't be written now.
         """
-        self._look()
+        self._poll()
         known = await self._registers.get(self._key)
         former = _decode(known.value) if known is not None else {}
         merged = _merge([former, self._times])
@@ -64,7 +64,7 @@ class KeyUse:
             version = known.version if known is not None else None
             await self._registers.cas(self._key, version, msgspec.msgpack.encode(times))
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Gives the secrets that were used since the last look the present time."""
         self._times.update(dict.fromkeys(self._recent, self._clock.now_ms()))
         self._recent.clear()

@@ -51,5 +51,5 @@ class LazyIdentities:
         rules = IdentityRules(Issuers(self._clock, self._entropy))
         for gate in self._gates:
             gate.identities = rules
-        self._start(rules.issuers.follow())
+        self._start(rules.issuers.run())
         return rules

@@ -22,7 +22,7 @@ def admit_local_user(exchange: Exchange) -> None:
     if user in (_ROOT, os.geteuid()):
         exchange.caller = _caller(user)
     else:
-        exchange.refuse(403, "only root and the user that runs the node can use this socket")
+        exchange.reject(403, "only root and the user that runs the node can use this socket")
 
 
 def local_user(exchange: Exchange) -> int | None:

@@ -85,7 +85,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     certificates: tuple[Rule, ...] = ()
     proxy: Proxy | None = None
 
-    def door(self, port: Port) -> Door:
+    def auth_mode(self, port: Port) -> Door:
         return self.ingress if port is Port.INGRESS else self.admin
 
     @property
@@ -94,7 +94,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
         return bool(self.issuers or self.certificates or self.proxy)
 
 
-BEFORE_DOORS = Access(admin=Door.OPEN)
+LEGACY_ACCESS = Access(admin=Door.OPEN)
 """Stands for the missing register of a cluster that an earlier release has made: an upgrade closes
 no door."""
 
@@ -126,9 +126,9 @@ def overlay(register: Access, file: Access) -> Access:
     )
 
 
-def set_door(access: Access, port: Port, door: Door) -> Access:
+def set_auth_mode(access: Access, port: Port, auth_mode: Door) -> Access:
     """Returns the register with another state of a door."""
-    return replace(access, **{port.value: door})
+    return replace(access, **{port.value: auth_mode})
 
 
 def add_key(access: Access, name: str, key: ApiKey) -> Access:

@@ -57,7 +57,7 @@ class Role(StrEnum):
 UNLIMITED_ONLY = frozenset({Right.RUN, Right.OWN, Right.SPEAK})
 """Rights that concern the whole cluster. A grant with limits never includes them."""
 
-RIGHTS: dict[Role, frozenset[Right]] = {
+ROLE_PERMISSIONS: dict[Role, frozenset[Right]] = {
     Role.CALLER: frozenset({Right.CALL, Right.COMPLETE}),
     Role.COMPLETER: frozenset({Right.COMPLETE}),
     Role.VIEWER: frozenset({Right.LOOK}),
@@ -85,9 +85,11 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def is_limited(self) -> bool:
         return bool(self.services or self.handlers or self.keys)
 
-    def all_rights(self) -> frozenset[Right]:
+    def all_permissions(self) -> frozenset[Right]:
         """Returns the rights that the grant gives, at least for some target."""
-        permissions = frozenset(self.rights) | (RIGHTS[self.role] if self.role else frozenset())
+        permissions = frozenset(self.rights) | (
+            ROLE_PERMISSIONS[self.role] if self.role else frozenset()
+        )
         return permissions - UNLIMITED_ONLY if self.is_limited else permissions
 
     def reaches(self, service: str | None, handler: str | None, key: str | None) -> bool:
@@ -109,7 +111,7 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def make_grant(
     role: str | None = None,
-    rights: Iterable[str] = (),
+    permissions: Iterable[str] = (),
     services: Iterable[str] = (),
     handlers: Iterable[str] = (),
     keys: Iterable[str] = (),
@@ -121,7 +123,7 @@ def make_grant(
     """
     grant = Grant(
         role=_word(Role, "role", role) if role is not None else None,
-        rights=tuple(sorted({_word(Right, "right", name) for name in rights})),
+        rights=tuple(sorted({_word(Right, "right", name) for name in permissions})),
         services=_patterns("services", services),
         handlers=_patterns("handlers", handlers),
         keys=_limits("keys", keys),

@@ -18,7 +18,7 @@ from perdure.core.structured_logging import logger
 from perdure.node.access import sessions
 from perdure.node.access.file_digests import FileDigests
 from perdure.node.access.gate import AccessTable, compile_access
-from perdure.node.access.register import BEFORE_DOORS, KEY, Access, Door, Port, overlay
+from perdure.node.access.register import KEY, LEGACY_ACCESS, Access, Door, Port, overlay
 from perdure.node.access.sessions import Sessions
 
 if TYPE_CHECKING:  # few nodes have an access file
@@ -26,7 +26,7 @@ if TYPE_CHECKING:  # few nodes have an access file
 
 log = logger("access")
 
-_DOORS = (Port.INGRESS, Port.ADMIN)
+_AUTH_PORTS = (Port.INGRESS, Port.ADMIN)
 
 
 async def create_access(metadata: MetadataStore) -> None:
@@ -55,10 +55,10 @@ class AccessStore(WatchedRegister[Access]):
         # The last reload error that was logged. A broken file would otherwise log it at each poll.
         self._reported_failure = ""
         self.sessions = Sessions()
-        self._register = BEFORE_DOORS
+        self._register = LEGACY_ACCESS
         self._from_file = Access()
         # The ports that stay closed if the file is empty. At startup, it may have closed either.
-        self._closed_by_file: tuple[Port, ...] = _DOORS
+        self._closed_by_file: tuple[Port, ...] = _AUTH_PORTS
         self.file_problem = ""
         """Why the present access file isn't in effect; empty if it is."""
         self.on_file_change: Callable[[Access], None] = lambda _: None
@@ -130,7 +130,7 @@ class AccessStore(WatchedRegister[Access]):
             PerdureError: any error of ``edit``; the register is then unchanged.
         """
         edited = await edit_register(
-            self._metadata, KEY, Access, lambda stored: edit(stored or BEFORE_DOORS)
+            self._metadata, KEY, Access, lambda stored: edit(stored or LEGACY_ACCESS)
         )
         assert edited is not None  # an edit always returns a value
         self._update(edited.register.version, edited.value)
@@ -180,14 +180,16 @@ class AccessStore(WatchedRegister[Access]):
             access = msgspec.structs.replace(access, **closed)
             log.warning("access.file.empty", reason=self.file_problem)
         else:
-            self._closed_by_file = tuple(p for p in _DOORS if access.door(p) is Door.CLOSED)
+            self._closed_by_file = tuple(
+                p for p in _AUTH_PORTS if access.auth_mode(p) is Door.CLOSED
+            )
             log.info("access.file.read", keys=len(access.keys))
         before, self._from_file = self.table.access, access
         self._compile()
         self._notify_listeners()
-        for port in _DOORS:
-            was_closed = before.door(port) is Door.CLOSED
-            if was_closed and self.table.access.door(port) is not Door.CLOSED:
+        for port in _AUTH_PORTS:
+            was_closed = before.auth_mode(port) is Door.CLOSED
+            if was_closed and self.table.access.auth_mode(port) is not Door.CLOSED:
                 log.warning("access.file.opened", port=port.value)
         self.on_file_change(access)
 

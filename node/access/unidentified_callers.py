@@ -2,10 +2,10 @@
 
 from typing import NamedTuple
 
-from perdure.core.limits import STRANGER_PROGRAM_BYTES_MAX, STRANGERS_MAX
+from perdure.core.limits import CALLER_USER_AGENT_BYTES_MAX, UNAUTHENTICATED_CALLERS_MAX
 
 
-class Stranger(NamedTuple):
+class CallerActivity(NamedTuple):
     """Requests of a kind from one address and program, and the time of the last one."""
 
     address: str
@@ -15,27 +15,27 @@ class Stranger(NamedTuple):
 
 
 class UnidentifiedCallers:
-    """The latest callers that are not identified, up to ``STRANGERS_MAX``."""
+    """The latest callers that are not identified, up to ``UNAUTHENTICATED_CALLERS_MAX``."""
 
     def __init__(self) -> None:
         self._seen: dict[tuple[str, bytes], list[int]] = {}
 
     def count(self, address: str, program: bytes, now_ms: int) -> None:
         """Counts a request. ``program``: its header ``user-agent``."""
-        program = program[:STRANGER_PROGRAM_BYTES_MAX]
+        program = program[:CALLER_USER_AGENT_BYTES_MAX]
         seen = self._seen.get((address, program))
         if seen is None:
-            if len(self._seen) >= STRANGERS_MAX:
+            if len(self._seen) >= UNAUTHENTICATED_CALLERS_MAX:
                 del self._seen[min(self._seen, key=lambda each: self._seen[each][1])]
             self._seen[address, program] = [1, now_ms]
         else:
             seen[0] += 1
             seen[1] = now_ms
 
-    def all(self) -> list[Stranger]:
+    def all(self) -> list[CallerActivity]:
         """Returns all callers, the latest one first."""
         callers = [
-            Stranger(address, program.decode("latin-1"), times, last_at_ms)
+            CallerActivity(address, program.decode("latin-1"), times, last_at_ms)
             for (address, program), (times, last_at_ms) in self._seen.items()
         ]
         return sorted(callers, key=lambda each: -each.last_at_ms)

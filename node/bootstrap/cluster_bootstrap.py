@@ -314,12 +314,12 @@ class ClusterBootstrap:
             try:
                 await guest.request_at(address, request, _REQUEST_TIMEOUT_S)
                 return
-            except DataDirectoryForeign as refused:
+            except DataDirectoryForeign as rejected:
                 raise DataDirectoryForeign(
                     f"{address} is a metadata member of another cluster, or this node has lost "
-                    f"the storage of its own metadata member ({refused.message}): correct "
+                    f"the storage of its own metadata member ({rejected.message}): correct "
                     "cluster.members, or restore this node's data directory"
-                ) from refused
+                ) from rejected
             except PerdureError as failure:
                 waiting.report(address, str(failure))
             await asyncio.sleep(FORMATION_RETRY_MS / 1000)

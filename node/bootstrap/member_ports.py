@@ -59,18 +59,18 @@ class MemberPorts:
             for value in voters
             if not value.software.startswith(RELEASES_BEFORE_0_6)
         }
-        opened = await self._ask_all(nodes, {})
+        opened = await self._request_all(nodes, {})
         ports = {name: member_address(nodes[name]) for name in nodes if opened[name].is_listening}
-        await self._ask_all(nodes, ports)
+        await self._request_all(nodes, ports)
 
     def serve(self, transport: Transport) -> None:
         """Answers the requests of other nodes that run the check."""
 
         def on_request(_: Peer, request: CheckMemberPorts, respond: Respond) -> None:
-            async def answer() -> None:
-                respond(await self._answer(request))
+            async def reply() -> None:
+                respond(await self._respond(request))
 
-            self._supervisor.start("metadata.ports.check", answer())
+            self._supervisor.start("metadata.ports.check", reply())
 
         transport.serve(CheckMemberPorts, on_request)
 
@@ -87,11 +87,11 @@ class MemberPorts:
     def _network(self) -> Network:
         return self._make_network()
 
-    async def _ask_all(
+    async def _request_all(
         self, nodes: Mapping[str, str], ports: Mapping[str, str]
     ) -> dict[str, MemberPortsChecked]:
-        asked = (self._ask(name, address, ports) for name, address in nodes.items())
-        responses = dict(zip(nodes, await asyncio.gather(*asked), strict=True))
+        requests = (self._request(name, address, ports) for name, address in nodes.items())
+        responses = dict(zip(nodes, await asyncio.gather(*requests), strict=True))
         failures = [
             f"{name} {failure}" for name in responses for failure in responses[name].failures
         ]
@@ -102,16 +102,18 @@ class MemberPorts:
             )
         return responses
 
-    async def _ask(self, name: str, address: str, ports: Mapping[str, str]) -> MemberPortsChecked:
+    async def _request(
+        self, name: str, address: str, ports: Mapping[str, str]
+    ) -> MemberPortsChecked:
         request = CheckMemberPorts(tuple(at for other, at in ports.items() if other != name))
         if name == self._me:
-            return await self._answer(request)
+            return await self._respond(request)
         try:
             return await self._get_fabric().request_at(address, request, 2 * VOTER_DIAL_MS / 1000)
         except PerdureError as failure:
             return MemberPortsChecked(False, (f"doesn't respond ({failure.message})",))
 
-    async def _answer(self, request: CheckMemberPorts) -> MemberPortsChecked:
+    async def _respond(self, request: CheckMemberPorts) -> MemberPortsChecked:
         try:
             is_listening = await self._listen()
         except PerdureError as failure:
@@ -166,7 +168,7 @@ class _Hangup:
     ) -> None:
         respond(Unreachable("this node holds no metadata"))
 
-    def refuse(self, address: str, error: PerdureError) -> None:
+    def reject(self, address: str, error: PerdureError) -> None:
         """The node that dials reports the failure."""
 
     def redeem(self, ticket: str) -> None:

@@ -6,11 +6,11 @@ import msgspec
 
 from perdure.core.durations import format_duration, parse_duration
 from perdure.core.errors import BadRequest, PerdureError, Unprocessable
-from perdure.core.limits import GATHERED_COUNT_MAX, GATHERING_MS_MAX
+from perdure.core.limits import COALESCED_COUNT_MAX, COALESCING_MS_MAX
 from perdure.core.structured_logging import logger
-from perdure.engine.tables.gathering import Gathering
+from perdure.engine.tables.gathering import CoalescingRow
 from perdure.engine.tables.invocations import HandlerKind
-from perdure.node.registry.gathering import GatherRule
+from perdure.node.registry.gathering import CoalescingRule
 from perdure.node.registry.model import Handler, Registry, Service, declaring
 from perdure.node.registry.templates import Template
 from perdure.node.ruleset.register import Ruleset
@@ -42,7 +42,7 @@ class GatherSettings(
     off: bool = False
 
 
-def read_settings(settings: GatherSettings) -> Gathering:
+def read_settings(settings: GatherSettings) -> CoalescingRow:
     """Returns the settings as they are stored.
 
     Raises:
@@ -51,7 +51,7 @@ def read_settings(settings: GatherSettings) -> Gathering:
     if settings.off:
         if settings != GatherSettings(off=True):
             raise BadRequest("off: can't be combined with other settings")
-        return Gathering()
+        return CoalescingRow()
     Template(settings.by)
     is_last, is_batch = bool(settings.quiet), bool(settings.within or settings.count)
     if is_last == is_batch:
@@ -63,18 +63,18 @@ def read_settings(settings: GatherSettings) -> Gathering:
         if settings.lists:
             raise BadRequest("lists: this option only applies to batches")
         quiet_ms = _duration("quiet", settings.quiet)
-        wait_ms = _duration("at_most", settings.at_most) if settings.at_most else GATHERING_MS_MAX
+        wait_ms = _duration("at_most", settings.at_most) if settings.at_most else COALESCING_MS_MAX
         if wait_ms < quiet_ms:
             raise BadRequest("at_most: must not be shorter than `quiet`")
-        return Gathering(by=settings.by, quiet_ms=quiet_ms, wait_ms=wait_ms)
+        return CoalescingRow(by=settings.by, quiet_ms=quiet_ms, wait_ms=wait_ms)
     if settings.at_most:
         raise BadRequest("at_most: use `within` for batches")
     if not settings.within:
         raise BadRequest("within: specify how long the first call in a batch waits for more calls")
-    count = settings.count or GATHERED_COUNT_MAX
-    if not COUNT_MIN <= count <= GATHERED_COUNT_MAX:
-        raise BadRequest(f"count: a batch must have {COUNT_MIN} to {GATHERED_COUNT_MAX} inputs")
-    return Gathering(
+    count = settings.count or COALESCED_COUNT_MAX
+    if not COUNT_MIN <= count <= COALESCED_COUNT_MAX:
+        raise BadRequest(f"count: a batch must have {COUNT_MIN} to {COALESCED_COUNT_MAX} inputs")
+    return CoalescingRow(
         by=settings.by,
         wait_ms=_duration("within", settings.within),
         count=count,
@@ -82,27 +82,25 @@ def read_settings(settings: GatherSettings) -> Gathering:
     )
 
 
-def show_settings(gathering: Gathering) -> GatherSettings:
+def show_settings(row: CoalescingRow) -> GatherSettings:
     """Returns stored settings in the form that people write."""
-    if gathering.is_off:
+    if row.is_off:
         return GatherSettings(off=True)
-    wait = format_duration(gathering.wait_ms)
-    if not gathering.count:
-        quiet = format_duration(gathering.quiet_ms)
-        return GatherSettings(by=gathering.by, quiet=quiet, at_most=wait)
-    return GatherSettings(
-        by=gathering.by, count=gathering.count, within=wait, lists=gathering.takes_lists
-    )
+    wait = format_duration(row.wait_ms)
+    if not row.count:
+        quiet = format_duration(row.quiet_ms)
+        return GatherSettings(by=row.by, quiet=quiet, at_most=wait)
+    return GatherSettings(by=row.by, count=row.count, within=wait, lists=row.takes_lists)
 
 
-def check_handler(service: Service, handler: Handler, gathering: Gathering) -> None:
+def check_handler(service: Service, handler: Handler, row: CoalescingRow) -> None:
     """Checks that a handler can gather calls.
 
     Raises:
         Unprocessable: it belongs to an object or workflow, or takes no JSON.
     """
     name = f"{service.name}/{handler.name}"
-    if gathering.is_off:
+    if row.is_off:
         return
     if handler.kind != HandlerKind.SERVICE:
         raise Unprocessable(
@@ -110,11 +108,11 @@ def check_handler(service: Service, handler: Handler, gathering: Gathering) -> N
             "and only handlers of plain services can debounce or batch calls"
         )
     content_type = handler.input.content_type or "application/json"
-    if gathering.count and "json" not in content_type and "*" not in content_type:
+    if row.count and "json" not in content_type and "*" not in content_type:
         raise Unprocessable(f"{name} accepts {content_type}, but batches are JSON arrays")
 
 
-def declared_settings(handler: Handler) -> Gathering | None:
+def declared_settings(handler: Handler) -> CoalescingRow | None:
     """Returns the settings in the metadata of a handler, or None if there are none.
 
     Raises:
@@ -155,12 +153,12 @@ def check_declared(services: Iterable[Service]) -> None:
                 ) from error
 
 
-def rules_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, GatherRule]:
+def rules_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, CoalescingRule]:
     """Returns the rules of all handlers that gather calls, by ``Service/handler``.
 
     Settings in the rules go over those that the code declares.
     """
-    rules: dict[str, GatherRule] = {}
+    rules: dict[str, CoalescingRule] = {}
     for name, deployment in registry.latest.items():
         service = registry.deployments[deployment].services[name]
         for handler in service.handlers.values():
@@ -169,7 +167,7 @@ def rules_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, GatherRul
                 settings = ruleset.gatherings.get(path) or declared_settings(handler)
                 if settings is not None and not settings.is_off:
                     check_handler(service, handler, settings)
-                    rules[path] = GatherRule(settings)
+                    rules[path] = CoalescingRule(settings)
             except PerdureError as error:
                 log.warning("gathering.settings.invalid", handler=path, reason=error)
     return rules
@@ -183,6 +181,6 @@ def _duration(name: str, text: str) -> int:
         duration = parse_duration(text)
     except ValueError as error:
         raise BadRequest(f"{name}: {error}") from error
-    if not 1 <= duration <= GATHERING_MS_MAX:
+    if not 1 <= duration <= COALESCING_MS_MAX:
         raise BadRequest(f"{name}: the wait must be between 1 ms and one hour")
     return duration

@@ -6,7 +6,7 @@ import msgspec
 
 from perdure.core.errors import InvalidConfiguration
 from perdure.node.config.model import Config, Setting
-from perdure.node.config.modes import PLACES, Mode, Risk, describe_conditions
+from perdure.node.config.modes import MODE_PHRASES, Mode, Risk, describe_conditions
 from perdure.node.config.resolution import Loaded
 
 _EMPTY = (None, (), False)
@@ -85,7 +85,7 @@ def _find_reason(setting: Setting, mode: Mode, texts: Mapping[str, str], has_pro
 
     applies = setting.applies
     if mode not in applies.modes:
-        return f"it has no effect {PLACES[mode]}"
+        return f"it has no effect {MODE_PHRASES[mode]}"
     if applies.needs and not any(map(holds, applies.needs)):
         return f"it needs {describe_conditions(applies.needs)}"
     if obstacles := tuple(filter(holds, applies.unless)):

@@ -14,6 +14,7 @@ import msgspec.structs
 
 from perdure.cluster.protocol.trim_policy import DurabilityMode
 from perdure.core.limits import (
+    ENGINE_PROCESSES_MAX,
     KIB,
     MESSAGE_BYTES_MAX,
     PARTITIONS_CLUSTER,
@@ -26,7 +27,6 @@ from perdure.core.limits import (
     QUERY_TIMEOUT_MS_MAX,
     SERVER_IDLE_MS,
     SNAPSHOTS_RETAINED_MAX,
-    WORKERS_MAX,
 )
 from perdure.core.secret import Secret
 from perdure.node.access.register import Door
@@ -515,7 +515,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     )
     engine_processes: int = setting(
         1,
-        count(1, WORKERS_MAX),
+        count(1, ENGINE_PROCESSES_MAX),
         SERVERS,
         "Number of engine processes that `perdure server` and `perdure up` run on this machine. "
         "Each process uses one CPU core. In a cluster, you can increase the number by restarting, "

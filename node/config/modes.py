@@ -24,7 +24,7 @@ class Risk(Flag):
     ADMIN = auto()
 
 
-PLACES = {
+MODE_PHRASES = {
     Mode.SINGLE: "on a single node",
     Mode.PROCESSES: "with `--engine-processes` outside a cluster",
     Mode.CLUSTER: "in a cluster",

@@ -8,7 +8,7 @@ from inspect import cleandoc
 from perdure.core import durations
 from perdure.node.config import values
 from perdure.node.config.model import TABLES, Setting, settings
-from perdure.node.config.modes import ALL_NODES, PLACES, Applies, describe_conditions
+from perdure.node.config.modes import ALL_NODES, MODE_PHRASES, Applies, describe_conditions
 from perdure.node.config.restate_keys import CONSEQUENCES, TRANSLATIONS
 
 _HEAD = f"""# Configuration
@@ -125,7 +125,7 @@ def _section(title: str, meaning: str, rows: list[Setting]) -> str:
 
 def _limitations(applies: Applies) -> str:
     """Returns a paragraph about the cases in which a setting has no effect, if there are any."""
-    cases = [PLACES[mode] for mode in ALL_NODES.modes & ~applies.modes]
+    cases = [MODE_PHRASES[mode] for mode in ALL_NODES.modes & ~applies.modes]
     if applies.needs:
         cases.append(f"without {describe_conditions(applies.needs)}")
     if applies.unless:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from perdure.core.limits import CRASH_LOOP_CRASHES, CRASH_LOOP_MS, DEPARTED_WORKERS_MAX
 
-Place = tuple[str, str]
+CrashSite = tuple[str, str]
 """A machine and a deployment."""
 
 
@@ -26,7 +26,7 @@ class CrashLoops:
 
     def __init__(self) -> None:
         self._streaks: dict[str, Streak] = {}  # by name, or by the id of the latest replacement
-        self._lost: dict[str, Place] = {}  # workers that have yet to reconnect or be replaced
+        self._lost: dict[str, CrashSite] = {}  # workers that have yet to reconnect or be replaced
 
     def find(self, now_ms: int) -> dict[str, str]:
         """Returns the workers that are in a crash loop, with the cause of the last crash."""
@@ -40,21 +40,23 @@ class CrashLoops:
         """Called when one of the node's own workers has exited. Its replacement has its name."""
         self._count(name, name, f"{name} on {machine}", cause, now_ms)
 
-    def on_lost(self, id: str, place: Place) -> None:
+    def on_lost(self, id: str, crash_site: CrashSite) -> None:
         """Called when another worker has disconnected without a goodbye."""
-        self._lost[id] = place
+        self._lost[id] = crash_site
         if len(self._lost) > DEPARTED_WORKERS_MAX:
             del self._lost[next(iter(self._lost))]
 
-    def on_connected(self, id: str, place: Place, now_ms: int) -> None:
+    def on_connected(self, id: str, crash_site: CrashSite, now_ms: int) -> None:
         """Called when another worker connects, for the first time or after it was lost."""
         if self._lost.pop(id, None) is not None:
             return
-        former = next((each for each in reversed(self._lost) if self._lost[each] == place), None)
+        former = next(
+            (each for each in reversed(self._lost) if self._lost[each] == crash_site), None
+        )
         if former is not None:
             del self._lost[former]
             cause = "it disconnects without shutting down, and is replaced by a new process"
-            self._count(former, id, f"on {place[0]}", cause, now_ms)
+            self._count(former, id, f"on {crash_site[0]}", cause, now_ms)
 
     def _count(self, former: str, current: str, worker: str, cause: str, now_ms: int) -> None:
         self._streaks = {

@@ -15,7 +15,7 @@ from perdure.cluster.protocol.message_codec import Peer, Request
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.cluster.transport.pipes import PipeExpected, Take
 from perdure.core.clock import Clock
-from perdure.node.connected.processes import Process
+from perdure.node.connected.processes import WorkerInfo
 from perdure.web.codec_interface import Headers
 from perdure.web.relay import Relay
 
@@ -27,7 +27,7 @@ class TakeProcess(Request[PipeExpected], frozen=True, tag=0x0423):
     """Asks a node to use a connection of a process, whose credentials the sender has checked.
 
     ``is_local``: the process runs as the user of the sender's node, and has none. ``is_reserve``:
-    as for ``Process``.
+    as for ``WorkerInfo``.
     """
 
     deployment: str
@@ -42,7 +42,7 @@ class TakeProcess(Request[PipeExpected], frozen=True, tag=0x0423):
     zone: str = ""
 
 
-Accept = Callable[[Process, bool], Take]
+Accept = Callable[[WorkerInfo, bool], Take]
 """Returns what uses the connection of a process, or raises PerdureError. The flag: ``is_local``."""
 
 
@@ -76,7 +76,7 @@ class OtherNodes:
     async def pass_on(
         self,
         node: NodeId,
-        process: Process,
+        worker: WorkerInfo,
         is_local: bool,
         upgrade: Callable[[Headers], asyncio.Transport | None],
     ) -> None:
@@ -88,16 +88,16 @@ class OtherNodes:
             PerdureError: the other node can't be reached, or doesn't take it.
         """
         request = TakeProcess(
-            deployment=process.deployment,
-            process=process.id,
-            machine=process.machine,
-            pid=process.pid,
-            caller=process.caller,
+            deployment=worker.deployment,
+            process=worker.id,
+            machine=worker.machine,
+            pid=worker.pid,
+            caller=worker.caller,
             is_local=is_local,
-            is_reserve=process.is_reserve,
-            pid_namespace=process.pid_namespace,
-            is_draining=process.is_draining,
-            zone=process.zone,
+            is_reserve=worker.is_reserve,
+            pid_namespace=worker.pid_namespace,
+            is_draining=worker.is_draining,
+            zone=worker.zone,
         )
         there, data = await self._transport.open_pipe(node, request)
         if (here := upgrade(self._headers(node))) is None:
@@ -129,7 +129,7 @@ class OtherNodes:
 
     def _on_request(self, peer: Peer, request: TakeProcess, respond: Respond) -> None:
         relay = self._membership().nodes.get(peer.node)
-        process = Process(
+        worker = WorkerInfo(
             id=request.process,
             machine=request.machine,
             pid=request.pid,
@@ -144,7 +144,7 @@ class OtherNodes:
             relay_node=peer.node,
             relay_zone=relay.zone if relay is not None else "",
         )
-        respond(self._transport.expect_pipe(self._accept(process, request.is_local)))
+        respond(self._transport.expect_pipe(self._accept(worker, request.is_local)))
 
     def _on_session(self, peer: Peer, is_up: bool) -> None:
         """Lets processes reconnect if the other node was restarted or cut off."""

@@ -32,7 +32,7 @@ Admit = Callable[[Exchange], None]
 """Raises PerdureError if the caller of a request may not connect a program."""
 
 
-class Process(msgspec.Struct, frozen=True, kw_only=True):
+class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
     """A process as it describes itself, and since when it is connected.
 
     ``is_relayed``: to another node, which passes its connections on. ``is_reserve``: it was started
@@ -59,7 +59,7 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
         return self.zone or (self.relay_zone if self.is_relayed else node_zone)
 
 
-class ConnectedProcesses:
+class ConnectedWorkers:
     """Takes the connections of processes, and closes those that may no longer connect.
 
     ``headers`` returns what processes should know, which is sent to them with each check.
@@ -79,37 +79,37 @@ class ConnectedProcesses:
         self._on_connection = on_connection
         self._headers = headers
         self._connections: dict[str, list[ClientConnection]] = {}  # oldest first
-        self._processes: dict[str, Process] = {}
-        self._departed: dict[str, tuple[Process, bool]] = {}  # with whether it said goodbye
+        self._connected_workers: dict[str, WorkerInfo] = {}
+        self._departed: dict[str, tuple[WorkerInfo, bool]] = {}  # with whether it said goodbye
         self._checks = TaskSet()
         self.crash_loops = CrashLoops()
-        self.on_new: Callable[[Process], None] = _ignore
+        self.on_new: Callable[[WorkerInfo], None] = _ignore
         """Called with each process that connects."""
 
-    def all(self) -> list[Process]:
+    def all(self) -> list[WorkerInfo]:
         """Returns the processes that have a connection now, those that came first at the start."""
         for id, connections in list(self._connections.items()):
             if all(each.is_closed for each in connections):
-                process, is_orderly = self._processes[id], self.has_said_goodbye(id)
-                self._departed[id] = process, is_orderly
-                if not is_orderly and _is_remote(process):
-                    self.crash_loops.on_lost(id, (process.machine, process.deployment))
-                del self._connections[id], self._processes[id]
+                worker, is_orderly = self._connected_workers[id], self.has_said_goodbye(id)
+                self._departed[id] = worker, is_orderly
+                if not is_orderly and _is_remote(worker):
+                    self.crash_loops.on_lost(id, (worker.machine, worker.deployment))
+                del self._connections[id], self._connected_workers[id]
         while len(self._departed) > DEPARTED_WORKERS_MAX:
             del self._departed[next(iter(self._departed))]
-        return list(self._processes.values())
+        return list(self._connected_workers.values())
 
     def departed(self) -> list[str]:
         """Returns the ids of the processes that had no connection left when ``all`` last ran."""
         return [*self._departed]
 
-    def find(self, id: str) -> Process | None:
+    def find(self, id: str) -> WorkerInfo | None:
         """Returns a process that is connected, or was until recently."""
-        return self._departed[id][0] if id in self._departed else self._processes.get(id)
+        return self._departed[id][0] if id in self._departed else self._connected_workers.get(id)
 
-    def has_room(self, id: str) -> bool:
+    def has_capacity(self, id: str) -> bool:
         """Returns whether a request can be sent to a process now."""
-        return any(each.has_room() for each in self._connections.get(id, ()))
+        return any(each.has_capacity() for each in self._connections.get(id, ()))
 
     def taking_work(self, deployment: str, host: str = "") -> list[str]:
         """Returns the processes of a deployment that get new attempts, on one host or on all.
@@ -117,41 +117,41 @@ class ConnectedProcesses:
         Those that miss pings, and after them the reserve, count only if there are no others.
         """
         ranked: dict[tuple[bool, bool], list[str]] = {}
-        for id, process in self._processes.items():
-            if process.deployment == deployment and self._takes_work(process, host):
-                ranked.setdefault((not self.is_responsive(id), process.is_reserve), []).append(id)
+        for id, worker in self._connected_workers.items():
+            if worker.deployment == deployment and self._takes_work(worker, host):
+                ranked.setdefault((not self.is_responsive(id), worker.is_reserve), []).append(id)
         return ranked[min(ranked)] if ranked else []
 
     def deployments_on(self, host: str) -> set[str]:
         """Returns the deployments that can get new attempts on a host, or on any if it is empty."""
-        processes = self._processes.values()
-        return {each.deployment for each in processes if self._takes_work(each, host)}
+        connected_workers = self._connected_workers.values()
+        return {each.deployment for each in connected_workers if self._takes_work(each, host)}
 
     def is_any_full(self, host: str) -> bool:
         """Returns whether a process on a host takes no work only until one of its streams ends."""
         return any(
             not connection.is_retired() and not connection.is_draining
-            for id, process in self._processes.items()
-            if host in ("", process.machine) and not self._takes_work(process, host)
+            for id, worker in self._connected_workers.items()
+            if host in ("", worker.machine) and not self._takes_work(worker, host)
             for connection in self._connections.get(id, ())
         )
 
-    def _takes_work(self, process: Process, host: str) -> bool:
-        connections = self._connections.get(process.id, ())
-        return host in ("", process.machine) and any(
-            each.has_room() and not each.is_draining for each in connections
+    def _takes_work(self, worker: WorkerInfo, host: str) -> bool:
+        connections = self._connections.get(worker.id, ())
+        return host in ("", worker.machine) and any(
+            each.has_capacity() and not each.is_draining for each in connections
         )
 
-    def is_distant(self, process: Process) -> bool:
+    def is_distant(self, worker: WorkerInfo) -> bool:
         """Returns whether requests to a process are known to leave this node's zone."""
-        return bool(self.zone) and not {process.zone, process.relay_zone} <= {self.zone, ""}
+        return bool(self.zone) and not {worker.zone, worker.relay_zone} <= {self.zone, ""}
 
     def is_responsive(self, id: str) -> bool:
         """Returns whether a process is connected and answers pings."""
         connections = self._connections.get(id, ())
         return any(each.is_responsive and not each.is_closed for each in connections)
 
-    def unresponsive(self) -> list[Process]:
+    def unresponsive(self) -> list[WorkerInfo]:
         """Returns the processes that are connected, but don't answer pings."""
         return [each for each in self.all() if not self.is_responsive(each.id)]
 
@@ -165,50 +165,52 @@ class ConnectedProcesses:
         return not connections[-1].codec.is_reusable()
 
     def take(
-        self, process: Process, origin: Origin, transport: asyncio.Transport, admit: Admit | None
+        self, worker: WorkerInfo, origin: Origin, transport: asyncio.Transport, admit: Admit | None
     ) -> bool:
         """Uses a connection of a process. Returns whether it is the first one.
 
         ``admit`` None: its credentials can't change, because the kernel names its user.
         """
-        is_new = process.id not in {each.id for each in self.all()}
+        is_new = worker.id not in {each.id for each in self.all()}
         if is_new:
-            self._departed.pop(process.id, None)
-            self._processes[process.id] = process
-            if _is_remote(process):
-                place = process.machine, process.deployment
-                self.crash_loops.on_connected(process.id, place, process.since_ms)
-            self.on_new(process)
+            self._departed.pop(worker.id, None)
+            self._connected_workers[worker.id] = worker
+            if _is_remote(worker):
+                crash_site = worker.machine, worker.deployment
+                self.crash_loops.on_connected(worker.id, crash_site, worker.since_ms)
+            self.on_new(worker)
         arrival = Arrival(
-            process.id,
-            process.is_relayed,
-            process.is_reserve,
-            process.is_draining,
-            self.is_distant(process),
+            worker.id,
+            worker.is_relayed,
+            worker.is_reserve,
+            worker.is_draining,
+            self.is_distant(worker),
         )
         connection = self._client.take(origin, arrival, transport)
-        known = self._connections.get(process.id, ())
-        self._connections[process.id] = [
+        known = self._connections.get(worker.id, ())
+        self._connections[worker.id] = [
             *(each for each in known if not each.is_closed),
             connection,
         ]
-        self._on_connection(process.id)
+        self._on_connection(worker.id)
         if admit is not None:
-            peer = cast(Responder, _Peer(None if process.is_relayed else transport))
-            self._start(process, self._check(process, connection, peer, admit))
+            peer = cast(Responder, _Peer(None if worker.is_relayed else transport))
+            self._start(worker, self._check(worker, connection, peer, admit))
         return is_new
 
     def inform(self) -> None:
         """Sends the headers to all processes now, because they have changed."""
-        for process in self.all():
-            usable = (each for each in self._connections[process.id] if each.can_open())
+        for worker in self.all():
+            usable = (each for each in self._connections[worker.id] if each.can_open())
             if (connection := next(usable, None)) is not None:
-                self._start(process, self._ask(connection))
+                self._start(worker, self._request_credentials(connection))
 
-    def _start(self, process: Process, work: Coroutine[Any, Any, object]) -> None:
-        self._checks.start(work, name=f"handlers.{process.id}")
+    def _start(self, worker: WorkerInfo, work: Coroutine[Any, Any, object]) -> None:
+        self._checks.start(work, name=f"handlers.{worker.id}")
 
-    async def _ask(self, connection: ClientConnection) -> WholeResponse | StreamFailure | None:
+    async def _request_credentials(
+        self, connection: ClientConnection
+    ) -> WholeResponse | StreamFailure | None:
         """Asks a process for its credentials. Returns None if it doesn't answer in time."""
 
         def send(listener: StreamListener) -> RequestStream:
@@ -227,14 +229,14 @@ class ConnectedProcesses:
 
         ``deployments``: those that are registered.
         """
-        for process in self.all():
-            if process.deployment not in deployments:
-                for connection in list(self._connections[process.id]):
+        for worker in self.all():
+            if worker.deployment not in deployments:
+                for connection in list(self._connections[worker.id]):
                     connection.close()
 
     async def _check(
         self,
-        process: Process,
+        worker: WorkerInfo,
         connection: ClientConnection,
         peer: Responder,
         admit: Admit,
@@ -244,31 +246,31 @@ class ConnectedProcesses:
             await asyncio.sleep(CONNECTED_CHECK_MS / 1000)
             if connection.is_retired() and connection.stream_count == 0:
                 return
-            answer = await self._ask(connection)
-            if not isinstance(answer, WholeResponse) or answer.status != _OK:
+            response = await self._request_credentials(connection)
+            if not isinstance(response, WholeResponse) or response.status != _OK:
                 continue  # the connection is closing, or has no room: keep-alive notices more
             try:
-                admit(_exchange(peer, answer.headers))
+                admit(_exchange(peer, response.headers))
             except (IssuerUnavailable, TooManyRequests):
                 continue  # this says nothing about the caller
             except PerdureError as error:
                 log.warning(
                     "handlers.disconnected",
-                    process=process.id,
-                    machine=process.machine,
-                    deployment=process.deployment,
+                    process=worker.id,
+                    machine=worker.machine,
+                    deployment=worker.deployment,
                     reason=error,
                 )
                 connection.close()
                 return
 
 
-def _is_remote(process: Process) -> bool:
+def _is_remote(worker: WorkerInfo) -> bool:
     """Returns whether no node supervises a process."""
-    return not process.is_supervised and not process.is_reserve
+    return not worker.is_supervised and not worker.is_reserve
 
 
-def _ignore(process: Process) -> None:
+def _ignore(worker: WorkerInfo) -> None:
     """Does nothing: each process has a line in the log."""
 
 

@@ -45,7 +45,7 @@ from perdure.web.request_stream import StreamFailure
 from perdure.web.whole_response import WholeResponse, fetch
 
 if TYPE_CHECKING:  # loaded when the first worker connects
-    from perdure.node.connected.processes import ConnectedProcesses
+    from perdure.node.connected.processes import ConnectedWorkers
 
 log = logger("handlers")
 
@@ -56,7 +56,7 @@ class Workers:
     def __init__(
         self, client: HttpClient, catalogue: Callable[[], Catalogue], clock: Clock, node: int
     ) -> None:
-        self.processes: ConnectedProcesses | None = None
+        self.processes: ConnectedWorkers | None = None
         self.is_node_dead: Callable[[int], bool] = lambda node: False
         self.suspects = Suspects(self._isolate)
         self._client = client
@@ -83,19 +83,17 @@ class Workers:
         return self._slots.get(deployment)
 
     def describe(self, id: str, deployment: str) -> Worker:
-        process = self.processes.find(id) if self.processes is not None else None
-        if process is None:
+        worker = self.processes.find(id) if self.processes is not None else None
+        if worker is None:
             return Worker(id, deployment)
-        node = self._node if process.is_supervised else 0
-        return Worker(
-            id, process.deployment, process.machine, process.pid, process.pid_namespace, node
-        )
+        node = self._node if worker.is_supervised else 0
+        return Worker(id, worker.deployment, worker.machine, worker.pid, worker.pid_namespace, node)
 
     def is_responsive(self, id: str) -> bool:
         return not id or (self.processes is not None and self.processes.is_responsive(id))
 
     def state_of(self, worker: Worker, grace_ms: int) -> WorkerState:
-        if not worker.id or (self.processes is not None and self.processes.has_room(worker.id)):
+        if not worker.id or (self.processes is not None and self.processes.has_capacity(worker.id)):
             self._absent_since.pop(worker.id, None)  # its connections may only have been full
             return WorkerState.PRESENT
         if self._has_exited(worker):
@@ -110,12 +108,12 @@ class Workers:
         known = self.processes
         if not worker.id or known is None:
             return False
-        return not known.has_room(worker.id) and not known.has_said_goodbye(worker.id)
+        return not known.has_capacity(worker.id) and not known.has_said_goodbye(worker.id)
 
     def send_freeze_limits(self) -> None:
         """Called when the registry has changed, and with it perhaps a handler's timeouts."""
-        for process in self.processes.all() if self.processes is not None else ():
-            self._run(self._send_freeze_limit(process.id))
+        for worker in self.processes.all() if self.processes is not None else ():
+            self._run(self._send_freeze_limit(worker.id))
 
     def wait_for(self, worker: Worker, grace_ms: int, start: Callable[[], None]) -> QueuedStart:
         queued = QueuedStart(start)
@@ -154,7 +152,7 @@ class Workers:
     def on_connected(self, id: str) -> None:
         """Called for each new connection of a worker, which may have been cut off until now."""
         self._absent_since.pop(id, None)
-        self._run(self._ask(id, self._subscribers))
+        self._run(self._request_claims(id, self._subscribers))
         self._run(self._send_freeze_limit(id))
         self._track_slots(id)
         self._wake()
@@ -172,14 +170,14 @@ class Workers:
         """Starts to count a worker's slots, and forgets those of workers that have left."""
         assert self.processes is not None
         present = {each.id: each for each in self.processes.all()}
-        if (process := present.get(id)) is None:
+        if (worker := present.get(id)) is None:
             return
-        deployment = process.deployment
+        deployment = worker.deployment
         if deployment not in self._slots:
             usable = partial(self.processes.taking_work, deployment)
-            self._slots[deployment] = DeploymentSlots(self._ask_for_slots, usable)
+            self._slots[deployment] = DeploymentSlots(self._request_slots, usable)
         is_new = id not in self._slots[deployment].workers
-        self._slots[deployment].add(id, self.processes.is_distant(process))
+        self._slots[deployment].add(id, self.processes.is_distant(worker))
         for name, slots in [*self._slots.items()]:
             for gone in slots.workers.keys() - present.keys():
                 slots.remove(gone)
@@ -188,12 +186,12 @@ class Workers:
             if not slots.workers:
                 del self._slots[name]
 
-    async def _ask_for_slots(self, id: str, handlers: list[str]) -> dict[str, int] | None:
-        answer = await self._request(self.describe(id, ""), "POST", SLOTS_PATH, encode(handlers))
-        if isinstance(answer, StreamFailure):
+    async def _request_slots(self, id: str, handlers: list[str]) -> dict[str, int] | None:
+        response = await self._request(self.describe(id, ""), "POST", SLOTS_PATH, encode(handlers))
+        if isinstance(response, StreamFailure):
             return None
         try:
-            return decode_free(answer.body) if answer.status == 200 else {}  # 0.5.0 answers 404
+            return decode_free(response.body) if response.status == 200 else {}  # 0.5.0 answers 404
         except msgspec.DecodeError:
             return {}
 
@@ -228,12 +226,12 @@ class Workers:
         body = encode(IsolationRequest(id, deployment))
         request = self._run(self._request(parent, "POST", ISOLATE_PATH, body))
         while not request.done():
-            if self.processes.has_room(id):
+            if self.processes.has_capacity(id):
                 exit = self._run(self._read_exit(id, request))
                 return IsolatedWorker(self.describe(id, deployment), exit)
             await asyncio.wait([request], timeout=WORKER_POLL_MS / 1000)
-        answer = request.result()
-        if isinstance(answer, StreamFailure) or answer.status == 503:  # the parent is leaving
+        response = request.result()
+        if isinstance(response, StreamFailure) or response.status == 503:  # the parent is leaving
             raise ConnectionError
         if (exit_report := await self._read_exit(id, request)) is not None:
             log.error("handlers.isolation.failed", machine=parent.machine, reason=exit_report.cause)
@@ -242,11 +240,11 @@ class Workers:
     async def _read_exit(
         self, id: str, request: "asyncio.Task[WholeResponse | StreamFailure]"
     ) -> IsolatedExit | None:
-        answer = await request
-        if isinstance(answer, StreamFailure) or answer.status != 200:
+        response = await request
+        if isinstance(response, StreamFailure) or response.status != 200:
             return None
         try:
-            exit_report = msgspec.json.decode(answer.body, type=IsolatedExit)
+            exit_report = msgspec.json.decode(response.body, type=IsolatedExit)
         except msgspec.DecodeError:
             return None
         self._absent_since[id] = -math.inf  # nothing has to wait for it to come back
@@ -279,10 +277,12 @@ class Workers:
         """Asks all workers for their steps, and waits a moment for the answers."""
         await self._is_listening.wait()
         connected = self.processes.all() if self.processes is not None else []
-        requests = {each.id: self._run(self._ask(each.id, [on_claims])) for each in connected}
-        asked = [request for id, request in requests.items() if not self._is_stranded(id)]
-        if asked and not self._is_any_expected_back():
-            await asyncio.wait(asked, timeout=CLAIMS_WAIT_MS / 1000)
+        requests = {
+            each.id: self._run(self._request_claims(each.id, [on_claims])) for each in connected
+        }
+        requested = [request for id, request in requests.items() if not self._is_stranded(id)]
+        if requested and not self._is_any_expected_back():
+            await asyncio.wait(requested, timeout=CLAIMS_WAIT_MS / 1000)
             # Just after a start, the other workers may have yet to reconnect.
             await asyncio.sleep(max(self._reconnected_by - self._clock.monotonic(), 0))
         else:
@@ -296,15 +296,15 @@ class Workers:
 
     def _is_stranded(self, id: str) -> bool:
         """Returns whether a worker belongs to a dead node, its only way to reach this one."""
-        process = self.processes.find(id) if self.processes is not None else None
-        return process is not None and process.is_reserve and self.is_node_dead(process.relay_node)
+        worker = self.processes.find(id) if self.processes is not None else None
+        return worker is not None and worker.is_reserve and self.is_node_dead(worker.relay_node)
 
-    async def _ask(self, id: str, subscribers: list[OnClaims]) -> None:
+    async def _request_claims(self, id: str, subscribers: list[OnClaims]) -> None:
         worker = self.describe(id, "")
-        answer = await self._request(worker, "GET", CLAIMS_PATH, b"")
-        if isinstance(answer, StreamFailure) or answer.status != 200:  # 0.5.0 answers 404
+        response = await self._request(worker, "GET", CLAIMS_PATH, b"")
+        if isinstance(response, StreamFailure) or response.status != 200:  # 0.5.0 answers 404
             return
-        size, body = INVOCATION_ID_BYTES, answer.body
+        size, body = INVOCATION_ID_BYTES, response.body
         claims = [InvocationId(body[at : at + size]) for at in range(0, len(body) - size + 1, size)]
         for on_claims in [*subscribers]:
             on_claims(worker, claims)
@@ -337,7 +337,7 @@ class Workers:
             return WholeResponse(404, [], b"")
         origin, _, _ = locate(deployment.uri, deployment.http_version)
         return await fetch(
-            partial(self._client.open, origin, method, path, [], process=worker.id), body
+            partial(self._client.open, origin, method, path, [], worker_id=worker.id), body
         )
 
     def _run(

@@ -35,8 +35,8 @@ from perdure.engine.apply_version import LABELS
 from perdure.engine.command_versions import needed_version
 from perdure.engine.commands import Command, Invoke
 from perdure.engine.tables.invocations import Result, Target
-from perdure.node.access.caller import ANONYMOUS, STRANGER, Caller
-from perdure.node.access.gate import Gate, check_right, check_somewhere
+from perdure.node.access.caller import ANONYMOUS, UNAUTHENTICATED, Caller
+from perdure.node.access.gate import Gate, check_permission, check_somewhere
 from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.access.rights import Right
 from perdure.node.ingress import responses
@@ -168,9 +168,9 @@ class IngressApplication:
             self._gate.admit(exchange, needs_key=is_call or not is_free(exchange))
         except PerdureError as error:
             if is_free(exchange):
-                exchange.caller = STRANGER
+                exchange.caller = UNAUTHENTICATED
             else:
-                self._refuse(exchange, error)
+                self._reject(exchange, error)
 
     def on_exchange(self, exchange: Exchange) -> None:
         """Handles a complete request."""
@@ -184,30 +184,30 @@ class IngressApplication:
             return
         limit = self._options.concurrent_requests_max
         if self._is_draining:
-            self._refuse(exchange, Draining(_STOPPING))
+            self._reject(exchange, Draining(_STOPPING))
         elif limit is not None and len(self._pending) >= limit:
             self._stats.count(Status.RATE_LIMITED)
             error = TooManyRequests(
                 f"the limit of {limit} concurrent requests has been reached: retry shortly"
             )
-            self._respond(exchange, responses.refusal(error))
+            self._respond(exchange, responses.rejection(error))
         else:
             self._stats.count(Status.ADMITTED)
             try:
                 self._begin(exchange)
             except PerdureError as error:
-                self._refuse(exchange, error)
+                self._reject(exchange, error)
             except Exception as error:  # bulkhead: fails one request, not its connection
                 log.error("ingress.request.failed", cause=error, path=exchange.target)
                 clean_up = exchange.on_disconnect
-                self._refuse(exchange, PerdureError("internal error: see the node's log"))
+                self._reject(exchange, PerdureError("internal error: see the node's log"))
                 if clean_up is not None:
                     clean_up()
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
         """Rejects a request whose body exceeds the limit."""
         error = BodyTooLarge(f"the body exceeds {self.body_bytes_max} bytes")
-        self._refuse(exchange, error)
+        self._reject(exchange, error)
 
     # --- Called by the node ---------------------------------------------------------------------
 
@@ -236,7 +236,7 @@ class IngressApplication:
         if self._pending:
             log.info("ingress.requests.dropped", count=len(self._pending))
         for pending in list(self._pending):
-            pending.refuse(
+            pending.reject(
                 Draining(
                     "this node is stopping, but the invocation will continue: retry the request "
                     "with the same idempotency key, or attach to the invocation by its id"
@@ -272,7 +272,7 @@ class IngressApplication:
         self._stats.answered(status, pending.service, pending.kind, seconds)
         if self._tracer is not None:
             exchange = pending.exchange
-            self._tracer.request_answered(
+            self._tracer.request_completed(
                 (pending.kind, exchange.method, exchange.target),
                 exchange.headers,
                 pending.started,
@@ -318,7 +318,7 @@ class IngressApplication:
         def type_of(name: str) -> ServiceType | None:
             # Checked before the lookup, so that a denied caller can't learn which services exist.
             if not caller.may_partly(Right.CALL, name):
-                check_right(caller, Right.CALL, name)
+                check_permission(caller, Right.CALL, name)
             service = catalogue.service(name)
             # An unknown service may belong to the workers that haven't connected yet.
             if service is None and self._health.missing_workers_reason():
@@ -328,7 +328,7 @@ class IngressApplication:
         request: Request = parse_path(exchange.target, type_of)
         match request:
             case Call():
-                check_right(caller, Right.CALL, request.service, request.handler, request.key)
+                check_permission(caller, Right.CALL, request.service, request.handler, request.key)
                 self._known_calls.add(exchange.target, request)
                 self._call(exchange, request, catalogue)
             case Fetch():
@@ -383,18 +383,25 @@ class IngressApplication:
         if not (self._accepts_calls or call.is_send):
             raise Draining(_STOPPING)
         route = catalogue.latest(call.service, call.handler)
-        rule = catalogue.gather_rule(call.service, call.handler)
-        place = self._gateway.place
+        rule = catalogue.coalescing_rule(call.service, call.handler)
+        choose_partition_key = self._gateway.choose_partition_key
         command = make_invoke(
-            call, route, exchange, self._recorded, self._clock, self._entropy, rule, place
+            call,
+            route,
+            exchange,
+            self._recorded,
+            self._clock,
+            self._entropy,
+            rule,
+            choose_partition_key,
         )
         pools = catalogue.pools_of(call.service, call.handler)
         if pools is not None:
             command = enter_pools(command, pools, combine(exchange.headers), exchange.body)
         if has_options := bool(command.labels or command.deadline_ms):
             self._gateway.check_version(LABELS, "labels and deadlines")
-        if command.gather is not None or command.flow is not None:
-            has_options |= command.gather is not None and command.gather.on_conflict > 0
+        if command.coalescing is not None or command.flow is not None:
+            has_options |= command.coalescing is not None and command.coalescing.on_conflict > 0
             self._gateway.check_version(
                 needed_version(command), "limits, debouncing, batching and unique keys"
             )
@@ -411,7 +418,9 @@ class IngressApplication:
         # response then advises the client on which keys to generate next.
         advise = self._gateway.advise
         if advise is not None and (key := command.idempotency_key) is not None:
-            is_placed_by_key = call.key is None and call.scope is None and command.gather is None
+            is_placed_by_key = (
+                call.key is None and call.scope is None and command.coalescing is None
+            )
             if is_placed_by_key and is_automatic(key):
                 pending.advice = advise(call.service, partition_key_of(command.id))
         self._propose(command, command.id, pending, pending.on_applied)
@@ -431,7 +440,7 @@ class IngressApplication:
         lookup: FoundInvocation | PerdureError | None,
     ) -> None:
         if isinstance(lookup, PerdureError):
-            pending.refuse(lookup)
+            pending.reject(lookup)
             return
         if lookup is None or not _may(pending.exchange, Right.CALL, lookup.target):
             pending.respond_not_found(invocation, verb)
@@ -443,7 +452,7 @@ class IngressApplication:
             )
             return
         if lookup.result is None and verb is Verb.OUTPUT:
-            pending.refuse(
+            pending.reject(
                 NotReady(
                     f"{format_invocation_id(invocation)} has not completed: retry later, or "
                     "attach to it"
@@ -469,9 +478,9 @@ class IngressApplication:
 
         def on_looked_up(lookup: FoundInvocation | PerdureError | None) -> None:
             if isinstance(lookup, PerdureError):
-                pending.refuse(lookup)
+                pending.reject(lookup)
             elif lookup is None or not _may(exchange, Right.COMPLETE, lookup.target):
-                pending.refuse(
+                pending.reject(
                     NotFound("there is no such awakeable, or its invocation has completed")
                 )
             else:
@@ -494,12 +503,12 @@ class IngressApplication:
                 command,
                 partition_key_of(invocation),
                 on_applied,
-                pending.refuse,
+                pending.reject,
                 is_awaited=isinstance(pending, PendingCall),
             )
         except PerdureError as error:
             pending.id = None  # nothing was accepted, so the response has no invocation ID
-            pending.refuse(error)
+            pending.reject(error)
 
     def _change(self, exchange: Exchange) -> None:
         from perdure.node.ingress.invocation_changes import InvocationChanges  # rare
@@ -531,9 +540,9 @@ class IngressApplication:
         self._stats.count(Status.COMPLETED)
         self._respond(exchange, response)
 
-    def _refuse(self, exchange: Exchange, error: PerdureError) -> None:
+    def _reject(self, exchange: Exchange, error: PerdureError) -> None:
         self._stats.count(status_of(error.http_status, False))
-        self._respond(exchange, responses.refusal(error))
+        self._respond(exchange, responses.rejection(error))
 
     def _respond_to_stream(self, exchange: Exchange, response: Response) -> None:
         self._stats.count(status_of(response.status, False))
@@ -556,6 +565,6 @@ class IngressApplication:
         exchange.respond(response.status, headers, response.body)
 
 
-def _may(exchange: Exchange, right: Right, target: Target) -> bool:
+def _may(exchange: Exchange, permission: Right, target: Target) -> bool:
     caller: Caller = exchange.caller
-    return caller.may(right, target.service, target.handler, target.key)
+    return caller.may(permission, target.service, target.handler, target.key)

@@ -29,12 +29,12 @@ from perdure.engine.apply_version import STEP_OWNERS
 from perdure.node.access.audit import AuditedRequest
 from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.gate import Gate, check_right
+from perdure.node.access.gate import Gate, check_permission
 from perdure.node.access.local_user import local_user
 from perdure.node.access.rights import Right
 from perdure.node.connected.announcement import Announced, Announcement
 from perdure.node.connected.ownership import Claimant
-from perdure.node.connected.processes import ConnectedProcesses, Process
+from perdure.node.connected.processes import ConnectedWorkers, WorkerInfo
 from perdure.node.ingress import responses
 from perdure.node.ingress.free_requests import CONNECT
 from perdure.node.registry.catalogue import locate
@@ -69,7 +69,7 @@ class ConnectEndpoint:
         self,
         registry: Callable[[], Registry],
         announce: Announce,
-        processes: ConnectedProcesses,
+        connected_workers: ConnectedWorkers,
         clock: Clock,
         socket: Callable[[], str],
         audit: Callable[[], AuditLog | None],
@@ -79,7 +79,7 @@ class ConnectEndpoint:
         self._check_version = check_version
         self._registry = registry
         self._announce = announce
-        self._processes = processes
+        self._connected_workers = connected_workers
         self._clock = clock
         self._socket = socket
         self._audit = audit
@@ -94,7 +94,7 @@ class ConnectEndpoint:
             PerdureError: the request is refused.
         """
         if exchange.caller.name == ANONYMOUS.name:
-            self._refuse_stranger(exchange, gate)
+            self._reject_unauthenticated(exchange, gate)
         elif exchange.method == "POST":
             self._start(exchange, self._register(exchange))
         elif exchange.method == "GET":
@@ -107,28 +107,28 @@ class ConnectEndpoint:
     def _start(self, exchange: Exchange, work: Coroutine[Any, Any, None]) -> None:
         """Answers a request later."""
 
-        async def answer() -> None:
+        async def respond() -> None:
             try:
                 await work
                 return
             except PerdureError as error:
-                response = responses.refusal(error)
+                response = responses.rejection(error)
             except Exception as error:  # bulkhead: or the process would wait for an answer
                 logger("ingress").error("ingress.request.failed", cause=error, path=exchange.target)
-                response = responses.refusal(PerdureError("internal error: see the node's log"))
+                response = responses.rejection(PerdureError("internal error: see the node's log"))
             exchange.respond(response.status, response.headers, response.body)
 
-        self._tasks.start(answer(), name="handlers.connect")
+        self._tasks.start(respond(), name="handlers.connect")
 
-    def _refuse_stranger(self, exchange: Exchange, gate: Gate) -> None:
+    def _reject_unauthenticated(self, exchange: Exchange, gate: Gate) -> None:
         """Asks for a key. On this machine, its user can use the node's socket instead."""
         error = CredentialsMissing(
             "workers need an API key with the `connect` permission: set PERDURE_AUTH_TOKEN"
         )
-        response, place = responses.refusal(error), self._socket() if gate.is_local else ""
+        response, socket_path = responses.rejection(error), self._socket() if gate.is_local else ""
         headers = [*response.headers]
-        if place and min(place) >= " ":  # a header can't contain control characters
-            headers.append((b"x-perdure-socket", os.fsencode(place)))
+        if socket_path and min(socket_path) >= " ":  # a header can't contain control characters
+            headers.append((b"x-perdure-socket", os.fsencode(socket_path)))
         exchange.respond(response.status, headers, response.body)
 
     async def _register(self, exchange: Exchange) -> None:
@@ -141,41 +141,43 @@ class ConnectEndpoint:
 
     def _take(self, exchange: Exchange, gate: Gate) -> None:
         """Uses the connection of a process, or passes it on to the node that the process names."""
-        place = urlsplit(exchange.target)
-        deployment = self._find(unquote(place.path.removeprefix(CONNECT).strip("/")))
+        socket_path = urlsplit(exchange.target)
+        deployment = self._find(unquote(socket_path.path.removeprefix(CONNECT).strip("/")))
         check_connect(exchange.caller, deployment.services)
         Claimant(exchange.caller, gate.has_key).check(deployment)
         handshake, wrap = _negotiate(exchange)
-        details = {name: values[0][:_TEXT_MAX] for name, values in parse_qs(place.query).items()}
-        process = _read_process(details, deployment, exchange.caller, self._clock.now_ms())
+        details = {
+            name: values[0][:_TEXT_MAX] for name, values in parse_qs(socket_path.query).items()
+        }
+        worker = _read_worker(details, deployment, exchange.caller, self._clock.now_ms())
         is_local, address = local_user(exchange) is not None, exchange.remote
         # Only a worker on this machine is certainly in this zone: others may use a load balancer.
-        if is_local and not process.zone:
-            process = replace(process, zone=self._processes.zone)
+        if is_local and not worker.zone:
+            worker = replace(worker, zone=self._connected_workers.zone)
 
         def upgrade(headers: Headers) -> asyncio.Transport | None:
             if (transport := exchange.upgrade([*handshake, *headers])) is None:
                 return None
-            self._note(process, deployment, address)
+            self._note(worker, deployment, address)
             return wrap(transport)
 
         others = self._others
         if others is not None and (node := others.find(details.get("node", ""))) is not None:
-            if process.is_draining:
+            if worker.is_draining:
                 self._check_version(STEP_OWNERS, "connections of draining workers")
-            process = replace(process, is_reserve=process.is_supervised)
-            self._start(exchange, others.pass_on(node, process, is_local, upgrade))
+            worker = replace(worker, is_reserve=worker.is_supervised)
+            self._start(exchange, others.pass_on(node, worker, is_local, upgrade))
         elif (transport := upgrade(others.headers() if others is not None else [])) is not None:
-            self._use(process, deployment, transport, None if is_local else gate)
+            self._use(worker, deployment, transport, None if is_local else gate)
 
-    def accept(self, process: Process, gate: Gate | None) -> Callable[[asyncio.Transport], None]:
+    def accept(self, worker: WorkerInfo, gate: Gate | None) -> Callable[[asyncio.Transport], None]:
         """Returns what uses the connection of a process that another node passes on.
 
         Raises:
             DeploymentNotFound: this node doesn't know its program.
         """
-        deployment = self._find(process.deployment)
-        return lambda transport: self._use(process, deployment, transport, gate)
+        deployment = self._find(worker.deployment)
+        return lambda transport: self._use(worker, deployment, transport, gate)
 
     def _find(self, deployment_id: str) -> Deployment:
         deployment = self._registry().deployments.get(deployment_id)
@@ -185,7 +187,7 @@ class ConnectEndpoint:
 
     def _use(
         self,
-        process: Process,
+        worker: WorkerInfo,
         deployment: Deployment,
         transport: asyncio.Transport,
         gate: Gate | None,
@@ -198,28 +200,28 @@ class ConnectEndpoint:
             check_connect(request.caller, deployment.services)
 
         origin, _, _ = locate(deployment.uri, deployment.http_version)
-        if self._processes.take(process, origin, transport, None if gate is None else admit):
+        if self._connected_workers.take(worker, origin, transport, None if gate is None else admit):
             log.info(
                 "handlers.connected",
                 program=deployment.metadata[PROGRAM],
                 version=deployment.metadata[VERSION],
-                machine=process.machine,
-                pid=process.pid,
-                is_relayed=process.is_relayed,
+                machine=worker.machine,
+                pid=worker.pid,
+                is_relayed=worker.is_relayed,
             )
 
-    def _note(self, process: Process, deployment: Deployment, address: str) -> None:
+    def _note(self, worker: WorkerInfo, deployment: Deployment, address: str) -> None:
         """Writes a line about a process into the audit log, not about each of its connections."""
         audit = self._audit()
-        if audit is None or process.id in self._audited:
+        if audit is None or worker.id in self._audited:
             return
-        self._audited[process.id] = None
+        self._audited[worker.id] = None
         if len(self._audited) > _AUDITED_MAX:
             del self._audited[next(iter(self._audited))]
         subject = f"{deployment.metadata[PROGRAM]} {deployment.metadata[VERSION]}"
         audit.note(
             AuditedRequest(
-                caller=process.caller,
+                caller=worker.caller,
                 source=address,
                 operation="connect_handlers",
                 subject=subject,
@@ -235,7 +237,7 @@ def check_connect(caller: Caller, services: Iterable[str]) -> None:
         RightMissing: it may not.
     """
     for service in services:
-        check_right(caller, Right.CONNECT, service)
+        check_permission(caller, Right.CONNECT, service)
 
 
 def _negotiate(
@@ -266,9 +268,9 @@ def _negotiate(
     return headers, partial(websocket.WebSocketTransport, is_client=False)
 
 
-def _read_process(
+def _read_worker(
     details: dict[str, str], deployment: Deployment, caller: Caller, now_ms: int
-) -> Process:
+) -> WorkerInfo:
     """Returns the process that a connection belongs to.
 
     Raises:
@@ -280,7 +282,7 @@ def _read_process(
     if not id:
         raise BadRequest("the request doesn't identify a process")
     pid = details.get("pid", "")[:_PID_DIGITS_MAX]
-    return Process(
+    return WorkerInfo(
         id=id,
         machine=details.get("machine", ""),
         pid=int(pid) if pid.isdecimal() else 0,

@@ -16,7 +16,7 @@ def check_input(handler: Handler, content_type: str | None, body: bytes) -> None
     rules = handler.input
     if not content_type and not body and not rules.required:
         return
-    reason = _refusal(rules, content_type, body)
+    reason = _rejection(rules, content_type, body)
     if reason is not None:
         raise BadRequest(f"handler {handler.name!r} {reason}")
 
@@ -49,7 +49,7 @@ def is_json(content_type: str) -> bool:
     return media == "application/json" or media.endswith("+json")
 
 
-def _refusal(rules: InputRules, content_type: str | None, body: bytes) -> str | None:
+def _rejection(rules: InputRules, content_type: str | None, body: bytes) -> str | None:
     pattern = "*/*" if rules.is_open else rules.content_type
     if pattern is None:
         if rules.required:

@@ -60,15 +60,15 @@ class EventReader:
         self._sent_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
-    def start(self, answer: Answer) -> None:
+    def start(self, response: Answer) -> None:
         """Sends the first events, and goes on."""
         self._exchange.on_disconnect = self._stop
         self._exchange.on_writable = self._on_writable
-        goes_on = self._take(answer)
+        goes_on = self._take(response)
         if not self._exchange.is_finished:
             self._arm()
         if goes_on:
-            self._next(is_pause=answer.is_end)
+            self._next(is_pause=response.is_end)
 
     def finish(self) -> None:
         """Ends the response. The reader continues with a new request."""
@@ -84,22 +84,23 @@ class EventReader:
             self._cancel()
             self._cancel = None
 
-    def _take(self, answer: Answer | PerdureError) -> bool:
+    def _take(self, response: Answer | PerdureError) -> bool:
         """Sends text. Returns whether there may be more, and the client keeps up."""
         exchange = self._exchange
         if exchange.is_finished:
             return False
         # With an error or a stale offset the response ends, and the next request shows the reason.
-        if isinstance(answer, PerdureError) or answer.result != StreamResult.DONE:
-            if isinstance(answer, OutcomeUnknown) and self._access.has_other_leaders:
-                self._cancel = self._loop.call_later(0, self._ask).cancel  # the next leader
+        if isinstance(response, PerdureError) or response.result != StreamResult.DONE:
+            if isinstance(response, OutcomeUnknown) and self._access.has_other_leaders:
+                # the next leader
+                self._cancel = self._loop.call_later(0, self._request_next).cancel
             else:
                 self.finish()
             return False
-        exchange.write(self._encode(answer))
+        exchange.write(self._encode(response))
         self._sent_at = self._loop.time()
-        self._at = answer.at
-        if answer.is_closed:
+        self._at = response.at
+        if response.is_closed:
             self.finish()
             return False
         if not exchange.is_writable:
@@ -107,11 +108,11 @@ class EventReader:
             return False
         return True
 
-    def _encode(self, answer: Answer) -> bytes:
+    def _encode(self, response: Answer) -> bytes:
         """Returns the events for an answer. The readers of a stream get it one after the other."""
         latest = EventReader._latest
-        if latest is None or latest[0] is not answer or latest[1] != self._cursor:
-            latest = answer, self._cursor, to_events(answer, self._cursor)
+        if latest is None or latest[0] is not response or latest[1] != self._cursor:
+            latest = response, self._cursor, to_events(response, self._cursor)
             EventReader._latest = latest
         return latest[2]
 
@@ -125,25 +126,25 @@ class EventReader:
         self._cancel = self._access.follow(request, self._take)
         if self._cancel is None:
             pause = limits.STREAM_EVENT_PAUSE_MS / 1000 if is_pause else 0
-            self._cancel = self._loop.call_later(pause, self._ask).cancel
+            self._cancel = self._loop.call_later(pause, self._request_next).cancel
 
-    def _ask(self) -> None:
+    def _request_next(self) -> None:
         """Asks the leader on another node for the next text."""
         wait_ms = limits.STREAM_COMMENT_MS
         request = msgspec.structs.replace(self._request, at=self._at, wait_ms=wait_ms)
         self._cancel = _nothing
-        cancel = self._access.ask(request, self._on_answer)
+        cancel = self._access.submit(request, self._on_response)
         if self._cancel is _nothing:  # not answered yet
             self._cancel = cancel
 
-    def _on_answer(self, answer: Answer | PerdureError) -> None:
+    def _on_response(self, response: Answer | PerdureError) -> None:
         self._cancel = None
-        if isinstance(answer, Answer) and is_empty(answer):
+        if isinstance(response, Answer) and is_empty(response):
             if not self._exchange.is_finished:
                 self._next(is_pause=False)
-        elif self._take(answer):
-            assert isinstance(answer, Answer)
-            self._next(is_pause=answer.is_end)
+        elif self._take(response):
+            assert isinstance(response, Answer)
+            self._next(is_pause=response.is_end)
 
     def _arm(self) -> None:
         """Sets the timer for the next comment, or for the end."""

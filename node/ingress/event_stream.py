@@ -37,34 +37,34 @@ def is_text(content_type: str) -> bool:
     return kind == JSON or kind.startswith("text/")
 
 
-def to_events(answer: Answer, cursor: str) -> bytes:
+def to_events(response: Answer, cursor: str) -> bytes:
     """Returns the events for what a reader gets next.
 
     Each has the offset after it as its id, so that an ``EventSource`` continues there.
     """
-    offset, rewind, data = format_offset(answer.at), b"", b""
-    if answer.rewound >= 0:
-        at = format_offset(msgspec.structs.replace(answer.at, position=answer.rewound))
-        rewind = b"id:%b\nevent: rewind\ndata:%d\n\n" % (at.encode(), answer.rewound)
-    if answer.payload:
-        data = b"event: data\n%b\n\n" % _data_lines(answer)
+    offset, rewind, data = format_offset(response.at), b"", b""
+    if response.rewound >= 0:
+        at = format_offset(msgspec.structs.replace(response.at, position=response.rewound))
+        rewind = b"id:%b\nevent: rewind\ndata:%d\n\n" % (at.encode(), response.rewound)
+    if response.payload:
+        data = b"event: data\n%b\n\n" % _data_lines(response)
     control = _Control(
         offset,
-        "" if answer.is_closed else cursor,
-        answer.is_end,
-        answer.is_closed,
-        answer.outcome,
+        "" if response.is_closed else cursor,
+        response.is_end,
+        response.is_closed,
+        response.outcome,
     )
     events = (rewind, offset.encode(), data, _ENCODE(control))
     return b"%bid:%b\n%bevent: control\ndata:%b\n\n" % events
 
 
-def _data_lines(answer: Answer) -> bytes:
+def _data_lines(response: Answer) -> bytes:
     """Returns the text as lines of an event. A line end in it can't end the event."""
-    text = answer.payload
-    if answer.content_type == JSON:
+    text = response.payload
+    if response.content_type == JSON:
         text = b"[" + text + b"]"
-    elif not is_text(answer.content_type):
+    elif not is_text(response.content_type):
         return b"data:" + base64.b64encode(text)
     if b"\n" not in text and b"\r" not in text and text[:1] != b" ":
         return b"data:" + text

@@ -32,7 +32,7 @@ class Change(msgspec.Struct, frozen=True):
 
     id: InvocationId
     command: Cancel | Signal
-    right: Right
+    permission: Right
 
 
 class InvocationChanges:
@@ -60,13 +60,13 @@ class InvocationChanges:
         """
         check_method(exchange.method, "POST")
         change = parse_change(exchange)
-        self._check_caller(exchange.caller, change.right)
+        self._check_caller(exchange.caller, change.permission)
         pending = self._begin(exchange)
 
         def on_found(invocation: FoundInvocation | PerdureError | None) -> None:
-            refusal = find_refusal(change, invocation, exchange.caller)
-            if refusal is not None:
-                pending.refuse(refusal)
+            rejection = find_rejection(change, invocation, exchange.caller)
+            if rejection is not None:
+                pending.reject(rejection)
                 return
             if isinstance(change.command, Cancel):
                 self._note_cancel(exchange, change.id)
@@ -75,19 +75,19 @@ class InvocationChanges:
 
         self._gateway.look_up(change.id, on_found)
 
-    def _check_caller(self, caller: Caller, right: Right) -> None:
+    def _check_caller(self, caller: Caller, permission: Right) -> None:
         """Checks whether the caller may change any invocation in this way.
 
         Raises:
             RightMissing: it may not.
         """
         is_exposed = not (self._gate.is_local or self._gate.is_closed)
-        if caller is ANONYMOUS and is_exposed and right is Right.ACT:
+        if caller is ANONYMOUS and is_exposed and permission is Right.ACT:
             raise RightMissing(
                 "anonymous callers can't do this, because they could cancel other callers' "
                 "invocations: send an API key with the `act` permission"
             )
-        check_somewhere(caller, right)
+        check_somewhere(caller, permission)
 
     def _note_cancel(self, exchange: Exchange, invocation: InvocationId) -> None:
         audit = self._audit()
@@ -122,7 +122,7 @@ def parse_change(exchange: Exchange) -> Change:
     raise BadRequest(f"bad path: expected {_FORMS}")
 
 
-def find_refusal(
+def find_rejection(
     change: Change, invocation: FoundInvocation | PerdureError | None, caller: Caller
 ) -> PerdureError | None:
     """Returns why an invocation can't be changed, or None if it can."""
@@ -131,6 +131,6 @@ def find_refusal(
     id_text = format_invocation_id(change.id)
     if invocation is not None:
         target = invocation.target
-        if caller.may(change.right, target.service, target.handler, target.key):
+        if caller.may(change.permission, target.service, target.handler, target.key):
             return Conflict(f"{id_text} has completed") if invocation.result is not None else None
     return NotFound(f"there is no invocation {id_text}, or its result has expired")

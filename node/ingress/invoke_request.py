@@ -15,9 +15,9 @@ from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound
 from perdure.core.hashing import service_bucket_partition_key
 from perdure.core.labels import DEADLINE_HEADER, LABELS_HEADER
 from perdure.engine.commands import Invoke
-from perdure.engine.scopes import ScopeError, check_scope, parse_flow, parse_urgency
+from perdure.engine.scopes import ScopeError, check_scope, parse_flow, parse_priority
 from perdure.engine.tables.invocations import (
-    URGENCY_DEFAULT,
+    PRIORITY_DEFAULT,
     Flow,
     HandlerKind,
     Source,
@@ -32,16 +32,16 @@ from perdure.node.registry import calls, unique
 from perdure.node.registry.callee import find_long_key
 from perdure.node.registry.calls import HandlerCall
 from perdure.node.registry.catalogue import Route
-from perdure.node.registry.gathering import GatherRule
+from perdure.node.registry.gathering import CoalescingRule
 from perdure.proto.automatic_keys import is_automatic
 from perdure.web.codec_interface import Headers
 from perdure.web.header_fields import combine, decode_text
 
 PATH_HEADER = "x-restate-ingress-path"
 METHODS = ("GET", "POST")
-URGENCY_HEADER = "x-perdure-urgency"
+PRIORITY_HEADER = "x-perdure-urgency"
 _NOT_FORWARDED = frozenset(
-    {"connection", "host", "idempotency-key", "idempotency-expires", URGENCY_HEADER}
+    {"connection", "host", "idempotency-key", "idempotency-expires", PRIORITY_HEADER}
 )
 _RESERVED_PREFIXES = ("x-restate-", "x-perdure-schedule", "x-perdure-planned-at")
 """Handlers trust these headers, so only the server may set them."""
@@ -76,13 +76,13 @@ def make_invoke(
     recorded: RecordedHeaders,
     clock: Clock,
     entropy: Entropy,
-    rule: GatherRule | None = None,
-    place: Callable[[str, int], int] = service_bucket_partition_key,
+    rule: CoalescingRule | None = None,
+    choose_partition_key: Callable[[str, int], int] = service_bucket_partition_key,
 ) -> Invoke:
     """Returns the command that starts the invocation.
 
-    ``rule`` is set if the handler debounces or batches its calls. ``place`` chooses the partition
-    key, as in ``new_invocation_id``.
+    ``rule`` is set if the handler debounces or batches its calls. ``choose_partition_key`` chooses
+    the partition key, as in ``new_invocation_id``.
 
     Raises:
         NotFound, BadRequest, MethodNotAllowed: the first check that fails.
@@ -102,26 +102,26 @@ def make_invoke(
     delay = query.get("delay")
     delay_ms = parse_delay_ms(delay) if delay is not None else None
     limit_key = fields.get("x-restate-limit-key", query.get("limit-key", ""))
-    has_flow = call.scope is not None or limit_key or URGENCY_HEADER in fields
-    flow = _flow(call.scope, limit_key, fields.get(URGENCY_HEADER)) if has_flow else None
+    has_flow = call.scope is not None or limit_key or PRIORITY_HEADER in fields
+    flow = _flow(call.scope, limit_key, fields.get(PRIORITY_HEADER)) if has_flow else None
     if delay_ms is not None and not call.is_send:
         raise BadRequest(_ONLY_SENDS_DELAY)
     if (problem := find_long_key(call.key, idempotency_key)) is not None:
         raise BadRequest(problem)
     if rule is not None:
-        _check_gathered(call, rule, idempotency_key, delay_ms is not None)
+        _check_coalesced(call, rule, idempotency_key, delay_ms is not None)
     handler_call = HandlerCall(
         service=call.service,
         handler=call.handler,
         key=call.key,
         input=request.body,
-        headers=_forwarded(request.target, recorded.select(fields)) + _urgency(flow, fields),
+        headers=_forwarded(request.target, recorded.select(fields)) + _priority(flow, fields),
         idempotency_key=idempotency_key,
         execute_at_ms=0 if delay_ms is None else clock.now_ms() + delay_ms,
         flow=flow,
     )
     made = calls.make_invoke(
-        route, handler_call, _source(kind, entropy), clock, entropy, rule, place
+        route, handler_call, _source(kind, entropy), clock, entropy, rule, choose_partition_key
     )
     if unique.HEADER in fields or unique.METADATA in route.handler.metadata:
         made = unique.claim_key(made, route.handler, fields, request.body)
@@ -130,7 +130,7 @@ def make_invoke(
     return made
 
 
-def _check_gathered(call: Call, rule: GatherRule, key: str | None, is_delayed: bool) -> None:
+def _check_coalesced(call: Call, rule: CoalescingRule, key: str | None, is_delayed: bool) -> None:
     has_key = key is not None and not is_automatic(key)
     problem = rule.find_problem(has_idempotency_key=has_key, is_delayed=is_delayed)
     if problem is not None:
@@ -153,10 +153,10 @@ def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str],
     return (PATH_HEADER, path), *(each for each in fields.items() if _is_forwarded(each[0]))
 
 
-def _urgency(flow: Flow | None, fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+def _priority(flow: Flow | None, fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     """Keeps the priority header if no flow records it, since it orders waits for worker slots."""
-    if flow is None and URGENCY_HEADER in fields:
-        return ((URGENCY_HEADER, fields[URGENCY_HEADER]),)
+    if flow is None and PRIORITY_HEADER in fields:
+        return ((PRIORITY_HEADER, fields[PRIORITY_HEADER]),)
     return ()
 
 
@@ -194,11 +194,11 @@ def _check_callable(call: Call, route: Route, has_idempotency_key: bool) -> None
             raise BadRequest(str(error)) from error
 
 
-def _flow(scope: str | None, limit_key: str, urgency: str | None) -> Flow | None:
+def _flow(scope: str | None, limit_key: str, priority: str | None) -> Flow | None:
     try:
-        number = parse_urgency(urgency) if urgency is not None else URGENCY_DEFAULT
+        number = parse_priority(priority) if priority is not None else PRIORITY_DEFAULT
         flow = parse_flow(scope or "", limit_key)
-        if flow is None or number == flow.urgency:
+        if flow is None or number == flow.priority:
             return flow
         return make_flow(flow.scope, flow.limit_key, number)
     except ScopeError as error:

@@ -11,7 +11,7 @@ from typing import Protocol
 from perdure.core.errors import NotFound, PerdureError, QueueFull
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.invariant import invariant
-from perdure.engine.actions import Accepted, Existing, Outcome, Refused
+from perdure.engine.actions import Accepted, Existing, Outcome, Rejected
 from perdure.engine.admission import ALREADY_INVOKED
 from perdure.engine.completions import NOT_FOUND
 from perdure.engine.tables.invocations import HandlerKind, Result, Success
@@ -74,15 +74,15 @@ class Pending:
         """Sends the response, unless one was sent before."""
         self._close(response, is_invocation)
 
-    def refuse(self, error: PerdureError) -> None:
+    def reject(self, error: PerdureError) -> None:
         """Responds with an error of the ingress."""
         id_text = format_invocation_id(self.id) if self.id is not None else None
-        self._close(responses.refusal(error, id_text), False)
+        self._close(responses.rejection(error, id_text), False)
 
-    def refuse_to_queue(self, outcome: Refused) -> None:
+    def reject_to_queue(self, outcome: Rejected) -> None:
         """Responds that too many calls wait already. The invocation doesn't exist."""
         self.id = None
-        self.refuse(
+        self.reject(
             QueueFull(
                 f"the queue of {outcome.pool} is full (rule {outcome.pattern}): retry later",
                 max(-(-outcome.retry_after_ms // 1000), 1),
@@ -121,7 +121,7 @@ class Pending:
         try:
             self._stop_waiting = self._application.wait(self.id, callback)
         except PerdureError as error:
-            self.refuse(error)
+            self.reject(error)
 
 
 class PendingCall(Pending):
@@ -140,8 +140,8 @@ class PendingCall(Pending):
 
         An earlier request with the same key may have started the invocation.
         """
-        if isinstance(outcome, Refused):
-            self.refuse_to_queue(outcome)
+        if isinstance(outcome, Rejected):
+            self.reject_to_queue(outcome)
             return
         self.is_new = isinstance(outcome, Accepted)
         if isinstance(outcome, Accepted | Existing) and outcome.run is not None:
@@ -159,7 +159,7 @@ class PendingCall(Pending):
         """Responds with the result, or with an error if this node can't learn it."""
         self._stop_waiting = None
         if isinstance(result, PerdureError):
-            self.refuse(result)
+            self.reject(result)
         else:
             self._respond_result(self._rules, result, 0)
 
@@ -171,8 +171,8 @@ class PendingSend(Pending):
 
     def on_applied(self, outcome: Outcome) -> None:
         """Responds that the send is accepted, now or earlier."""
-        if isinstance(outcome, Refused):
-            self.refuse_to_queue(outcome)
+        if isinstance(outcome, Rejected):
+            self.reject_to_queue(outcome)
             return
         invariant(
             isinstance(outcome, Accepted | Existing),
@@ -218,14 +218,14 @@ class PendingFetch(Pending):
         if verb is Verb.ATTACH:
             self.respond(responses.failure(NOT_FOUND, id_text, 0), is_invocation=True)
         else:
-            self.refuse(NotFound(f"there is no invocation {id_text}, or its result has expired"))
+            self.reject(NotFound(f"there is no invocation {id_text}, or its result has expired"))
 
     def respond_stored(self, result: Result, expires_at_ms: int) -> None:
         """Responds with the result of a completed invocation."""
         try:
             rules = self._rules_of_target()
         except PerdureError as error:
-            self.refuse(error)
+            self.reject(error)
             return
         self._respond_result(rules, result, expires_at_ms)
 
@@ -233,6 +233,6 @@ class PendingFetch(Pending):
         """Responds with the result, or with an error if this node can't learn it."""
         self._stop_waiting = None
         if isinstance(result, PerdureError):
-            self.refuse(result)
+            self.reject(result)
         else:
             self.respond_stored(result, 0)

@@ -15,7 +15,7 @@ from perdure.core.errors import MethodNotAllowed, PerdureError
 from perdure.core.ids import PartitionId
 from perdure.engine.tables.invocations import Failure, Result
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import refusal_headers
+from perdure.node.access.gate import rejection_headers
 from perdure.node.access.rights import Right
 from perdure.web.codec_interface import Headers
 from perdure.web.header_fields import combine
@@ -102,7 +102,7 @@ def failure(result: Failure, id_text: str, expires_at_ms: int) -> Response:
     return Response(status, headers, _ENCODE(body))
 
 
-def refusal(error: PerdureError, id_text: str | None = None) -> Response:
+def rejection(error: PerdureError, id_text: str | None = None) -> Response:
     """Returns an error of the ingress itself.
 
     ``id_text``: the id of the invocation that the request is about, if it is known.
@@ -111,7 +111,7 @@ def refusal(error: PerdureError, id_text: str | None = None) -> Response:
     headers += (_SOURCE_INGRESS, _JSON)
     if isinstance(error, MethodNotAllowed):
         headers.append((b"allow", error.allowed.encode()))
-    headers += refusal_headers(error)
+    headers += rejection_headers(error)
     body = _Error(error.http_status, error.message, "ingress", error.code)
     return Response(error.http_status, headers, _ENCODE(body))
 

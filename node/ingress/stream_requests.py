@@ -184,7 +184,7 @@ def parse_write(name: str, headers: Headers, body: bytes) -> Write:
     fields = combine(headers)
     closes = _is_closing(fields)
     producer = _parse_producer(fields)
-    piece = _parse_piece(fields.get("x-perdure-piece", ""))
+    chunk = _parse_chunk(fields.get("x-perdure-piece", ""))
     if not body:
         if not closes:
             raise BadRequest("there is nothing to append: send a body, or Stream-Closed: true")
@@ -194,7 +194,7 @@ def parse_write(name: str, headers: Headers, body: bytes) -> Write:
         raise BadRequest("the content-type header is missing: send the stream's content type")
     payload, count = read_items(content_type, body)
     sequence = fields.get("stream-seq", "")
-    return Write(name, content_type, payload, count, producer, sequence, closes, "", *piece)
+    return Write(name, content_type, payload, count, producer, sequence, closes, "", *chunk)
 
 
 def parse_type(text: str) -> str:
@@ -241,19 +241,19 @@ def read_items(content_type: str, body: bytes, *, is_create: bool = False) -> tu
     return b",".join(map(bytes, messages)), len(messages)
 
 
-def _parse_piece(text: str) -> tuple[str, int, str]:
+def _parse_chunk(text: str) -> tuple[str, int, str]:
     """Returns the piece that an append belongs to, the try, and the edition.
 
     Such as ``answer; try=2; id=9f``. Only the name is necessary.
     """
-    piece, *parameters = map(str.strip, text.split(";"))
+    chunk, *parameters = map(str.strip, text.split(";"))
     fields = dict(each.partition("=")[::2] for each in parameters)
     if len(text) > STREAM_NAME_BYTES_MAX or not fields.keys() <= {"try", "id"}:
         raise BadRequest(
             "x-perdure-piece: expected a name, optionally followed by parameters such as `; "
             "try=2; id=9f`"
         )
-    return piece, _number("x-perdure-piece", fields.get("try", "0")), fields.get("id", "")
+    return chunk, _number("x-perdure-piece", fields.get("try", "0")), fields.get("id", "")
 
 
 def _is_closing(fields: dict[str, str]) -> bool:

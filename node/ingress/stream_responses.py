@@ -12,7 +12,7 @@ from perdure.core.errors import (
 )
 from perdure.engine.stream_commands import StreamResult
 from perdure.engine.tables.streams import JSON, split_stream_name
-from perdure.node.ingress.responses import Response, refusal
+from perdure.node.ingress.responses import Response, rejection
 from perdure.node.streams.offsets import format_offset
 from perdure.node.streams.requests import Answer, Write
 from perdure.web.codec_interface import Headers
@@ -34,7 +34,7 @@ _NO_CACHE = (b"cache-control", b"no-cache")
 _CLOSED = (b"stream-closed", b"true")
 _TIME_MS_MAX = 253_402_300_799_000
 
-_REFUSALS: dict[StreamResult, PerdureError] = {
+_REJECTIONS: dict[StreamResult, PerdureError] = {
     StreamResult.MISSING: NotFound("there is no such stream: create it with PUT"),
     StreamResult.DELETED: Gone("the stream was deleted, and is retained only for its forks"),
     StreamResult.CLOSED: Conflict("the stream is closed"),
@@ -65,133 +65,135 @@ def add_browser_headers(response: Response) -> Response:
     return Response(response.status, [*response.headers, *_BROWSER], response.body)
 
 
-def refused(answer: Answer) -> Response:
+def rejected(reply: Answer) -> Response:
     """Returns the response to a request that the stream refuses."""
-    result = StreamResult(answer.result)
-    response = refusal(_REFUSALS[result])
+    result = StreamResult(reply.result)
+    response = rejection(_REJECTIONS[result])
     headers = response.headers
     if result in (StreamResult.CLOSED, StreamResult.STALE_ATTEMPT):
-        headers += [_CLOSED, _next_offset(answer)]
-        if answer.outcome:
-            headers.append((b"x-perdure-status", answer.outcome.encode()))
+        headers += [_CLOSED, _next_offset(reply)]
+        if reply.outcome:
+            headers.append((b"x-perdure-status", reply.outcome.encode()))
     elif result is StreamResult.STALE_EPOCH:
-        headers.append((b"producer-epoch", b"%d" % answer.epoch))
+        headers.append((b"producer-epoch", b"%d" % reply.epoch))
     return response
 
 
-def created(answer: Answer, location: str) -> Response:
+def created(response: Answer, location: str) -> Response:
     """Returns the response to a request that makes a stream."""
-    result = StreamResult(answer.result)
+    result = StreamResult(response.result)
     if result is StreamResult.DELETED:  # the source of a fork
-        return refusal(Conflict("the source was deleted, and is retained only for its other forks"))
+        return rejection(
+            Conflict("the source was deleted, and is retained only for its other forks")
+        )
     if result is StreamResult.BAD_OFFSET:
-        return refusal(BadRequest("the source has no such offset"))
+        return rejection(BadRequest("the source has no such offset"))
     if result not in (StreamResult.DONE, StreamResult.EXISTS):
-        return refused(answer)
-    headers = [(b"content-type", answer.content_type.encode()), _next_offset(answer)]
-    if answer.is_closed:
+        return rejected(response)
+    headers = [(b"content-type", response.content_type.encode()), _next_offset(response)]
+    if response.is_closed:
         headers.append(_CLOSED)
     if result is StreamResult.EXISTS:
         return Response(200, headers)
     return Response(201, [*headers, (b"location", location.encode())])
 
 
-def written(answer: Answer, request: Write) -> Response:
+def written(reply: Answer, request: Write) -> Response:
     """Returns the response to an append, or to a request that closes a stream."""
-    result, producer = StreamResult(answer.result), request.producer
+    result, producer = StreamResult(reply.result), request.producer
     if result not in (StreamResult.DONE, StreamResult.DUPLICATE):
-        response = refused(answer)
+        response = rejected(reply)
         if result is StreamResult.SEQUENCE_GAP and producer is not None:
-            expected, received = answer.sequence + 1, producer.sequence
+            expected, received = reply.sequence + 1, producer.sequence
             response.headers.append((b"producer-expected-seq", b"%d" % expected))
             response.headers.append((b"producer-received-seq", b"%d" % received))
         return response
-    headers = [_next_offset(answer)]
-    if answer.is_closed:
+    headers = [_next_offset(reply)]
+    if reply.is_closed:
         headers.append(_CLOSED)
     if producer is None:
         return Response(204, headers)
     headers += [
-        (b"producer-epoch", b"%d" % answer.epoch),
-        (b"producer-seq", b"%d" % answer.sequence),
+        (b"producer-epoch", b"%d" % reply.epoch),
+        (b"producer-seq", b"%d" % reply.sequence),
     ]
     is_new = result is StreamResult.DONE and request.count > 0
     return Response(200 if is_new else 204, headers)
 
 
-def deleted(answer: Answer) -> Response:
-    return Response(204, []) if answer.is_done else refused(answer)
+def deleted(response: Answer) -> Response:
+    return Response(204, []) if response.is_done else rejected(response)
 
 
-def described(answer: Answer) -> Response:
+def described(response: Answer) -> Response:
     """Returns the response to HEAD."""
-    if not answer.is_done:
-        return refused(answer)
-    headers = [(b"content-type", answer.content_type.encode()), _next_offset(answer), _NO_STORE]
-    if answer.is_closed:
+    if not response.is_done:
+        return rejected(response)
+    headers = [(b"content-type", response.content_type.encode()), _next_offset(response), _NO_STORE]
+    if response.is_closed:
         headers.append(_CLOSED)
-    if answer.outcome:
-        headers.append((b"x-perdure-status", answer.outcome.encode()))
-    if answer.expires_at_ms:
-        moment = datetime.fromtimestamp(min(answer.expires_at_ms, _TIME_MS_MAX) / 1000, UTC)
+    if response.outcome:
+        headers.append((b"x-perdure-status", response.outcome.encode()))
+    if response.expires_at_ms:
+        moment = datetime.fromtimestamp(min(response.expires_at_ms, _TIME_MS_MAX) / 1000, UTC)
         text = moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
         headers.append((b"stream-expires-at", text.encode()))
-    if answer.lifetime_ms:
-        headers.append((b"stream-ttl", b"%d" % (answer.lifetime_ms // 1000)))
+    if response.lifetime_ms:
+        headers.append((b"stream-ttl", b"%d" % (response.lifetime_ms // 1000)))
     return Response(200, headers)
 
 
 def read(
-    answer: Answer, name: str, known_tags: bytes, *, is_public: bool, is_tail: bool
+    response: Answer, name: str, known_tags: bytes, *, is_public: bool, is_tail: bool
 ) -> Response:
     """Returns the response to a read that doesn't wait.
 
     ``known_tags``: the header ``if-none-match``. ``is_tail``: the client asked for the end.
     """
-    if not answer.is_done:
-        return refused(answer)
-    headers = read_headers(answer)
-    headers.append(_NO_STORE if is_tail else _caching(answer, name, is_public=is_public))
+    if not response.is_done:
+        return rejected(response)
+    headers = read_headers(response)
+    headers.append(_NO_STORE if is_tail else _caching(response, name, is_public=is_public))
     if is_tail:
-        return Response(200, headers, _body(answer))
-    at = answer.at
-    closed = b"c" if answer.is_closed else b""
-    tag = b'"%d-%d-%d%b"' % (at.number, answer.begin, at.position, closed)
+        return Response(200, headers, _body(response))
+    at = response.at
+    closed = b"c" if response.is_closed else b""
+    tag = b'"%d-%d-%d%b"' % (at.number, response.begin, at.position, closed)
     headers.append((b"etag", tag))
     if tag in known_tags.replace(b"W/", b"").replace(b",", b" ").split():
         return Response(304, headers)
-    return Response(200, headers, _body(answer))
+    return Response(200, headers, _body(response))
 
 
-def polled(answer: Answer, name: str, cursor: str, *, is_public: bool) -> Response:
+def polled(response: Answer, name: str, cursor: str, *, is_public: bool) -> Response:
     """Returns the response to a long poll."""
-    if not answer.is_done:
-        return refused(answer)
-    headers = [*read_headers(answer), (b"stream-cursor", cursor.encode())]
-    if not answer.payload and answer.rewound < 0:
+    if not response.is_done:
+        return rejected(response)
+    headers = [*read_headers(response), (b"stream-cursor", cursor.encode())]
+    if not response.payload and response.rewound < 0:
         return Response(204, [*headers, _NO_STORE])
-    headers.append(_caching(answer, name, is_public=is_public))
-    return Response(200, headers, _body(answer))
+    headers.append(_caching(response, name, is_public=is_public))
+    return Response(200, headers, _body(response))
 
 
-def _caching(answer: Answer, name: str, *, is_public: bool) -> tuple[bytes, bytes]:
+def _caching(response: Answer, name: str, *, is_public: bool) -> tuple[bytes, bytes]:
     """Returns how long caches may keep text. That of an invocation can still be taken back."""
-    if split_stream_name(name) is not None and not answer.is_closed:
+    if split_stream_name(name) is not None and not response.is_closed:
         return _NO_CACHE
     scope = b"public" if is_public else b"private"
     return b"cache-control", scope + b", max-age=60, stale-while-revalidate=300"
 
 
-def read_headers(answer: Answer) -> Headers:
-    headers = [(b"content-type", answer.content_type.encode()), _next_offset(answer)]
-    if answer.is_end:
+def read_headers(response: Answer) -> Headers:
+    headers = [(b"content-type", response.content_type.encode()), _next_offset(response)]
+    if response.is_end:
         headers.append((b"stream-up-to-date", b"true"))
-    if answer.is_closed:
+    if response.is_closed:
         headers.append(_CLOSED)
-    if answer.outcome:
-        headers.append((b"x-perdure-status", answer.outcome.encode()))
-    if answer.rewound >= 0:
-        headers.append((b"x-perdure-rewind", b"%d" % answer.rewound))
+    if response.outcome:
+        headers.append((b"x-perdure-status", response.outcome.encode()))
+    if response.rewound >= 0:
+        headers.append((b"x-perdure-rewind", b"%d" % response.rewound))
     return headers
 
 
@@ -201,9 +203,9 @@ def event_headers(*, is_text: bool) -> Headers:
     return headers if is_text else [*headers, (b"stream-sse-data-encoding", b"base64")]
 
 
-def _next_offset(answer: Answer) -> tuple[bytes, bytes]:
-    return b"stream-next-offset", format_offset(answer.at).encode()
+def _next_offset(response: Answer) -> tuple[bytes, bytes]:
+    return b"stream-next-offset", format_offset(response.at).encode()
 
 
-def _body(answer: Answer) -> bytes:
-    return b"[" + answer.payload + b"]" if answer.content_type == JSON else answer.payload
+def _body(response: Answer) -> bytes:
+    return b"[" + response.payload + b"]" if response.content_type == JSON else response.payload

@@ -21,12 +21,12 @@ from perdure.core.errors import (
 from perdure.engine.apply_version import STREAM_SUBSCRIPTIONS
 from perdure.engine.tables.streams import split_stream_name
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import Gate, check_right, check_somewhere
+from perdure.node.access.gate import Gate, check_permission, check_somewhere
 from perdure.node.access.rights import Right
 from perdure.node.ingress import stream_responses as responses
 from perdure.node.ingress.event_reader import EventReader
 from perdure.node.ingress.event_stream import is_text, next_cursor
-from perdure.node.ingress.responses import Response, refusal
+from perdure.node.ingress.responses import Response, rejection
 from perdure.node.ingress.stream_requests import (
     STREAMS,
     Live,
@@ -96,7 +96,7 @@ class StreamEndpoint:
         from perdure.node.ingress.subscriptions import SubscriptionEndpoint
 
         return SubscriptionEndpoint(
-            self.subscriptions, self._respond, self.refuse, self._check_subscribe
+            self.subscriptions, self._respond, self.reject, self._check_subscribe
         )
 
     @property
@@ -142,7 +142,7 @@ class StreamEndpoint:
         caller: Caller = exchange.caller
         if split_stream_name(name) is None:
             verb = "read" if exchange.method in ("GET", "HEAD") else "write"
-            check_right(caller, Right.CALL, STREAMS, verb, name)
+            check_permission(caller, Right.CALL, STREAMS, verb, name)
         elif not caller.may(Right.CALL):
             self._check_invocation(exchange, name)
             return
@@ -166,7 +166,7 @@ class StreamEndpoint:
                     raise NotFound("there is no such stream")
                 self._handle(exchange, name)
             except PerdureError as error:
-                self.refuse(exchange, error)
+                self.reject(exchange, error)
 
         self._gateway.look_up(owner[0], on_found)
 
@@ -174,10 +174,10 @@ class StreamEndpoint:
         """Handles a request at the address of an attempt. The leader checks its token."""
         headers, body = exchange.headers, exchange.body
         if exchange.method == "HEAD":
-            self._ask(exchange, Describe(name, token), responses.described)
+            self._request(exchange, Describe(name, token), responses.described)
         elif exchange.method == "POST":
             write = msgspec.structs.replace(parse_write(name, headers, body), token=token)
-            self._ask(exchange, write, lambda answer: responses.written(answer, write))
+            self._request(exchange, write, lambda response: responses.written(response, write))
         elif exchange.method == "PUT":
             creation = parse_create(name, headers, body)
             if creation.origin is not None:
@@ -191,7 +191,7 @@ class StreamEndpoint:
                 is_create=True,
             )
             location = self._location(exchange)
-            self._ask(exchange, write, lambda answer: responses.created(answer, location))
+            self._request(exchange, write, lambda response: responses.created(response, location))
         else:
             methods = "GET, HEAD, PUT, POST"
             raise MethodNotAllowed(f"an attempt must use {methods}, not {exchange.method}", methods)
@@ -207,14 +207,14 @@ class StreamEndpoint:
             case "GET":
                 self._read(exchange, name)
             case "HEAD":
-                self._ask(exchange, Describe(name), responses.described)
+                self._request(exchange, Describe(name), responses.described)
             case "PUT":
                 self._create(exchange, parse_create(name, headers, body))
             case "POST":
                 write = parse_write(name, headers, body)
-                self._ask(exchange, write, lambda answer: responses.written(answer, write))
+                self._request(exchange, write, lambda response: responses.written(response, write))
             case "DELETE":
-                self._ask(exchange, Delete(name), responses.deleted)
+                self._request(exchange, Delete(name), responses.deleted)
             case _:
                 raise MethodNotAllowed(
                     f"a stream accepts {_METHODS}, not {exchange.method}", _METHODS
@@ -223,7 +223,7 @@ class StreamEndpoint:
     def _create(self, exchange: Exchange, request: Create) -> None:
         self._check_create()
         location = self._location(exchange)
-        self._ask(exchange, request, lambda answer: responses.created(answer, location))
+        self._request(exchange, request, lambda response: responses.created(response, location))
 
     def _check_create(self) -> None:
         """Checks whether callers may make streams.
@@ -249,21 +249,21 @@ class StreamEndpoint:
         path = exchange.target.partition("?")[0]
         return f"{'https' if is_secure else 'http'}://{host}{path}"
 
-    def _ask(
+    def _request(
         self, exchange: Exchange, request: NamedRequest, to_response: Callable[[Answer], Response]
     ) -> None:
         """Responds with what the leader answers."""
         exchange.body = b""
         release = self._count(exchange)
 
-        def on_answer(answer: Answer | PerdureError) -> None:
+        def on_response(response: Answer | PerdureError) -> None:
             release()
-            if isinstance(answer, PerdureError):
-                self.refuse(exchange, answer)
+            if isinstance(response, PerdureError):
+                self.reject(exchange, response)
             else:
-                self._respond(exchange, responses.add_browser_headers(to_response(answer)))
+                self._respond(exchange, responses.add_browser_headers(to_response(response)))
 
-        cancel = self.access.ask(request, on_answer)
+        cancel = self.access.submit(request, on_response)
         if not exchange.is_finished:
             if isinstance(request, Read):
                 self._readers.add(exchange)
@@ -300,7 +300,7 @@ class StreamEndpoint:
             to_response = partial(
                 responses.read, name=name, known_tags=tags, is_public=is_public, is_tail=is_tail
             )
-            self._ask(exchange, Read(name, parsed.at, size, 0, parsed.rewinds), to_response)
+            self._request(exchange, Read(name, parsed.at, size, 0, parsed.rewinds), to_response)
             return
         if len(self._readers) >= limits.STREAM_READERS_MAX:
             raise TooManyRequests(
@@ -310,15 +310,15 @@ class StreamEndpoint:
         cursor = next_cursor(self._clock.now_ms(), parsed.cursor, self._entropy)
         wait_ms = 0 if self._is_draining else limits.STREAM_POLL_MS
         if parsed.live is Live.LONG_POLL:
-            self._ask(
+            self._request(
                 exchange,
                 Read(name, parsed.at, size, wait_ms, parsed.rewinds),
-                lambda answer: responses.polled(answer, name, cursor, is_public=is_public),
+                lambda response: responses.polled(response, name, cursor, is_public=is_public),
             )
             return
-        self._follow(exchange, name, parsed, cursor)
+        self._tail(exchange, name, parsed, cursor)
 
-    def _follow(self, exchange: Exchange, name: str, parsed: ReadRequest, cursor: str) -> None:
+    def _tail(self, exchange: Exchange, name: str, parsed: ReadRequest, cursor: str) -> None:
         request = Read(name, parsed.at, limits.STREAM_READ_BYTES_MAX, 0, parsed.rewinds)
         release = self._count(exchange)
 
@@ -326,25 +326,25 @@ class StreamEndpoint:
             self._readers.discard(reader)
             release()
 
-        def on_answer(answer: Answer | PerdureError) -> None:
-            if isinstance(answer, Answer) and answer.is_done:
-                if parsed.is_browser and answer.is_closed and not answer.payload:
+        def on_response(response: Answer | PerdureError) -> None:
+            if isinstance(response, Answer) and response.is_done:
+                if parsed.is_browser and response.is_closed and not response.payload:
                     release()
                     self._respond(exchange, Response(204, []))  # ends an EventSource
                     return
-                headers = responses.event_headers(is_text=is_text(answer.content_type))
+                headers = responses.event_headers(is_text=is_text(response.content_type))
                 self.begin(exchange, Response(200, headers))
                 reader = EventReader(self.access, exchange, request, cursor, on_end)
                 self._readers.add(reader)
-                reader.start(answer)
+                reader.start(response)
                 return
             release()
-            if isinstance(answer, PerdureError):
-                self.refuse(exchange, answer)
+            if isinstance(response, PerdureError):
+                self.reject(exchange, response)
             else:
-                self._respond(exchange, responses.add_browser_headers(responses.refused(answer)))
+                self._respond(exchange, responses.add_browser_headers(responses.rejected(response)))
 
-        cancel = self.access.ask(request, on_answer)
+        cancel = self.access.submit(request, on_response)
         if not exchange.is_started and not exchange.is_finished:
 
             def on_disconnect() -> None:
@@ -355,9 +355,9 @@ class StreamEndpoint:
 
     # --- Responses ------------------------------------------------------------------------------
 
-    def refuse(self, exchange: Exchange, error: PerdureError) -> None:
+    def reject(self, exchange: Exchange, error: PerdureError) -> None:
         """Responds with an error."""
-        response = refusal(error)
+        response = rejection(error)
         if isinstance(error, TooManyRequests):
             response.headers.append((b"retry-after", b"1"))
         self._respond(exchange, responses.add_browser_headers(response))

@@ -13,7 +13,7 @@ from perdure.core.limits import (
     SUBSCRIPTION_LEASE_MS_MIN,
 )
 from perdure.engine.tables.streams import split_stream_name
-from perdure.node.streams.subscription_messages import refuse
+from perdure.node.streams.subscription_messages import reject
 from perdure.node.streams.subscription_state import PULL_WAKE, WEBHOOK, SubscriptionSpec
 
 INVALID = "INVALID_REQUEST"
@@ -38,12 +38,12 @@ class SubscriptionBody(msgspec.Struct):
     description: str | None = None
 
 
-class Refusal(Exception):
+class Rejection(Exception):
     """A request that the protocol refuses with a code."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(message)
-        self.answer = refuse(BadRequest.http_status, code, message)
+        self.answer = reject(BadRequest.http_status, code, message)
 
 
 def read_spec(
@@ -54,31 +54,31 @@ def read_spec(
     ``find_problem``: returns why a URL can't be called.
 
     Raises:
-        Refusal: the protocol doesn't allow it.
+        Rejection: the protocol doesn't allow it.
         PerdureError: the caller lacks a right.
     """
     pattern = (given.pattern or "").strip("/")
     if not pattern and not given.streams:
-        raise Refusal(INVALID, "specify either a list of streams or a pattern")
+        raise Rejection(INVALID, "specify either a list of streams or a pattern")
     if len(pattern.encode()) > STREAM_NAME_BYTES_MAX:
-        raise Refusal(INVALID, f"pattern: exceeds {STREAM_NAME_BYTES_MAX} bytes")
+        raise Rejection(INVALID, f"pattern: exceeds {STREAM_NAME_BYTES_MAX} bytes")
     if not SUBSCRIPTION_LEASE_MS_MIN <= given.lease_ttl_ms <= SUBSCRIPTION_LEASE_MS_MAX:
         bounds = f"{SUBSCRIPTION_LEASE_MS_MIN} to {SUBSCRIPTION_LEASE_MS_MAX}"
-        raise Refusal(INVALID, f"lease_ttl_ms: expected {bounds}")
+        raise Rejection(INVALID, f"lease_ttl_ms: expected {bounds}")
     if pattern:
         check("read", root + pattern.partition("*")[0])
     url, wake_stream = "", ""
     if given.type == WEBHOOK:
         url = given.webhook.url if given.webhook is not None else ""
         if not url:
-            raise Refusal(INVALID, "webhook.url: specify the URL to call")
+            raise Rejection(INVALID, "webhook.url: specify the URL to call")
         problem = find_problem(url)
         if problem is not None:
-            raise Refusal("WEBHOOK_URL_REJECTED", problem)
+            raise Rejection("WEBHOOK_URL_REJECTED", problem)
     else:
         assert given.type == PULL_WAKE
         if not given.wake_stream:
-            raise Refusal(INVALID, "wake_stream: specify the stream that consumers read")
+            raise Rejection(INVALID, "wake_stream: specify the stream that consumers read")
         wake_stream = check_path(root, given.wake_stream)
         check("write", root + wake_stream)
     return SubscriptionSpec(
@@ -97,7 +97,7 @@ def check_paths(root: str, paths: Iterable[str], check: Check) -> list[str]:
     """Returns names below a root, if the caller may read the streams.
 
     Raises:
-        Refusal: one is not a valid stream name.
+        Rejection: one is not a valid stream name.
         PerdureError: the caller lacks a right.
     """
     checked = [check_path(root, path) for path in paths]
@@ -110,14 +110,16 @@ def check_path(root: str, path: str) -> str:
     """Returns a name below a root without slashes around it.
 
     Raises:
-        Refusal: it is not a valid stream name.
+        Rejection: it is not a valid stream name.
     """
     path = path.strip("/")
     name = root + path
     if not path or "__ds" in path.split("/") or "\0" in path:
-        raise Refusal(INVALID, f"{path!r} is not a valid stream name")
+        raise Rejection(INVALID, f"{path!r} is not a valid stream name")
     if len(name.encode()) > STREAM_NAME_BYTES_MAX:
-        raise Refusal(INVALID, f"a stream name exceeds {STREAM_NAME_BYTES_MAX} bytes")
+        raise Rejection(INVALID, f"a stream name exceeds {STREAM_NAME_BYTES_MAX} bytes")
     if split_stream_name(name) is not None:
-        raise Refusal(INVALID, f"{path} belongs to an invocation: attach to the invocation instead")
+        raise Rejection(
+            INVALID, f"{path} belongs to an invocation: attach to the invocation instead"
+        )
     return path

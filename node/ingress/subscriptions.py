@@ -11,14 +11,14 @@ from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
 from perdure.engine.tables.streams import JSON
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import check_right
+from perdure.node.access.gate import check_permission
 from perdure.node.access.rights import Right
 from perdure.node.ingress.responses import Response
 from perdure.node.ingress.stream_requests import STREAMS, ControlPath
 from perdure.node.ingress.stream_responses import add_browser_headers
 from perdure.node.ingress.subscription_requests import (
     INVALID,
-    Refusal,
+    Rejection,
     SubscriptionBody,
     check_paths,
     read_spec,
@@ -27,7 +27,7 @@ from perdure.node.streams.subscription_messages import (
     Acknowledgement,
     Claim,
     Creation,
-    HttpAnswer,
+    HttpResponse,
     Paths,
 )
 from perdure.node.streams.subscription_names import subscription_key
@@ -96,8 +96,8 @@ class SubscriptionEndpoint:
         key = subscription_key(path.root + path.parts[1])
         try:
             handler, body = self._read(exchange, path, key, address)
-        except Refusal as error:
-            self._answer(exchange, error.answer)
+        except Rejection as error:
+            self._send_response(exchange, error.answer)
             return
         exchange.body = b""
         self._tasks.start(self._call(exchange, key, handler, body))
@@ -106,36 +106,36 @@ class SubscriptionEndpoint:
         self, exchange: Exchange, key: str, handler: str, body: msgspec.Struct | None
     ) -> None:
         try:
-            answer = await self._service.call(key, handler, body)
+            response = await self._service.call(key, handler, body)
         except PerdureError as error:
             self._fail(exchange, error)
         except Exception as error:  # bulkhead: fails one request, not the node
             log.error("ingress.request.failed", cause=error, path=exchange.target)
             self._fail(exchange, PerdureError("internal error: see the node's log"))
         else:
-            self._answer(exchange, answer)
+            self._send_response(exchange, response)
 
-    def _answer(self, exchange: Exchange, answer: HttpAnswer) -> None:
+    def _send_response(self, exchange: Exchange, response: HttpResponse) -> None:
         if exchange.is_finished:
             return
         headers = [(b"cache-control", b"no-store")]
-        body = bytes(answer.body) if answer.status != _NO_CONTENT else b""
+        body = bytes(response.body) if response.status != _NO_CONTENT else b""
         if body:
             headers.append((b"content-type", JSON.encode()))
-        self._respond(exchange, add_browser_headers(Response(answer.status, headers, body)))
+        self._respond(exchange, add_browser_headers(Response(response.status, headers, body)))
 
     def _read(
         self, exchange: Exchange, path: ControlPath, key: str, address: str
     ) -> tuple[str, msgspec.Struct | None]:
         """Returns the handler and the input for a request."""
-        check = partial(_check_right, exchange)
+        check = partial(_check_permission, exchange)
         match path.parts[2:]:
             case ["callback" | "ack" | "release" as verb]:
                 _check_method(exchange, "POST")
                 return "acknowledge", _read_ack(exchange, is_release=verb == "release")
             case []:
                 _check_method(exchange, "PUT", "GET", "DELETE")
-                _check_right(exchange, "subscribe", key)
+                _check_permission(exchange, "subscribe", key)
                 if exchange.method == "PUT":
                     self._check_create()
                     body = _decode(exchange, SubscriptionBody)
@@ -144,21 +144,21 @@ class SubscriptionEndpoint:
                 return ("describe" if exchange.method == "GET" else "remove"), None
             case ["claim"]:
                 _check_method(exchange, "POST")
-                _check_right(exchange, "subscribe", key)
+                _check_permission(exchange, "subscribe", key)
                 claim = _decode(exchange, Claim)
                 if not claim.worker:
-                    raise Refusal(INVALID, "worker: specify the consumer's name")
+                    raise Rejection(INVALID, "worker: specify the consumer's name")
                 return "claim", claim
             case ["streams"]:
                 _check_method(exchange, "POST")
-                _check_right(exchange, "subscribe", key)
+                _check_permission(exchange, "subscribe", key)
                 paths = _decode(exchange, Paths).streams
                 if not paths:
-                    raise Refusal(INVALID, "streams: specify at least one")
+                    raise Rejection(INVALID, "streams: specify at least one")
                 return "add_streams", Paths(check_paths(path.root, paths, check))
             case ["streams", *names]:
                 _check_method(exchange, "DELETE")
-                _check_right(exchange, "subscribe", key)
+                _check_permission(exchange, "subscribe", key)
                 return "remove_streams", Paths(["/".join(names)])
         raise NotFound("unknown path: see the Durable Streams protocol for its routes")
 
@@ -167,7 +167,7 @@ def _read_ack(exchange: Exchange, *, is_release: bool) -> Acknowledgement:
     authorization = (exchange.header(b"authorization") or b"").decode("latin-1")
     token = authorization[len(_BEARER) :].strip()
     if not authorization.lower().startswith(_BEARER) or not token:
-        error = Refusal("TOKEN_INVALID", "send the wake token as authorization: Bearer …")
+        error = Rejection("TOKEN_INVALID", "send the wake token as authorization: Bearer …")
         error.answer.status = 401
         raise error
     given = _decode(exchange, AckBody)
@@ -182,9 +182,9 @@ def _read_ack(exchange: Exchange, *, is_release: bool) -> Acknowledgement:
     )
 
 
-def _check_right(exchange: Exchange, verb: str, name: str) -> None:
+def _check_permission(exchange: Exchange, verb: str, name: str) -> None:
     caller: Caller = exchange.caller
-    check_right(caller, Right.CALL, STREAMS, verb, name)
+    check_permission(caller, Right.CALL, STREAMS, verb, name)
 
 
 def _check_method(exchange: Exchange, *methods: str) -> None:
@@ -197,4 +197,4 @@ def _decode(exchange: Exchange, type: type[T]) -> T:
     try:
         return msgspec.json.decode(exchange.body, type=type)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise Refusal(INVALID, str(error)) from error
+        raise Rejection(INVALID, str(error)) from error

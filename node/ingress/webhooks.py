@@ -19,12 +19,12 @@ from perdure.core.errors import (
     WebhookSecretUnusable,
 )
 from perdure.core.ids import IdError, parse_awakeable_id
-from perdure.core.limits import WEBHOOK_REFUSAL_SHOWN_MS
+from perdure.core.limits import WEBHOOK_REJECTION_SHOWN_MS
 from perdure.core.structured_logging import logger
 from perdure.engine.commands import Invoke, Signal
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind
 from perdure.engine.tables.ruleset import Webhook
-from perdure.node.access.gate import check_right
+from perdure.node.access.gate import check_permission
 from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.access.rights import Right
 from perdure.node.ingress.awakeables import make_signal, read_value
@@ -48,7 +48,7 @@ _RESERVED = ("x-restate-", "x-perdure-")
 _SOURCE = Source(SourceKind.INGRESS)
 
 
-class _Refusal(NamedTuple):
+class _Rejection(NamedTuple):
     """The last request of a webhook, which was refused. Other settings make it obsolete."""
 
     webhook: Webhook
@@ -71,15 +71,15 @@ class WebhookReceiver:
         self._clock = clock
         self._entropy = entropy
         self.outcomes: Counter[tuple[str, str]] = Counter()
-        self._last_refusals: dict[str, _Refusal] = {}
+        self._last_rejections: dict[str, _Rejection] = {}
 
     def failing(self) -> dict[str, str]:
         """Returns the webhooks that have refused their last request within a day, and why."""
         webhooks = self._ruleset().webhooks
-        begin_ms = self._clock.now_ms() - WEBHOOK_REFUSAL_SHOWN_MS
-        current = self._last_refusals = {
+        begin_ms = self._clock.now_ms() - WEBHOOK_REJECTION_SHOWN_MS
+        current = self._last_rejections = {
             name: rejection
-            for name, rejection in self._last_refusals.items()
+            for name, rejection in self._last_rejections.items()
             if webhooks.get(name) == rejection.webhook and rejection.at_ms > begin_ms
         }
         return {name: each.reason for name, each in current.items()}
@@ -100,12 +100,12 @@ class WebhookReceiver:
         try:
             command = self._make_command(name, webhook, exchange, recorded)
         except PerdureError as error:
-            is_refused = isinstance(error, WebhookRefused)
-            self.outcomes[name, "wrong_signature" if is_refused else "refused"] += 1
-            self._last_refusals[name] = _Refusal(webhook, error.message, self._clock.now_ms())
+            is_rejected = isinstance(error, WebhookRefused)
+            self.outcomes[name, "wrong_signature" if is_rejected else "refused"] += 1
+            self._last_rejections[name] = _Rejection(webhook, error.message, self._clock.now_ms())
             raise
         self.outcomes[name, "accepted"] += 1
-        self._last_refusals.pop(name, None)
+        self._last_rejections.pop(name, None)
         return command
 
     def _make_command(
@@ -118,7 +118,7 @@ class WebhookReceiver:
         if webhook.to.startswith(AWAKEABLE):
             check_readable(webhook, None, fields, body)
             if webhook.scheme == Scheme.NONE:
-                check_right(exchange.caller, Right.COMPLETE)
+                check_permission(exchange.caller, Right.COMPLETE)
             return _complete(webhook, values, body, fields.get("content-type", ""))
         service, handler = split_handler(webhook.to)
         catalogue = self._catalogue()
@@ -126,7 +126,7 @@ class WebhookReceiver:
         check_readable(webhook, route.handler if route is not None else None, fields, body)
         key = Template(webhook.key).fill(values) if webhook.key else None
         if webhook.scheme == Scheme.NONE:
-            check_right(exchange.caller, Right.CALL, service, handler, key)
+            check_permission(exchange.caller, Right.CALL, service, handler, key)
         is_run = route is not None and route.handler.kind == HandlerKind.WORKFLOW_RUN
         call = HandlerCall(
             service=service,
@@ -147,7 +147,7 @@ class WebhookReceiver:
         """Returns the sender's id of the delivery, if it has one."""
         now_ms = self._clock.now_ms()
         try:
-            secrets = [read_secret(place).reveal() for place in webhook.secrets]
+            secrets = [read_secret(reference).reveal() for reference in webhook.secrets]
             delivery = verify(verification_of(webhook), fields, body, secrets, now_ms)
         except WrongSignature as wrong:
             raise WebhookRefused(f"webhook {name}: {wrong}") from wrong

@@ -34,14 +34,14 @@ class AwsOptions(msgspec.Struct, frozen=True, kw_only=True):
     calls_max: int = FUNCTION_CALLS_MAX
 
 
-class LambdaRefused(msgspec.Struct, frozen=True):
+class LambdaRejected(msgspec.Struct, frozen=True):
     """A refusal with the HTTP status for it: 429 for too many calls, 413 for a too large one."""
 
     status: int
     retry_after: str | None = None
 
 
-class Unanswered(msgspec.Struct, frozen=True):
+class NoResponse(msgspec.Struct, frozen=True):
     """A call without a response from the function.
 
     ``is_reached``: the function may have run.
@@ -51,7 +51,7 @@ class Unanswered(msgspec.Struct, frozen=True):
     is_reached: bool
 
 
-Invoked = bytes | LambdaRefused | Unanswered
+Invoked = bytes | LambdaRejected | NoResponse
 """The payload that a function returned, or the reason for its absence."""
 
 
@@ -68,7 +68,7 @@ class AwsLambda:
         try:
             from botocore.exceptions import BotoCoreError, ClientError
         except ImportError:
-            return Unanswered(_NO_LIBRARY, is_reached=False)
+            return NoResponse(_NO_LIBRARY, is_reached=False)
         try:
             client = self._client(function)
             response: dict[str, Any] = client.invoke(
@@ -76,12 +76,12 @@ class AwsLambda:
             )
             returned: bytes = response["Payload"].read()
         except ClientError as error:
-            return _refused(error)
+            return _rejected(error)
         except BotoCoreError as error:
-            return _unanswered(error)
+            return _no_response(error)
         if "FunctionError" in response:
             text = returned.decode("utf-8", "replace")[:_FUNCTION_ERROR_LENGTH_MAX]
-            return Unanswered(f"the function failed: {text}", is_reached=True)
+            return NoResponse(f"the function failed: {text}", is_reached=True)
         return returned
 
     def close(self) -> None:
@@ -138,20 +138,20 @@ class AwsLambda:
         return session
 
 
-def _refused(error: "ClientError") -> Invoked:
+def _rejected(error: "ClientError") -> Invoked:
     response: Any = error.response
     code = str(response.get("Error", {}).get("Code", ""))
     metadata = response.get("ResponseMetadata", {})
     status = int(metadata.get("HTTPStatusCode", 0))
     if status == 429 or code in _THROTTLED:
-        return LambdaRefused(429, metadata.get("HTTPHeaders", {}).get("retry-after"))
+        return LambdaRejected(429, metadata.get("HTTPHeaders", {}).get("retry-after"))
     if status == 413:
-        return LambdaRefused(413)
-    return Unanswered(str(error), is_reached=status >= 500)
+        return LambdaRejected(413)
+    return NoResponse(str(error), is_reached=status >= 500)
 
 
-def _unanswered(error: "BotoCoreError") -> Unanswered:
+def _no_response(error: "BotoCoreError") -> NoResponse:
     from botocore.exceptions import HTTPClientError, IncompleteReadError, ResponseStreamingError
 
     reached = (HTTPClientError, IncompleteReadError, ResponseStreamingError)
-    return Unanswered(str(error), is_reached=isinstance(error, reached))
+    return NoResponse(str(error), is_reached=isinstance(error, reached))

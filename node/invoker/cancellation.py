@@ -11,7 +11,7 @@ from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
 from perdure.engine.attempt_effects import Append, Effect, Fail
 from perdure.engine.endings import CANCELED
-from perdure.engine.endings import ending_of as ending_of
+from perdure.engine.endings import outcome_of as outcome_of
 from perdure.engine.gathered_callers import run_of_call
 from perdure.engine.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.invocations import Invoked, Progress
@@ -56,9 +56,7 @@ def fails_as_before_cancel(
     return not _has_command_after(store, invocation, progress, last.after_index)
 
 
-def has_unanswered_cancel(
-    store: PartitionStore, invocation: InvocationId, progress: Progress
-) -> bool:
+def has_pending_cancel(store: PartitionStore, invocation: InvocationId, progress: Progress) -> bool:
     """Returns whether an invocation was cancelled, and its handler has done nothing since."""
     signal_index = cancelled_at(store, invocation)
     return signal_index is not None and not _has_command_after(

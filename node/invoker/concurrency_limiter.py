@@ -120,15 +120,15 @@ class _RemovableStart(QueuedStart):
 class ConcurrencyLimiter:
     """The busy attempts at one origin, and those that wait to start.
 
-    ``has_process``: False while no process of the origin is connected, if they connect by
+    ``has_worker``: False while no process of the origin is connected, if they connect by
     themselves. Then no attempt begins.
     """
 
     def __init__(self, busy_max: int, read_unsent_bytes: Callable[[], int]) -> None:
         self._loop = asyncio.get_running_loop()
         self._busy_max = busy_max
-        self.has_process = True
-        self._without_process = WaitingStarts()
+        self.has_worker = True
+        self._without_worker = WaitingStarts()
         self._read_unsent_bytes = read_unsent_bytes
         self._unsent = 0  # an upper bound: the last value read, and all bytes sent since
         self._unsent_read_at = -UNSENT_CHECK_MS / 1000
@@ -154,16 +154,16 @@ class ConcurrencyLimiter:
         self._arm_timer()
         return queued
 
-    def wait_for_process(self, start: Callable[[], None]) -> QueuedStart:
+    def wait_for_worker(self, start: Callable[[], None]) -> QueuedStart:
         """Calls ``start`` when a process of the origin is connected."""
-        return self._without_process.add(start)
+        return self._without_worker.add(start)
 
-    def set_processes(self, count: int, busy_max: int) -> None:
+    def set_workers(self, count: int, busy_max: int) -> None:
         """Notes how many processes are connected. Each may be busy with ``busy_max`` attempts."""
-        self.has_process = count > 0
+        self.has_worker = count > 0
         self._busy_max = count * busy_max
-        if self.has_process:
-            self._without_process.release()
+        if self.has_worker:
+            self._without_worker.release()
             self._start_waiting()
         else:  # those that wait for their turn come back to wait for a process, without a timer
             while self._waiting:
@@ -258,7 +258,7 @@ class ConcurrencyLimiters:
         self._busy_max = busy_max
         self._unsent_bytes = unsent_bytes
         self._limiters: dict[Origin | None, ConcurrencyLimiter] = {}
-        self._processes: dict[str, int] = {}  # by host, if they connect by themselves
+        self._worker_counts: dict[str, int] = {}  # by host, if they connect by themselves
 
     def of(self, route: Route) -> ConcurrencyLimiter:
         origin = route.origin if route.function is None else None
@@ -269,17 +269,17 @@ class ConcurrencyLimiters:
                 busy_max, partial(self._unsent_bytes, route)
             )
             if origin is not None and origin.is_connected:
-                limiter.set_processes(self._processes.get(origin.host, 0), busy_max)
+                limiter.set_workers(self._worker_counts.get(origin.host, 0), busy_max)
         return limiter
 
-    def has_room(self, route: Route) -> bool:
+    def has_capacity(self, route: Route) -> bool:
         """Returns whether an attempt may start along a route now."""
         limiter = self.of(route)
-        return limiter.has_process and limiter.can_start()
+        return limiter.has_worker and limiter.can_start()
 
-    def set_processes(self, host: str, count: int) -> None:
+    def set_workers(self, host: str, count: int) -> None:
         """Notes how many processes of a host are connected."""
-        self._processes[host] = count
+        self._worker_counts[host] = count
         for origin, limiter in self._limiters.items():
             if origin is not None and origin.host == host:
-                limiter.set_processes(count, self._busy_max)
+                limiter.set_workers(count, self._busy_max)

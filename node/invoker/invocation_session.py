@@ -50,7 +50,7 @@ from perdure.node.invoker.cancellation import (
     cancelled_at,
     end_cancelled,
     fails_as_before_cancel,
-    has_unanswered_cancel,
+    has_pending_cancel,
 )
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedStart
 from perdure.node.invoker.interfaces import SessionPorts
@@ -76,7 +76,7 @@ from perdure.proto.step_reports import StepFailure, StepReport
 log = logger("invoker")
 NEEDS_CORRECTION = 572  # the code with which an SDK reports a bug in the user's code
 
-_REFUSED_RETRY_MS = 1_000.0
+_REJECTED_RETRY_MS = 1_000.0
 # The longest interval between checks of the clock during a backoff.
 _TIMER_SECONDS_MAX = 5.0
 NO_PIN = Pin("", 0)
@@ -133,7 +133,7 @@ class InvocationSession:
         self._on_back_off = on_back_off
         self._on_retry_due = on_retry_due
         self.has_slot = False  # set by the invoker
-        self.misfits: set[str] = set()  # deployments that are incompatible with the journal
+        self.incompatible: set[str] = set()  # deployments that are incompatible with the journal
         self._attempt: AttemptStream | None = None
         # What the next attempt is waiting for. It is None while the session is in the invoker's
         # retry queue, whose entries are skipped when they are stale rather than cancelled.
@@ -191,9 +191,9 @@ class InvocationSession:
         return self.wait.host if isinstance(self.wait, AwaitingHost) else ""
 
     @property
-    def is_misfit(self) -> bool:
+    def is_incompatible(self) -> bool:
         """True if the next attempt is waiting for a version that is compatible with the journal."""
-        return isinstance(self.wait, AwaitingWorker) and bool(self.misfits)
+        return isinstance(self.wait, AwaitingWorker) and bool(self.incompatible)
 
     @property
     def lacks_handler(self) -> bool:
@@ -215,7 +215,7 @@ class InvocationSession:
     def lacks_capacity(self) -> bool:
         """True if another worker would let the next attempt start."""
         if isinstance(self.wait, AwaitingWorker):
-            return not self.misfits
+            return not self.incompatible
         return isinstance(self.wait, (AwaitingSlot, AwaitingLimiter))
 
     def statistics(self) -> SessionStatistics:
@@ -243,7 +243,7 @@ class InvocationSession:
             is_held_back=self.is_held_back,
             lacks_worker_slot=self.lacks_worker_slot,
             lacks_process=self.lacks_process,
-            is_misfit=self.is_misfit,
+            is_incompatible=self.is_incompatible,
             missing_host=self.missing_host,
             steps=steps,
             is_behind_stopping_step=is_behind,
@@ -252,14 +252,14 @@ class InvocationSession:
         )
 
     def start(
-        self, is_admitted: bool = False, row: Invocation | None = None, has_turn: bool = False
+        self, is_admitted: bool = False, row: Invocation | None = None, has_grant: bool = False
     ) -> None:
         """Starts the next attempt, either now or when the origin's limiter allows it.
 
         Args:
             is_admitted: Whether the limiter has already allowed it.
             row: The invocation's row, if the caller has just read it.
-            has_turn: Whether it has waited for a worker's slot and is next in line.
+            has_grant: Whether it has waited for a worker's slot and is next in line.
         """
         self.wait = None
         row = row or self.ports.store.invocations.get(self.id)
@@ -270,13 +270,13 @@ class InvocationSession:
         if (row.spec.deadline_ms and self._stop_if_expired(row)) or self._pause_if_due(row):
             return
         if self._needs_memory:
-            if not self.ports.receive_budget.has_room:
-                self._retry_in(_REFUSED_RETRY_MS)
+            if not self.ports.receive_budget.has_capacity:
+                self._retry_in(_REJECTED_RETRY_MS)
                 return
             self._needs_memory = False
         try:
             route, version = choose_route(
-                self.ports.catalogue(), row, self.misfits, self.ports.store.apply_version
+                self.ports.catalogue(), row, self.incompatible, self.ports.store.apply_version
             )
         except AttemptError as error:
             self._count_start()
@@ -285,7 +285,7 @@ class InvocationSession:
         # Another node may have taken over, and could be running the same invocation.
         fence = self.ports.fence()
         if fence is not None and not fence.is_fresh():
-            start = partial(self.start, is_admitted, None, has_turn)
+            start = partial(self.start, is_admitted, None, has_grant)
             self.wait = AwaitingLeadership(fence.wait(start))
             return
         step_report = None
@@ -294,9 +294,9 @@ class InvocationSession:
             is_sticky = route.is_sticky or row.progress.host
             if is_sticky or self._placement is not None or owners.is_involved(self.id, row):
                 placement = self._ensure_placement(owners)
-                placement.start_attempt(row, route, version, is_admitted, has_turn)
+                placement.start_attempt(row, route, version, is_admitted, has_grant)
                 return
-        self.start_within_limits(row, route, version, step_report, is_admitted, has_turn)
+        self.start_within_limits(row, route, version, step_report, is_admitted, has_grant)
 
     def _ensure_placement(self, owners: StepOwners) -> Placement:
         if self._placement is None:
@@ -313,7 +313,7 @@ class InvocationSession:
             self._record_end(AttemptEnd.FAILED, [Fail(DEADLINE_EXCEEDED)], None)
             return True
         if not has_fired:
-            self._retry_in(_REFUSED_RETRY_MS)  # the cancel signal ends this wait
+            self._retry_in(_REJECTED_RETRY_MS)  # the cancel signal ends this wait
         return not has_fired
 
     def _pause_if_due(self, row: Invoked) -> bool:
@@ -345,7 +345,7 @@ class InvocationSession:
         version: int,
         step_report: bytes | None,
         is_admitted: bool,
-        has_turn: bool,
+        has_grant: bool,
         host: str | None = None,
     ) -> None:
         """Opens an attempt once its service has a worker, isn't busy, and has a free slot.
@@ -353,11 +353,11 @@ class InvocationSession:
         ``host`` is None unless the invocation is sticky.
         """
         limiter, owners = self.ports.limiters.of(route), self._owners
-        if not limiter.has_process:
-            self.wait_for_process(row, limiter.wait_for_process)
+        if not limiter.has_worker:
+            self.wait_for_worker(row, limiter.wait_for_worker)
             return
         if not is_admitted and not limiter.can_start():
-            former = choose_former(self.ports.catalogue(), row, self.ports.limiters.has_room)
+            former = choose_former(self.ports.catalogue(), row, self.ports.limiters.has_capacity)
             if former is None or host is not None:
                 self.wait = AwaitingLimiter(limiter.enqueue(self.handler, self._start_admitted))
                 return
@@ -365,7 +365,7 @@ class InvocationSession:
         slots = owners.workers.slots_of(route.deployment_id) if owners is not None else None
         if slots is None:
             self.open_attempt(row, route, version, step_report)
-        elif (worker := self._choose_worker(row, slots, limiter, has_turn, host)) is not None:
+        elif (worker := self._choose_worker(row, slots, limiter, has_grant, host)) is not None:
             self.open_attempt(row, route, version, step_report, worker)
             if self._attempt is not None and not self._is_attempt_counted:
                 self._worker_slot = slots, self._attempt.find_worker()
@@ -376,15 +376,15 @@ class InvocationSession:
         row: Invoked,
         slots: DeploymentSlots,
         limiter: ConcurrencyLimiter,
-        has_turn: bool,
+        has_grant: bool,
         host: str | None,
     ) -> str | None:
         """Returns a worker with a free slot, or "" for any. Otherwise queues the attempt."""
         if host is None:
-            worker = slots.choose(self.handler, has_turn)
+            worker = slots.choose(self.handler, has_grant)
         else:
-            worker = slots.choose_on(host, self.handler, has_turn)
-        if worker is None and has_unanswered_cancel(self.ports.store, self.id, row.progress):
+            worker = slots.choose_on(host, self.handler, has_grant)
+        if worker is None and has_pending_cancel(self.ports.store, self.id, row.progress):
             worker = "" if host is None else slots.any_on(host)  # cancellations skip the backlog
         if worker is not None:
             return worker
@@ -400,7 +400,7 @@ class InvocationSession:
         if route.is_sticky and not row.progress.host:
             owners = self._owners
             if owners is None or not self._ensure_placement(owners).bind_host(route, worker):
-                self._retry_in(_REFUSED_RETRY_MS)
+                self._retry_in(_REJECTED_RETRY_MS)
                 return
         self._count_start()
         self._route = route
@@ -449,7 +449,7 @@ class InvocationSession:
         assert self._owners is not None and self._attempt is not None, "it has sent a report"
         return self._owners.workers.is_responsive(self._attempt.find_worker())
 
-    def wait_for_process(
+    def wait_for_worker(
         self,
         row: Invoked,
         enqueue: Callable[[Callable[[], None]], QueuedStart],
@@ -464,7 +464,7 @@ class InvocationSession:
         """
         failed = self.last_failure
         store = self.ports.store
-        if self.misfits and failed and has_unanswered_cancel(store, self.id, row.progress):
+        if self.incompatible and failed and has_pending_cancel(store, self.id, row.progress):
             self._end_cancelled(failed)
             return
         entry = enqueue(self._end_wait)
@@ -493,7 +493,7 @@ class InvocationSession:
 
     def retry_anew(self) -> None:
         """Retries now at an operator's request, even on deployments that had a journal mismatch."""
-        self.misfits.clear()
+        self.incompatible.clear()
         self.retry_now()
 
     def wind_down(self) -> None:
@@ -593,7 +593,7 @@ class InvocationSession:
             return False
         return True
 
-    def abort_attempt(self, retry_ms: float = _REFUSED_RETRY_MS) -> None:
+    def abort_attempt(self, retry_ms: float = _REJECTED_RETRY_MS) -> None:
         """Aborts the attempt and retries later, for example because the log or memory is full.
 
         Nothing is lost: the service will resend whatever wasn't acknowledged.
@@ -629,9 +629,9 @@ class InvocationSession:
             self._note_possible_death()
         elif failed.failure.error_code == AbortTimeout.code:
             self._leave_frozen_worker()
-        if self._is_misfit(failed):
+        if self._is_incompatible(failed):
             assert self._route is not None
-            self.misfits.add(self._route.deployment_id)
+            self.incompatible.add(self._route.deployment_id)
             self._record_end(AttemptEnd.RETRIED, [AttemptFailed(failed.failure)], 0.0)
             return
         self.failed_attempts.append((self.last_start_at_ms, self.ports.clock.now_ms()))
@@ -682,7 +682,7 @@ class InvocationSession:
             return 0
         return self.ports.clock.now_ms() - row.progress.modified_at_ms
 
-    def _is_misfit(self, failed: Failed) -> bool:
+    def _is_incompatible(self, failed: Failed) -> bool:
         """Returns whether the invocation moved to a version that doesn't match its journal.
 
         Such an attempt had no effect, so it doesn't count against the retry policy. The invocation
@@ -845,8 +845,8 @@ def _log_failure(store: PartitionStore, id: InvocationId, failed: Failed, *, is_
     no service's log.
     """
     failure = failed.failure
-    is_refused = failure.command_type is not None and failure.error_code != HandlerFailed.code
-    if is_refused and is_new:
+    is_rejected = failure.command_type is not None and failure.error_code != HandlerFailed.code
+    if is_rejected and is_new:
         log.warning(
             "invoker.command.refused",
             id=format_invocation_id(id),

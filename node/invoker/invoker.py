@@ -17,7 +17,7 @@ from perdure.core.ids import InvocationId
 from perdure.core.limits import (
     BACKING_OFF_MAX,
     CONCURRENT_INVOCATIONS_MAX,
-    SESSIONS_PER_TURN_MAX,
+    SESSIONS_PER_ITERATION_MAX,
     SESSIONS_WITHOUT_WORKER_MAX,
     STEPS_END_MS,
 )
@@ -44,9 +44,9 @@ class InvokerStatistics(msgspec.Struct, frozen=True):
     """Counters of an invoker.
 
     ``slots`` is their number. ``running`` sessions include those that are ``backing_off``, and
-    those ``held_back`` because their service is busy or ``without_process``. For ``misfits`` of the
-    latter there are processes, but no code that fits. ``queued`` invocations wait for their first
-    slot. Since the start: invocations ``enqueued``, slots ``acquired`` and
+    those ``held_back`` because their service is busy or ``without_worker``. For ``incompatible`` of
+    the latter there are processes, but no code that fits. ``queued`` invocations wait for their
+    first slot. Since the start: invocations ``enqueued``, slots ``acquired`` and
     ``released``, and ``attempts``. ``failing`` sessions have failed several times in a row.
     """
 
@@ -54,8 +54,8 @@ class InvokerStatistics(msgspec.Struct, frozen=True):
     running: int
     backing_off: int
     held_back: int
-    without_process: int
-    misfits: int
+    without_worker: int
+    incompatible: int
     queued: int
     enqueued: int
     acquired: int
@@ -263,7 +263,7 @@ class Invoker:
             sum(session.is_backing_off for session in sessions),
             sum(session.is_held_back and not session.lacks_process for session in sessions),
             sum(session.lacks_process for session in sessions),
-            sum(session.is_misfit or session.lacks_handler for session in sessions),
+            sum(session.is_incompatible or session.lacks_handler for session in sessions),
             self._count_queued(),
             self._enqueued,
             self._slots.acquired,
@@ -365,7 +365,7 @@ class Invoker:
         catalogue = self._ports.catalogue()
         if (route := catalogue.latest(service, name)) is None:
             return catalogue.is_handler_missing(service, name)
-        return not self._ports.limiters.of(route).has_process
+        return not self._ports.limiters.of(route).has_worker
 
     def _acquire_slot(self, session: InvocationSession) -> None:
         session.has_slot = True
@@ -418,7 +418,7 @@ class Invoker:
         self._is_start_due = False
         if self._is_stopped or self._is_held:
             return
-        for _ in range(SESSIONS_PER_TURN_MAX):
+        for _ in range(SESSIONS_PER_ITERATION_MAX):
             has_started = False
             if retry := self._retry_queue.take(self._slots.is_available):
                 has_started, (_, session) = True, retry

@@ -11,7 +11,7 @@ from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import (
     ADMIN_FORWARD_BYTES_MAX,
     INSPECTION_BYTES_MAX,
-    INSPECTION_BYTES_PER_TURN,
+    INSPECTION_BYTES_PER_ITERATION,
 )
 from perdure.engine.admission import first_progress
 from perdure.engine.tables.invocations import Inboxed, Paused, Scheduled
@@ -61,8 +61,8 @@ async def read_replay(
     parts = [] if first else [start_frame(target, row, version, route, store, (0, 0))]
     indexes = range(first - 1 if first else 0, row.progress.journal_length)
     if first is not None:
-        room = INSPECTION_BYTES_MAX - sum(map(len, parts))
-        await _add_entries(parts, store, target, indexes, room)
+        capacity = INSPECTION_BYTES_MAX - sum(map(len, parts))
+        await _add_entries(parts, store, target, indexes, capacity)
     elif not await _add_entries(parts, store, target, indexes, ADMIN_FORWARD_BYTES_MAX):
         raise Unprocessable(
             f"the journal of {text} is larger than {ADMIN_FORWARD_BYTES_MAX} bytes, which is too "
@@ -88,7 +88,7 @@ async def _add_entries(
             return False
         parts += (encode_header(entry.type, len(entry.payload)), entry.payload)
         read_bytes += len(entry.payload) + 256
-        if read_bytes > INSPECTION_BYTES_PER_TURN:
+        if read_bytes > INSPECTION_BYTES_PER_ITERATION:
             read_bytes = 0
             await asyncio.sleep(0)
     return True

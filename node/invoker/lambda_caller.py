@@ -16,7 +16,7 @@ import msgspec
 from perdure.core.executor import Executor
 from perdure.core.limits import FUNCTION_BODY_BYTES_MAX, RESUME_RETRY_MS
 from perdure.core.structured_logging import logger
-from perdure.node.invoker.aws_lambda import Invoked, LambdaRefused, Unanswered
+from perdure.node.invoker.aws_lambda import Invoked, LambdaRejected, NoResponse
 from perdure.node.invoker.lambda_payload import (
     BadPayload,
     FunctionResponse,
@@ -221,10 +221,10 @@ class FunctionCaller:
 
 def _outcome_of(invoked: Invoked) -> _Outcome:
     match invoked:
-        case LambdaRefused(status=status, retry_after=retry_after):
+        case LambdaRejected(status=status, retry_after=retry_after):
             headers = [] if retry_after is None else [(b"retry-after", retry_after.encode())]
             return FunctionResponse(status, headers, b"")
-        case Unanswered(message=message, is_reached=is_reached):
+        case NoResponse(message=message, is_reached=is_reached):
             return StreamFailure("broken" if is_reached else "connect", message)
         case bytes():
             return decode_response(invoked)

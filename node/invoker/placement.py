@@ -44,7 +44,7 @@ class PlacedSession(Session, Protocol):
     """A session, as its placement sees it. ``InvocationSession`` documents the members."""
 
     handler: str
-    misfits: set[str]
+    incompatible: set[str]
     wait: Wait | None
 
     @property
@@ -59,7 +59,7 @@ class PlacedSession(Session, Protocol):
         version: int,
         step_report: bytes | None,
         is_admitted: bool,
-        has_turn: bool,
+        has_grant: bool,
         host: str | None = None,
     ) -> None: ...
 
@@ -67,7 +67,7 @@ class PlacedSession(Session, Protocol):
         self, row: Invoked, route: Route, version: int, step_report: bytes | None, worker: str = ""
     ) -> None: ...
 
-    def wait_for_process(
+    def wait_for_worker(
         self,
         row: Invoked,
         enqueue: Callable[[Callable[[], None]], QueuedStart],
@@ -87,7 +87,7 @@ class Placement:
         self._session = session
         self._owners = owners
         self._deaths = deaths
-        self._turn: Turn | None = None  # among the suspects
+        self._permit: Turn | None = None  # among the suspects
         self._isolated: IsolatedWorker | None = None  # of its last turn
         self._unrecorded_host = ""  # of a sticky invocation, until it is in the row
         self._has_ended = False
@@ -95,15 +95,15 @@ class Placement:
     @property
     def is_waiting_suspect(self) -> bool:
         """True if the invocation is a suspect, and it isn't its turn."""
-        return self._deaths is not None and self._deaths.is_suspect and self._turn is None
+        return self._deaths is not None and self._deaths.is_suspect and self._permit is None
 
     @property
     def is_isolated(self) -> bool:
         """True while the invocation has a turn in an isolated worker."""
-        return self._turn is not None and self._turn.isolated is not None
+        return self._permit is not None and self._permit.isolated is not None
 
     def start_attempt(
-        self, row: Invoked, route: Route, version: int, is_admitted: bool, has_turn: bool
+        self, row: Invoked, route: Route, version: int, is_admitted: bool, has_grant: bool
     ) -> None:
         """Starts the session's next attempt in the right place, or makes the session wait."""
         session, owners, is_remote = self._session, self._owners, route.origin.is_connected
@@ -124,9 +124,9 @@ class Placement:
         if self._deaths is not None and self._isolate(self._deaths, row, route, step_report):
             return
         if route.is_sticky or (row.progress.host and is_remote):
-            self._start_on_host(row, route, step_report, is_admitted, has_turn)
+            self._start_on_host(row, route, step_report, is_admitted, has_grant)
             return
-        session.start_within_limits(row, route, version, step_report, is_admitted, has_turn)
+        session.start_within_limits(row, route, version, step_report, is_admitted, has_grant)
 
     def bind_host(self, route: Route, worker: str) -> bool:
         """Records the host of a sticky invocation's first attempt. Returns False if it can't.
@@ -148,7 +148,7 @@ class Placement:
         """Lifts any suspicion once the invocation completes a step."""
         if self._deaths is not None and any(isinstance(each, CompleteRun) for each in effects):
             self._deaths = None
-            self._give_up_turn()
+            self._release_permit()
 
     def on_worker_lost(self, worker: Worker, attempt_age_ms: int) -> None:
         """Notes a broken connection. It counts as a death if the worker doesn't come back."""
@@ -156,12 +156,12 @@ class Placement:
         self._deaths.lost = worker
 
     def on_attempt_end(self, end: AttemptEnd) -> None:
-        if self._turn is not None and self._turn.isolated is not None:
-            self._turn.isolated.is_reusable = end in (AttemptEnd.COMPLETED, AttemptEnd.SUSPENDED)
+        if self._permit is not None and self._permit.isolated is not None:
+            self._permit.isolated.is_reusable = end in (AttemptEnd.COMPLETED, AttemptEnd.SUSPENDED)
 
     def on_retry(self) -> None:
         """Ends a suspect's turn, which lasts for only one attempt."""
-        self._turn = None
+        self._permit = None
 
     def on_session_end(self) -> None:
         self._has_ended = True
@@ -176,7 +176,7 @@ class Placement:
         return route is not None
 
     def _start_on_host(
-        self, row: Invoked, preferred: Route, step_report: bytes, is_admitted: bool, has_turn: bool
+        self, row: Invoked, preferred: Route, step_report: bytes, is_admitted: bool, has_grant: bool
     ) -> None:
         """Starts an attempt of a sticky invocation on its host, or on any if it has none yet."""
         session, workers = self._session, self._owners.workers
@@ -184,13 +184,13 @@ class Placement:
         deployments = workers.deployments_on(host)
         routes = routes_among(session.ports.catalogue(), row, preferred, deployments)
         for route, version in routes:
-            if route.deployment_id not in session.misfits:
+            if route.deployment_id not in session.incompatible:
                 session.start_within_limits(
-                    row, route, version, step_report, is_admitted, has_turn, host
+                    row, route, version, step_report, is_admitted, has_grant, host
                 )
                 return
         missing_host = "" if routes else host
-        session.wait_for_process(row, partial(workers.wait_for_host, host), missing_host)
+        session.wait_for_worker(row, partial(workers.wait_for_host, host), missing_host)
 
     def _on_host_recorded(self, _: Outcome) -> None:
         self._unrecorded_host = ""
@@ -260,33 +260,33 @@ class Placement:
         session, workers = self._session, self._owners.workers
         host = row.progress.host  # which is empty unless the invocation is sticky
         if not deaths.is_suspect or route.deployment_id not in workers.deployments_on(host):
-            self._turn = None
+            self._permit = None
             return False
-        if self._turn is None:
+        if self._permit is None:
             entry = workers.suspects.enqueue(
-                route.deployment_id, deaths, session.start, self._take_turn, self._is_using_turn
+                route.deployment_id, deaths, session.start, self._take_permit, self._is_using_permit
             )
             if entry is not None:
                 session.wait = AwaitingIsolation(entry)
             return entry is not None
-        isolated = self._turn.isolated
+        isolated = self._permit.isolated
         if isolated is None or host not in ("", isolated.worker.machine):
             return False
         return self._start_on_worker(row, isolated.worker, step_report)
 
-    def _take_turn(self, turn: Turn) -> None:
-        self._turn, self._isolated = turn, turn.isolated
+    def _take_permit(self, permit: Turn) -> None:
+        self._permit, self._isolated = permit, permit.isolated
 
-    def _is_using_turn(self) -> bool:
+    def _is_using_permit(self) -> bool:
         """A handler that only waits gives up its turn: it may be waiting for another suspect."""
         attempt = self._session.attempt
         if self._has_ended or (attempt is not None and attempt.is_only_waiting):
-            self._give_up_turn()
-        return self._turn is not None
+            self._release_permit()
+        return self._permit is not None
 
-    def _give_up_turn(self) -> None:
+    def _release_permit(self) -> None:
         """In an isolated worker, the turn lasts until the attempt has suspended."""
         if not self.is_isolated or self._has_ended:
-            self._turn = None
+            self._permit = None
         elif (attempt := self._session.attempt) is not None:
             attempt.wind_down()

@@ -16,7 +16,7 @@ class ReceiveBudget:
         self._total = 0
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """True if aborted attempts may be retried."""
         return self._total <= UNFINISHED_BYTES_MAX // 2
 

@@ -11,7 +11,7 @@ Hooks and metrics use ``failures_in_a_row``, which counts failures regardless of
 import msgspec
 
 from perdure.core.entropy import Entropy
-from perdure.core.limits import PERSISTENT_FAILURES, RETRY_DELAY_KEEPS_PLACES_MS, RETRY_DELAY_MS_MAX
+from perdure.core.limits import PERSISTENT_FAILURES, RETRY_DELAY_KEEPS_SLOTS_MS, RETRY_DELAY_MS_MAX
 from perdure.core.retry import with_jitter
 from perdure.engine.attempt_effects import AttemptFailed, BackOff, Effect, Fail, PauseAttempt
 from perdure.engine.tables.invocations import Failure, Invocation
@@ -107,7 +107,7 @@ def back_off(
 
     It does so during long retry delays only.
     """
-    if retry.delay_ms < RETRY_DELAY_KEEPS_PLACES_MS or row is None or row.spec.flow is None:
+    if retry.delay_ms < RETRY_DELAY_KEEPS_SLOTS_MS or row is None or row.spec.flow is None:
         return None
     return BackOff(now_ms + int(retry.delay_ms), state.retries, state.failures_since_command)
 

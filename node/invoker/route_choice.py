@@ -11,13 +11,13 @@ from perdure.node.registry.versions import PROGRAM
 
 
 def choose_route(
-    catalogue: Catalogue, row: Invoked, misfits: Container[str], apply_version: int
+    catalogue: Catalogue, row: Invoked, incompatible: Container[str], apply_version: int
 ) -> tuple[Route, int]:
     """Returns the route and the protocol version.
 
     A new invocation goes to the latest revision of its service. Later it stays with its deployment,
     but programs that connect by themselves continue with another version if theirs has no process.
-    ``misfits``: deployments whose code doesn't fit the journal.
+    ``incompatible``: deployments whose code doesn't fit the journal.
 
     Raises:
         NoDeployment: no deployment serves the handler, or the invocation's own one has gone.
@@ -35,10 +35,10 @@ def choose_route(
                 "longer supported: register it with a newer SDK"
             )
         return _with_version(route)
-    place = (pin.deployment_id, target.service, target.handler)
-    route = catalogue.pinned(*place)
+    group_key = (pin.deployment_id, target.service, target.handler)
+    route = catalogue.pinned(*group_key)
     if route is not None and route.origin.is_connected and apply_version >= CONNECTED_HANDLERS:
-        route = catalogue.successor(*place, misfits) or route
+        route = catalogue.successor(*group_key, incompatible) or route
     if route is None:
         raise NoDeployment(
             f"the pinned deployment {pin.deployment_id} no longer serves "
@@ -55,7 +55,7 @@ def choose_route(
 
 
 def choose_former(
-    catalogue: Catalogue, row: Invoked, has_room: Callable[[Route], bool]
+    catalogue: Catalogue, row: Invoked, has_capacity: Callable[[Route], bool]
 ) -> tuple[Route, int] | None:
     """Returns another version of a program for a new call that finds no room at the newest one.
 
@@ -64,7 +64,7 @@ def choose_former(
     if row.progress.pin is not None:
         return None
     routes = catalogue.former(row.spec.target.service, row.spec.target.handler)
-    return next((_with_version(each) for each in routes if has_room(each)), None)
+    return next((_with_version(each) for each in routes if has_capacity(each)), None)
 
 
 def route_to_worker(catalogue: Catalogue, row: Invoked, worker: Worker) -> tuple[Route, int] | None:

@@ -16,7 +16,7 @@ class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
     Times are in milliseconds since the epoch, 0 for none. ``retries`` counts against the retry
     policy; ``failures_since_command`` is sent to SDKs. ``awaiting_on``: the future that the running
     attempt reported to await. ``is_held_back``: the next one waits, because its service is busy,
-    or because ``lacks_process``: none is connected. ``is_misfit``: the code of those that are
+    or because ``lacks_process``: none is connected. ``is_incompatible``: the code of those that are
     connected doesn't do what the journal has recorded. ``steps``: as its worker last reported
     them. ``is_behind_stopping_step``: a step of the object's previous invocation has yet to end.
     ``is_worker_unresponsive``: the worker in ``steps`` is disconnected or doesn't answer pings.
@@ -39,7 +39,7 @@ class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
     is_held_back: bool = False
     lacks_worker_slot: bool = False
     lacks_process: bool = False
-    is_misfit: bool = False
+    is_incompatible: bool = False
     steps: RunningSteps | None = None
     is_behind_stopping_step: bool = False
     is_worker_unresponsive: bool = False

@@ -107,7 +107,7 @@ class _Waiting(NamedTuple):
     deaths: Deaths
     queued: QueuedStart  # starts it, with its turn if ``give`` was called before
     give: Callable[[Turn], None]
-    is_using_turn: Callable[[], bool]
+    is_using_permit: Callable[[], bool]
 
 
 class _Queue:
@@ -133,21 +133,21 @@ class Suspects:
         deaths: Deaths,
         start: Callable[[], None],
         give: Callable[[Turn], None],
-        is_using_turn: Callable[[], bool],
+        is_using_permit: Callable[[], bool],
     ) -> QueuedStart | None:
         """Queues a suspect, or returns None if it no longer is one.
 
-        Its turn begins with calls of ``give`` and ``start``, and lasts while ``is_using_turn``.
+        Its turn begins with calls of ``give`` and ``start``, and lasts while ``is_using_permit``.
         ``start`` alone means that it has to choose its route again.
         """
         last = deaths.last
         if last is not None and last.id in self._explained and deaths.release(last.id):
             return None
-        place = deployment, last.machine if last is not None else ""
-        queue = self._queues.setdefault(place, _Queue())
-        queue.waiting.append(_Waiting(deaths, queued := QueuedStart(start), give, is_using_turn))
+        crash_site = deployment, last.machine if last is not None else ""
+        queue = self._queues.setdefault(crash_site, _Queue())
+        queue.waiting.append(_Waiting(deaths, queued := QueuedStart(start), give, is_using_permit))
         if len(queue.lanes) < ISOLATED_WORKERS_MAX:
-            queue.lanes.add(asyncio.create_task(self._run_lane(place, queue), name="suspects"))
+            queue.lanes.add(asyncio.create_task(self._run_lane(crash_site, queue), name="suspects"))
         return queued
 
     def on_culprit(self, deaths: Deaths) -> None:
@@ -174,12 +174,12 @@ class Suspects:
             for lane in queue.lanes:
                 lane.cancel()
 
-    async def _run_lane(self, place: tuple[str, str], queue: _Queue) -> None:
+    async def _run_lane(self, crash_site: tuple[str, str], queue: _Queue) -> None:
         isolated: IsolatedWorker | None = None
         try:
             while queue.waiting:
                 if isolated is None or isolated.exit.done() or not isolated.is_reusable:
-                    isolated = await self._isolate(*place)
+                    isolated = await self._isolate(*crash_site)
                 if isolated is None and len(queue.lanes) > 1:
                     return  # in ordinary workers, only one suspect runs at a time
                 await _run_next(queue, Turn(isolated))
@@ -191,16 +191,16 @@ class Suspects:
         finally:
             queue.lanes -= {asyncio.current_task()}
             if not queue.lanes:
-                del self._queues[place]
+                del self._queues[crash_site]
 
 
-async def _run_next(queue: _Queue, turn: Turn) -> None:
+async def _run_next(queue: _Queue, permit: Turn) -> None:
     """Runs the suspect that had started most recently at the first death: the likeliest culprit."""
     waiting = queue.waiting = [each for each in queue.waiting if not each.queued.is_cancelled]
     if not waiting:
         return
     waiting.remove(chosen := min(waiting, key=lambda each: each.deaths.age_ms))
-    chosen.give(turn)
+    chosen.give(permit)
     chosen.queued.start()
-    while chosen.is_using_turn():  # noqa: ASYNC110
+    while chosen.is_using_permit():  # noqa: ASYNC110
         await asyncio.sleep(WORKER_POLL_MS / 1000)

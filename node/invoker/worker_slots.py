@@ -19,7 +19,7 @@ from perdure.core.task_set import TaskSet
 from perdure.core.timer import Timer
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedStart
 
-Ask = Callable[[str, list[str]], Coroutine[Any, Any, dict[str, int] | None]]
+RequestSlots = Callable[[str, list[str]], Coroutine[Any, Any, dict[str, int] | None]]
 """Asks a worker for its free slots, naming the handlers that wait. Returns None without an answer.
 
 Handlers that the answer omits have no limit.
@@ -42,7 +42,7 @@ class WorkerCredit:
         self.smallest_offer = 0  # with fewer attempts, every handler has a slot
         self.attempts: dict[object, str] = {}  # with their handlers
         self._counts: dict[str, int] = {}  # of the attempts, by handler
-        self.asked_for: frozenset[str] | None = None  # while a request is open
+        self.requested_handlers: frozenset[str] | None = None  # while a request is open
 
     def add(self, attempt: object, handler: str) -> None:
         self.attempts[attempt] = handler
@@ -103,10 +103,10 @@ class DeploymentSlots:
     is empty.
     """
 
-    def __init__(self, ask: Ask, usable: Callable[[str], list[str]]) -> None:
+    def __init__(self, request_slots: RequestSlots, usable: Callable[[str], list[str]]) -> None:
         self.workers: dict[str, WorkerCredit] = {}
         self._maybe_full = set[WorkerCredit]()  # len(attempts) >= smallest_offer
-        self._ask = ask
+        self._request_slots = request_slots
         self._usable = usable
         self._waiting: dict[_Line, list[tuple[Rank, int, QueuedStart]]] = {}  # heaps
         self._numbers = count()
@@ -114,7 +114,8 @@ class DeploymentSlots:
         self._timer = Timer()
         self._is_wake_due = False
         self._limiter: ConcurrencyLimiter | None = None
-        self._turn: QueuedStart | None = None  # at the limiter, for whichever attempt is next
+        # at the limiter, for whichever attempt is next
+        self._limiter_wait: QueuedStart | None = None
 
     def add(self, id: str, is_distant: bool = False) -> None:
         if id not in self.workers:
@@ -125,12 +126,12 @@ class DeploymentSlots:
     def remove(self, id: str) -> None:
         self._maybe_full.discard(self.workers.pop(id))
 
-    def choose(self, handler: str, has_turn: bool) -> str | None:
+    def choose(self, handler: str, has_grant: bool) -> str | None:
         """Returns the worker for an attempt: "" if any will do, None if the attempt has to wait.
 
-        ``has_turn``: it has come from the queue, so it doesn't go behind those still in it.
+        ``has_grant``: it has come from the queue, so it doesn't go behind those still in it.
         """
-        if self._waiting and (handler, "") in self._waiting and not has_turn:
+        if self._waiting and (handler, "") in self._waiting and not has_grant:
             return None
         for worker in self._maybe_full:
             if not worker.has_slot(handler):
@@ -142,9 +143,9 @@ class DeploymentSlots:
             return ""  # the connection pool deals with that
         return best_of(usable, handler)
 
-    def choose_on(self, host: str, handler: str, has_turn: bool) -> str | None:
+    def choose_on(self, host: str, handler: str, has_grant: bool) -> str | None:
         """Like ``choose``, but always names the worker, and limits the choice to a host if set."""
-        if (handler, host) in self._waiting and not has_turn:
+        if (handler, host) in self._waiting and not has_grant:
             return None
         return best_of(self._usable_workers(host), handler)
 
@@ -204,7 +205,7 @@ class DeploymentSlots:
         """
         for handler, queued in self._remove(lines):
             limiter = self._limiter
-            if limiter is None or not limiter.has_process or limiter.can_start():
+            if limiter is None or not limiter.has_worker or limiter.can_start():
                 queued.start()
             else:
                 limiter.enqueue(handler, queued.start)
@@ -217,8 +218,8 @@ class DeploymentSlots:
             self._is_wake_due = True
             asyncio.get_running_loop().call_soon(self._wake)
 
-    def _on_turn(self) -> None:
-        self._turn = None
+    def _on_grant(self) -> None:
+        self._limiter_wait = None
         self._wake(is_admitted=True)
 
     def _is_admitted(self) -> bool:
@@ -226,7 +227,7 @@ class DeploymentSlots:
         assert self._limiter is not None, "something was enqueued"
         if self._limiter.can_start():
             return True
-        self._turn = self._turn or self._limiter.enqueue("", self._on_turn)
+        self._limiter_wait = self._limiter_wait or self._limiter.enqueue("", self._on_grant)
         return False
 
     def _wake(self, is_admitted: bool = False) -> None:
@@ -241,8 +242,8 @@ class DeploymentSlots:
             return sum(max(worker.available(handler), 0) for worker in usable.get(host, ()))
 
         # Bounded in advance, because a start may wait for something else before it takes its slot.
-        room = {line: free(line) for line in self._waiting}
-        while ready := [line for line in self._waiting if room.get(line) and free(line)]:
+        capacity = {line: free(line) for line in self._waiting}
+        while ready := [line for line in self._waiting if capacity.get(line) and free(line)]:
             if not is_admitted and not self._is_admitted():
                 break
             is_admitted = False
@@ -252,37 +253,39 @@ class DeploymentSlots:
             _, _, queued = heapq.heappop(heap)
             if heap:
                 self._waiting[line] = heap
-            room[line] -= not queued.is_cancelled
+            capacity[line] -= not queued.is_cancelled
             queued.start()
         if self._waiting:
-            self._ask_for_more([line for line in self._waiting if line not in ready], usable)
+            self._request_more([line for line in self._waiting if line not in ready], usable)
 
-    def _ask_for_more(self, lines: list[_Line], usable: dict[str, list[WorkerCredit]]) -> None:
+    def _request_more(self, lines: list[_Line], usable: dict[str, list[WorkerCredit]]) -> None:
         handlers: dict[WorkerCredit, set[str]] = {}
         for handler, host in lines:
             for worker in usable.get(host, ()):
                 handlers.setdefault(worker, set()).add(handler)
         for worker, demand in handlers.items():
-            is_asked = worker.asked_for is not None
-            if not is_asked or (worker.free is not None and demand - (worker.asked_for or demand)):
+            is_requested = worker.requested_handlers is not None
+            if not is_requested or (
+                worker.free is not None and demand - (worker.requested_handlers or demand)
+            ):
                 self._refresh(worker, frozenset(demand))
         if not self._timer.is_pending:  # workers may leave or freeze without answering
             self._timer.start(SLOTS_POLL_MS / 1000, self._wake)
 
     def _refresh(self, worker: WorkerCredit, handlers: frozenset[str]) -> None:
-        worker.asked_for = handlers
-        work = self._read_answer(worker, handlers, set(worker.attempts))
+        worker.requested_handlers = handlers
+        work = self._read_response(worker, handlers, set(worker.attempts))
         self._tasks.start(work, name="workers.slots")
 
-    async def _read_answer(
+    async def _read_response(
         self, worker: WorkerCredit, handlers: frozenset[str], accounted: set[object]
     ) -> None:
-        free = await self._ask(worker.id, sorted(handlers))
+        free = await self._request_slots(worker.id, sorted(handlers))
         if free is None:
             await asyncio.sleep(WORKER_POLL_MS / 1000)
-        if worker.asked_for is not handlers:
+        if worker.requested_handlers is not handlers:
             return  # a later request has replaced this one
-        worker.asked_for = None
+        worker.requested_handlers = None
         if free is not None:
             worker.free, worker.smallest_offer = free, min(free.values(), default=FREE_SLOTS_MAX)
             for attempt in accounted:

@@ -7,11 +7,11 @@ from perdure.core.ids import InvocationId
 from perdure.core.limits import HISTORY_ENTRIES_MAX, HISTORY_ENTRY_BYTES, HISTORY_PAUSE_MS
 from perdure.engine.actions import (
     Action,
-    CallRefused,
+    CallRejected,
     HookCalled,
     InvocationEnded,
     JournalGrew,
-    RunGathered,
+    RunCoalesced,
     StartAttempt,
 )
 from perdure.engine.commands import Announce, Command, Complete, FireTimers
@@ -26,8 +26,8 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.keys import index_suffix, split_timer_key
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.invoker.cancellation import ending_of
-from perdure.node.partition.hints import Hints, Topic
+from perdure.node.invoker.cancellation import outcome_of
+from perdure.node.partition.hints import ChangeFeed, Topic
 from perdure.node.partition.invocation_history import EndedInvocation, InvocationHistory
 from perdure.node.partition.invocation_phases import (
     Course,
@@ -45,12 +45,12 @@ class Activity:
 
     def __init__(self, now_ms: int = 0) -> None:
         self.history = InvocationHistory(now_ms)
-        self.hints = Hints()
+        self.change_feed = ChangeFeed()
         self.hook_events: Counter[tuple[str, str]] = Counter()
-        self.refused_calls: Counter[str] = Counter()  # by the pattern of the rule
+        self.rejected_calls: Counter[str] = Counter()  # by the pattern of the rule
         # Runs that have taken several calls, and these calls, by ``Service/handler``.
-        self.gathered_runs: Counter[str] = Counter()
-        self.gathered_calls: Counter[str] = Counter()
+        self.coalesced_runs: Counter[str] = Counter()
+        self.coalesced_calls: Counter[str] = Counter()
 
     def observe(
         self, store: PartitionStore, command: Command, actions: list[Action], is_leading: bool
@@ -62,16 +62,16 @@ class Activity:
                     self._add_to_history(store, action)
                 elif isinstance(action, HookCalled):
                     self.hook_events[action.hook, action.event] += 1
-                elif isinstance(action, CallRefused):
-                    self.refused_calls[action.pattern] += 1
-                elif isinstance(action, RunGathered):
+                elif isinstance(action, CallRejected):
+                    self.rejected_calls[action.pattern] += 1
+                elif isinstance(action, RunCoalesced):
                     handler = action.target.text()
-                    self.gathered_runs[handler] += 1
-                    self.gathered_calls[handler] += action.count
-        if self.hints.is_invocation_due:
-            self._add_hints(store, command, actions)
+                    self.coalesced_runs[handler] += 1
+                    self.coalesced_calls[handler] += action.count
+        if self.change_feed.is_invocation_due:
+            self._publish_changes(store, command, actions)
         if type(command) is Announce:
-            self.hints.add(CLUSTER)
+            self.change_feed.add(CLUSTER)
         elif type(command) is ScheduleScrub and command.delay_ms is not None:
             self.history.forget_examples()
 
@@ -87,17 +87,19 @@ class Activity:
                 pause_ms = HISTORY_PAUSE_MS * _cost_of(course) * len(self.history.handlers)
                 handler.add_sample(ended, spent, steps, pause_ms)
 
-    def _add_hints(self, store: PartitionStore, command: Command, actions: list[Action]) -> None:
-        hints = self.hints
+    def _publish_changes(
+        self, store: PartitionStore, command: Command, actions: list[Action]
+    ) -> None:
+        change_feed = self.change_feed
         changed = {*_changed_by(command), *_affected_by(actions)}
         if changed:
-            hints.add(OVERVIEW)
+            change_feed.add(OVERVIEW)
         for id in changed:
-            hints.add_invocation(id)
-            if hints.is_due("service"):
+            change_feed.add_invocation(id)
+            if change_feed.is_due("service"):
                 row = store.invocations.get(id)
                 if row is not None:
-                    hints.add(Topic("service", row.spec.target.service))
+                    change_feed.add(Topic("service", row.spec.target.service))
 
 
 def read_course(
@@ -166,4 +168,4 @@ def _ended(store: PartitionStore, action: InvocationEnded) -> EndedInvocation:
 
 def _has_failed(result: Result) -> bool:
     """Returns whether an invocation failed by itself: it wasn't cancelled or killed."""
-    return isinstance(result, Failure) and ending_of(result.code, result.message) == "failed"
+    return isinstance(result, Failure) and outcome_of(result.code, result.message) == "failed"

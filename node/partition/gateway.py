@@ -65,7 +65,7 @@ Cancel = Callable[[], None]
 AdviseClient = Callable[[str, int], bytes]
 """Returns ``BUCKETS_HEADER`` for a service and the partition key of a call, or nothing."""
 
-PlaceCall = Callable[[str, int], int]
+ChoosePartitionKey = Callable[[str, int], int]
 """Returns the partition key of a call that any partition may run, for its service and a random
 bucket."""
 
@@ -106,7 +106,7 @@ class Gateway(Protocol):
         ...
 
     @property
-    def place(self) -> PlaceCall: ...
+    def choose_partition_key(self) -> ChoosePartitionKey: ...
 
     @property
     def advise(self) -> AdviseClient | None:
@@ -170,10 +170,10 @@ class LocalGateway:
     def __init__(
         self,
         partitions: Sequence[LocalPartition],
-        place: PlaceCall = service_bucket_partition_key,
+        place: ChoosePartitionKey = service_bucket_partition_key,
     ) -> None:
         self._partitions = partitions
-        self.place = place
+        self.choose_partition_key = place
         self.advise: AdviseClient | None = None
 
     @property

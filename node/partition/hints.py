@@ -11,7 +11,7 @@ from contextlib import suppress
 import msgspec
 
 from perdure.core.ids import IdError, InvocationId, parse_invocation_id
-from perdure.core.limits import HINTS_PENDING_MAX
+from perdure.core.limits import NOTIFICATIONS_PENDING_MAX
 
 
 class Topic(msgspec.Struct, frozen=True):
@@ -31,23 +31,23 @@ RESET = Topic("reset")
 """Sent instead of too many hints: everything may have changed."""
 
 
-class PageHints:
-    """The hints for one page. ``on_hint`` is called with each topic that there is to take."""
+class PageSubscription:
+    """The hints for one page. ``on_change`` is called with each topic that there is to take."""
 
-    def __init__(self, topics: Iterable[Topic], on_hint: Callable[[Topic], object]) -> None:
+    def __init__(self, topics: Iterable[Topic], on_change: Callable[[Topic], object]) -> None:
         self.topics = frozenset(topics)
-        self._on_hint = on_hint
+        self._on_change = on_change
         self._pending: dict[Topic, None] = {}
 
     def add(self, topic: Topic) -> None:
         """Notes a hint, unless it waits already."""
         if topic in self._pending or RESET in self._pending:
             return
-        if len(self._pending) >= HINTS_PENDING_MAX:
+        if len(self._pending) >= NOTIFICATIONS_PENDING_MAX:
             self._pending.clear()
             topic = RESET
         self._pending[topic] = None
-        self._on_hint(topic)
+        self._on_change(topic)
 
     def take(self) -> list[Topic]:
         """Returns the hints since the last call."""
@@ -55,7 +55,7 @@ class PageHints:
         return taken
 
 
-class Hints:
+class ChangeFeed:
     """All subscriptions of a node.
 
     A topic is due if its next change is news for some page. Between two looks of the pages, a busy
@@ -71,7 +71,7 @@ class Hints:
         self._due: set[Topic] = set()
         self._due_kinds: Counter[str] = Counter()
         self._invocations: dict[InvocationId, Topic] = {}
-        self._subscriptions: dict[PageHints, None] = {}
+        self._subscriptions: dict[PageSubscription, None] = {}
 
     def __len__(self) -> int:
         return len(self._subscriptions)
@@ -82,7 +82,7 @@ class Hints:
         for subscription in self._subscriptions:
             subscription.add(RESET)
 
-    def subscribe(self, subscription: PageHints) -> None:
+    def subscribe(self, subscription: PageSubscription) -> None:
         """Begins to pass on hints."""
         self._subscriptions[subscription] = None
         self._watched.update(subscription.topics)
@@ -92,7 +92,7 @@ class Hints:
                     self._invocations[parse_invocation_id(topic.name)] = topic
         self._renew(subscription.topics)
 
-    def unsubscribe(self, subscription: PageHints) -> None:
+    def unsubscribe(self, subscription: PageSubscription) -> None:
         """Stops passing on hints."""
         del self._subscriptions[subscription]
         self._watched -= Counter(subscription.topics)
@@ -102,7 +102,7 @@ class Hints:
         for topic in subscription.topics - self._watched.keys():
             self._settle(topic)
 
-    def take(self, subscription: PageHints) -> list[Topic]:
+    def take(self, subscription: PageSubscription) -> list[Topic]:
         """Returns the hints for a page since the last call."""
         taken = subscription.take()
         self._renew(subscription.topics if RESET in taken else taken)

@@ -99,10 +99,10 @@ class _Ring:
 
     def add(self, ended: EndedInvocation) -> None:
         number = ended.at_ms // self._length_ms
-        place = number % len(self._steps)
-        step = self._steps[place]
+        index = number % len(self._steps)
+        step = self._steps[index]
         if step is None or step.number < number:
-            step = self._steps[place] = HistoryInterval(number, self._has_durations)
+            step = self._steps[index] = HistoryInterval(number, self._has_durations)
         step.count += 1
         step.failed += ended.has_failed
         step.duration_ms += ended.duration_ms
@@ -166,12 +166,12 @@ class InvocationHistory:
 
     def add(self, ended: EndedInvocation) -> HandlerHistory:
         """Counts an invocation that has ended; returns the history of its handler."""
-        place = (ended.service, ended.handler, ended.deployment)
-        history = self.handlers.get(place)
+        index = (ended.service, ended.handler, ended.deployment)
+        history = self.handlers.get(index)
         if history is None:
             if len(self.handlers) >= HISTORY_HANDLERS_MAX:
-                place = OTHERS
-            history = self.handlers.setdefault(place, HandlerHistory())
+                index = OTHERS
+            history = self.handlers.setdefault(index, HandlerHistory())
         history.add(ended)
         return history
 

@@ -207,13 +207,13 @@ def with_waits(
     """
     waits = sorted(sorted(_waits_of(steps), key=lambda wait: wait[0] - wait[1])[:waits_max])
     split: list[Phase] = []
-    place = 0
+    index = 0
     for kind, began_at_ms, ended_at_ms in phases:
         at_ms = began_at_ms
         if kind in ("work", "failed"):
-            while place < len(waits) and waits[place][1] <= at_ms:
-                place += 1
-            for wait_ms, until_ms in waits[place:]:
+            while index < len(waits) and waits[index][1] <= at_ms:
+                index += 1
+            for wait_ms, until_ms in waits[index:]:
                 if wait_ms >= ended_at_ms:
                     break
                 split.append(Phase("work", at_ms, max(wait_ms, at_ms)))

@@ -351,17 +351,17 @@ class Leader:
         ``on_checked`` is called immediately.
         """
 
-        def answer(is_confirmed: bool) -> None:
+        def respond(is_confirmed: bool) -> None:
             if is_confirmed and self._is_leading:
                 on_checked(None)
                 return
-            place = f"partition {self._processor.partition}"
-            on_checked(PartitionUnavailable(f"{place} may have another leader: retry shortly"))
+            location = f"partition {self._processor.partition}"
+            on_checked(PartitionUnavailable(f"{location} may have another leader: retry shortly"))
 
         if self._is_leading and self._log is not None:
-            self._log.check(answer)
+            self._log.check(respond)
         else:
-            answer(False)
+            respond(False)
 
     async def confirm(self) -> None:
         """Returns once ``check`` has reported None.
@@ -547,7 +547,7 @@ class Leader:
             self.fence.on_append()
         # A term can begin even while the disk is full: reads and waiting callers need a leader.
         is_term_command = isinstance(proposed.command, _TERM_COMMANDS)
-        self._log.append(proposal, proposed, waits_for_room=is_term_command)
+        self._log.append(proposal, proposed, wait_for_capacity=is_term_command)
 
 
 class _VersionGate:

@@ -27,7 +27,7 @@ from perdure.engine.tables.keys import outbox_key, split_outbox_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing
 
-_REFUSED_RETRY_SECONDS = 0.05
+_REJECTED_RETRY_SECONDS = 0.05
 _SCAN_COUNT = 1024
 
 Deliver = Callable[[int, int, Outgoing], int]
@@ -41,7 +41,7 @@ class _Channel(msgspec.Struct):
     """Progress of the messages to one partition: ``acked <= sent <= stored``, all sequences.
 
     ``acked_at_check``: ``acked`` at the last check for a stall, -1 if nothing was in flight then.
-    ``asks_for_trimmed``: the receiver asks for messages up to ``acked``, which are trimmed here.
+    ``requests_trimmed``: the receiver asks for messages up to ``acked``, which are trimmed here.
     """
 
     acked: int
@@ -49,7 +49,7 @@ class _Channel(msgspec.Struct):
     stored: int
     retry: Timer = msgspec.field(default_factory=Timer)
     acked_at_check: int = -1
-    asks_for_trimmed: bool = False
+    requests_trimmed: bool = False
 
 
 class OutboxSender:
@@ -132,11 +132,11 @@ class OutboxSender:
         channel = self._channels.get(partition)
         if channel is None:
             return
-        channel.asks_for_trimmed |= 0 < expected <= channel.acked
+        channel.requests_trimmed |= 0 < expected <= channel.acked
         if channel.retry.is_pending or self._is_stopped:
             return
         channel.sent = channel.acked
-        channel.retry.start(_REFUSED_RETRY_SECONDS, self._retry, partition)
+        channel.retry.start(_REJECTED_RETRY_SECONDS, self._retry, partition)
 
     def in_flight(self) -> int:
         """Returns the number of messages that were sent and not acknowledged."""
@@ -168,8 +168,8 @@ class OutboxSender:
             if expected:
                 if expected != sequence:  # messages sent to the previous leader were lost
                     channel.sent = channel.acked
-                channel.asks_for_trimmed |= expected <= channel.acked
-                channel.retry.start(_REFUSED_RETRY_SECONDS, self._retry, partition)
+                channel.requests_trimmed |= expected <= channel.acked
+                channel.retry.start(_REJECTED_RETRY_SECONDS, self._retry, partition)
                 return
             channel.sent = sequence
             self.sent_count += 1
@@ -202,8 +202,8 @@ class OutboxSender:
 
     def _retry(self, partition: int) -> None:
         channel = self._channels[partition]
-        if channel.asks_for_trimmed:
-            channel.asks_for_trimmed = False
+        if channel.requests_trimmed:
+            channel.requests_trimmed = False
             with suppress(PerdureError):  # the receiver asks again
                 self._report_dropped(partition, channel.acked)
         self._send_next(partition)

@@ -2,7 +2,7 @@
 
 from perdure.cluster.protocol.message_codec import Message, Request
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Accepted, Existing, OperatorResult, Outcome, Refused
+from perdure.engine.actions import Accepted, Existing, OperatorResult, Outcome, Rejected
 from perdure.engine.tables.invocations import Result, Target
 
 
@@ -11,7 +11,7 @@ class Applied(Message, frozen=True, tag=0x0401):
 
     ``accepted`` or ``existing`` is set for invocations, and ``verdict`` for operators' requests.
     Other commands have no outcome. ``result``: set if the caller waits for the invocation and it
-    has ended already. ``refused``: the fields of ``Refused``. ``run``: the call has joined this
+    has ended already. ``refused``: the fields of ``Rejected``. ``run``: the call has joined this
     invocation. ``will_push``: the leader will send ``ResultPushed``.
     """
 
@@ -156,7 +156,7 @@ def encode_outcome(outcome: Outcome) -> Applied:
         case Existing():
             fields = (outcome.execute_at_ms, outcome.result, outcome.expires_at_ms)
             return Applied(existing=(*fields, outcome.is_repeat), run=outcome.run)
-        case Refused():
+        case Rejected():
             return Applied(refused=(outcome.pool, outcome.pattern, outcome.retry_after_ms))
         case OperatorResult():
             return Applied(verdict=outcome.value)
@@ -171,5 +171,5 @@ def decode_outcome(applied: Applied) -> Outcome:
     if applied.existing is not None:
         return Existing(*applied.existing, applied.run)
     if applied.refused is not None:
-        return Refused(*applied.refused)
+        return Rejected(*applied.refused)
     return OperatorResult(applied.verdict) if applied.verdict is not None else None

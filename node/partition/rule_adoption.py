@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from perdure.core.errors import PerdureError
-from perdure.core.limits import BOOK_RETRY_MS
+from perdure.core.limits import RULE_SET_RETRY_MS
 from perdure.core.timer import Timer
 from perdure.engine.commands import AdoptRules
 from perdure.engine.tables.partition_store import PartitionStore
@@ -70,6 +70,6 @@ class RuleAdoption:
         try:
             self._propose(AdoptRules(ruleset.version, put, removed))
         except PerdureError:  # the log accepts nothing now, or a node has an older release
-            self._timer.start(BOOK_RETRY_MS / 1000, self.update)
+            self._timer.start(RULE_SET_RETRY_MS / 1000, self.update)
             return
         self._proposed = ruleset.version, rows

@@ -14,7 +14,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
 from perdure.core.limits import TIMER_WINDOW_COUNT, TIMERS_PER_RECORD_MAX
 
-_REFUSED_RETRY_SECONDS = 0.1
+_REJECTED_RETRY_SECONDS = 0.1
 # Wake up at least this often, to notice a change of the wall clock.
 _SLEEP_SECONDS_MAX = 5.0
 
@@ -148,7 +148,7 @@ class TimerService:
         except PerdureError:
             self._is_firing = False
             self._window.put_back(due)
-            self._handle = self._loop.call_later(_REFUSED_RETRY_SECONDS, self._wake)
+            self._handle = self._loop.call_later(_REJECTED_RETRY_SECONDS, self._wake)
 
     def _on_applied(self) -> None:
         """Continues after a record: its timers are no longer in the table."""

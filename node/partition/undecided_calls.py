@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Existing, Outcome, Refused
+from perdure.engine.actions import Existing, Outcome, Rejected
 from perdure.engine.tables.invocations import Result
 from perdure.engine.tables.partition_store import PartitionStore
 
@@ -30,17 +30,17 @@ class UndecidedCalls:
 
         def applied(outcome: Outcome) -> None:
             ticket = self._store.pool_tickets.get(id)
-            if ticket is not None and ticket.may_refuse:
+            if ticket is not None and ticket.may_reject:
                 self._held.setdefault(id, []).append((outcome, on_applied, on_lost))
             else:
                 on_applied(outcome)
 
         return applied
 
-    def decide(self, id: InvocationId, refusal: Refused | None) -> None:
+    def decide(self, id: InvocationId, rejection: Rejected | None) -> None:
         """Passes on the outcomes of a call that was accepted, or refused."""
         for outcome, on_applied, _ in self._held.pop(id, ()):
-            on_applied(outcome if refusal is None else refusal)
+            on_applied(outcome if rejection is None else rejection)
 
     def end(self, id: InvocationId, result: Result) -> None:
         """Passes on the result of a call that was cancelled or killed before it was decided."""

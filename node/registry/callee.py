@@ -25,8 +25,8 @@ from perdure.core.limits import KEY_BYTES_MAX
 from perdure.engine.apply_context import TIME_MS_MAX
 from perdure.engine.apply_version import (
     APPLY_VERSION,
+    COALESCING,
     FLOW_CONTROL,
-    GATHERING,
     LABELS,
     SHARED_POOLS,
     UNIQUE_KEYS,
@@ -34,7 +34,7 @@ from perdure.engine.apply_version import (
 from perdure.engine.scopes import ScopeError
 from perdure.engine.tables.gathering import Gather
 from perdure.engine.tables.invocations import (
-    URGENCY_DEFAULT,
+    PRIORITY_DEFAULT,
     Flow,
     HandlerKind,
     Target,
@@ -44,8 +44,8 @@ from perdure.engine.tables.journal import CallInfo
 from perdure.node.registry import unique
 from perdure.node.registry.call_options import LABELS_NEED_UPGRADE, OPTION_HEADERS, resolve_options
 from perdure.node.registry.catalogue import Catalogue, Route
-from perdure.node.registry.gathering import GatheredCall, GatherRule
-from perdure.node.registry.pool_members import urgency_of
+from perdure.node.registry.gathering import CoalescedCall, CoalescingRule
+from perdure.node.registry.pool_members import priority_of
 from perdure.node.registry.templates import TemplateValues
 from perdure.proto import service_pb2 as pb
 
@@ -82,8 +82,8 @@ class Resolver(Protocol):
 class CatalogueResolver:
     """Resolves callees to the latest registered revisions.
 
-    ``version``: returns the apply version, which says what all nodes know. ``place``: as for
-    ``new_invocation_id``.
+    ``version``: returns the apply version, which says what all nodes know.
+    ``choose_partition_key``: as for ``new_invocation_id``.
     """
 
     def __init__(
@@ -92,13 +92,13 @@ class CatalogueResolver:
         clock: Clock,
         entropy: Entropy,
         version: Callable[[], int] = lambda: APPLY_VERSION,
-        place: Callable[[str, int], int] = service_bucket_partition_key,
+        choose_partition_key: Callable[[str, int], int] = service_bucket_partition_key,
     ) -> None:
         self._catalogue = catalogue
         self._clock = clock
         self._entropy = entropy
         self._version = version
-        self._place = place
+        self._choose_partition_key = choose_partition_key
 
     def resolve(self, callee: Callee) -> CallInfo:
         route = self._catalogue().latest(callee.service, callee.handler)
@@ -127,10 +127,10 @@ class CatalogueResolver:
         )
         completion, journal = route.effective.retention(kind, has_idempotency_key)
         flow = self._enter_pools(callee, key)
-        rule = self._catalogue().gather_rule(callee.service, callee.handler)
+        rule = self._catalogue().coalescing_rule(callee.service, callee.handler)
         if rule is not None:
-            child, gather = self._gather(callee, rule)
-            call = CallInfo(child, kind, key, completion, journal, gather=gather, flow=flow)
+            child, coalescing = self._coalesce(callee, rule)
+            call = CallInfo(child, kind, key, completion, journal, coalescing=coalescing, flow=flow)
             return self._add_options(call, callee, route)
         target = Target(callee.service, callee.handler, key, kind)
         child = new_invocation_id(
@@ -139,7 +139,7 @@ class CatalogueResolver:
             self._clock,
             self._entropy,
             callee.flow,
-            self._place,
+            self._choose_partition_key,
         )
         call = CallInfo(child, kind, key, completion, journal, flow=flow)
         is_unique = unique.METADATA in route.handler.metadata
@@ -178,18 +178,20 @@ class CatalogueResolver:
     ) -> CallInfo:
         if self._version() < UNIQUE_KEYS:
             raise CommandPrecondition(unique.NEEDS_UPGRADE)
-        if call.gather is not None:
-            raise CommandPrecondition(unique.GATHERS)
+        if call.coalescing is not None:
+            raise CommandPrecondition(unique.COALESCING_CONFLICT)
         target = Target(callee.service, callee.handler, call.key, call.kind)
         try:
-            child, gather = unique.place_call(
+            child, coalescing = unique.identify_call(
                 call.child, target, callee.flow, route.handler, headers, callee.input
             )
         except BadRequest as error:
             raise CommandPrecondition(error.message) from error
         if callee.idempotency_key is not None:
-            gather = msgspec.structs.replace(gather, repeatable_ms=call.completion_retention_ms)
-        return msgspec.structs.replace(call, child=child, gather=gather)
+            coalescing = msgspec.structs.replace(
+                coalescing, repeatable_ms=call.completion_retention_ms
+            )
+        return msgspec.structs.replace(call, child=child, coalescing=coalescing)
 
     def _enter_pools(self, callee: Callee, key: str | None) -> Flow | None:
         """Returns the flow of a call with an urgency, or in shared pools. None for other calls."""
@@ -200,10 +202,10 @@ class CatalogueResolver:
         try:
             if pools is None:
                 assert callee.flow is not None
-                urgency = urgency_of(headers)
-                if urgency == URGENCY_DEFAULT:
+                priority = priority_of(headers)
+                if priority == PRIORITY_DEFAULT:
                     return None
-                return make_flow(callee.flow.scope, callee.flow.limit_key, urgency)
+                return make_flow(callee.flow.scope, callee.flow.limit_key, priority)
             values = TemplateValues(
                 service=callee.service,
                 handler=callee.handler,
@@ -216,7 +218,7 @@ class CatalogueResolver:
         except ScopeError as error:
             raise CommandPrecondition(str(error)) from error
 
-    def _gather(self, callee: Callee, rule: GatherRule) -> tuple[InvocationId, Gather]:
+    def _coalesce(self, callee: Callee, rule: CoalescingRule) -> tuple[InvocationId, Gather]:
         """Returns an id for a call that joins others, and how it joins them."""
         name = f"{callee.service}/{callee.handler}"
         problem = rule.find_problem(
@@ -224,14 +226,14 @@ class CatalogueResolver:
         )
         if problem is not None:
             raise CommandPrecondition(f"{name}: {problem}")
-        if self._version() < GATHERING:
+        if self._version() < COALESCING:
             raise CommandPrecondition(
                 f"{name} gathers calls, which needs all nodes to have the same release: upgrade "
                 "them"
             )
         try:
-            partition_key, gather = rule.place(
-                GatheredCall(
+            partition_key, coalescing = rule.assign_group(
+                CoalescedCall(
                     service=callee.service,
                     handler=callee.handler,
                     input=callee.input,
@@ -242,7 +244,7 @@ class CatalogueResolver:
         except BadRequest as error:
             raise CommandPrecondition(f"{name}: {error.message}") from error
         id = make_invocation_id(partition_key, ulid(self._clock.now_ms(), self._entropy))
-        return id, gather
+        return id, coalescing
 
 
 def find_long_key(key: str | None, idempotency_key: str | None) -> str | None:
@@ -261,13 +263,14 @@ def new_invocation_id(
     clock: Clock,
     entropy: Entropy,
     flow: Flow | None = None,
-    place: Callable[[str, int], int] = service_bucket_partition_key,
+    choose_partition_key: Callable[[str, int], int] = service_bucket_partition_key,
 ) -> InvocationId:
     """Returns the id of a new invocation.
 
     It is derived from the key of a workflow run, or from the idempotency key. Otherwise it is
     random. All ids in a scope have the partition key of the scope. If any partition may run the
-    invocation, ``place`` returns the partition key for the service and a random bucket.
+    invocation, ``choose_partition_key`` returns the partition key for the service and a random
+    bucket.
     """
     scope = flow.scope if flow is not None else None
     if target.kind == HandlerKind.WORKFLOW_RUN:
@@ -282,5 +285,5 @@ def new_invocation_id(
     elif target.key is not None:
         partition_key = key_partition_key(target.key)
     else:
-        partition_key = place(target.service, entropy.bits(9))
+        partition_key = choose_partition_key(target.service, entropy.bits(9))
     return make_invocation_id(partition_key, ulid(clock.now_ms(), entropy))

@@ -24,7 +24,7 @@ from perdure.node.registry import unique
 from perdure.node.registry.call_options import OPTION_HEADERS, resolve_options
 from perdure.node.registry.callee import find_long_key, new_invocation_id
 from perdure.node.registry.catalogue import Catalogue, Route
-from perdure.node.registry.gathering import GatheredCall, GatherRule
+from perdure.node.registry.gathering import CoalescedCall, CoalescingRule
 from perdure.node.registry.pool_members import HandlerPools
 from perdure.node.registry.templates import TemplateValues
 from perdure.proto.automatic_keys import is_automatic
@@ -98,7 +98,7 @@ def resolve(
         raise BadRequest("a workflow runs once per key, so it doesn't accept an idempotency-key")
     if (problem := find_long_key(call.key, call.idempotency_key)) is not None:
         raise BadRequest(problem)
-    rule = catalogue.gather_rule(call.service, call.handler)
+    rule = catalogue.coalescing_rule(call.service, call.handler)
     made = make_invoke(route, call, source, clock, entropy, rule)
     headers = {name.lower(): value for name, value in call.headers}
     if route.call_options is not None or not OPTION_HEADERS.isdisjoint(headers):
@@ -163,12 +163,12 @@ def make_invoke(
     source: Source,
     clock: Clock,
     entropy: Entropy,
-    rule: GatherRule | None = None,
-    place: Callable[[str, int], int] = service_bucket_partition_key,
+    rule: CoalescingRule | None = None,
+    choose_partition_key: Callable[[str, int], int] = service_bucket_partition_key,
 ) -> Invoke:
     """Returns the command for a call that was checked. ``route`` is that of its handler.
 
-    ``place``: as for ``new_invocation_id``.
+    ``choose_partition_key``: as for ``new_invocation_id``.
 
     ``rule``: the handler gathers calls. Those that have an id of their own run alone: calls of
     schedules and sources, and deliveries of webhooks that their sender may repeat.
@@ -176,17 +176,20 @@ def make_invoke(
     Raises:
         BadRequest: the call can't join others.
     """
-    kind, idempotency_key, gather = route.handler.kind, call.idempotency_key, None
+    kind, idempotency_key, coalescing = route.handler.kind, call.idempotency_key, None
     body, id = call.input, None
     completion_ms, journal_ms = route.effective.retention(kind, idempotency_key is not None)
     if rule is not None and _has_own_id(call):
         body = rule.input_alone(body)
     elif rule is not None:
-        id, gather = _gather(call, rule, completion_ms, clock, entropy)
+        id, coalescing = _coalesce(call, rule, completion_ms, clock, entropy)
         idempotency_key = None
     target = Target(call.service, call.handler, call.key, kind)
     return Invoke(
-        id=id or new_invocation_id(target, idempotency_key, clock, entropy, call.flow, place),
+        id=id
+        or new_invocation_id(
+            target, idempotency_key, clock, entropy, call.flow, choose_partition_key
+        ),
         target=target,
         source=source,
         sink=call.sink,
@@ -196,7 +199,7 @@ def make_invoke(
         journal_retention_ms=journal_ms,
         input=input_entry(list(call.headers), body),
         flow=call.flow,
-        gather=gather,
+        coalescing=coalescing,
     )
 
 
@@ -206,12 +209,12 @@ def _has_own_id(call: HandlerCall) -> bool:
     return call.sink is not None or (key is not None and not is_automatic(key))
 
 
-def _gather(
-    call: HandlerCall, rule: GatherRule, repeatable_ms: int, clock: Clock, entropy: Entropy
+def _coalesce(
+    call: HandlerCall, rule: CoalescingRule, repeatable_ms: int, clock: Clock, entropy: Entropy
 ) -> tuple[InvocationId, Gather]:
     """Returns the id of a call that joins others, and how it joins them."""
-    partition_key, gather = rule.place(
-        GatheredCall(
+    partition_key, coalescing = rule.assign_group(
+        CoalescedCall(
             service=call.service,
             handler=call.handler,
             input=call.input,
@@ -220,7 +223,7 @@ def _gather(
         )
     )
     if call.idempotency_key is None:
-        return make_invocation_id(partition_key, ulid(clock.now_ms(), entropy)), gather
+        return make_invocation_id(partition_key, ulid(clock.now_ms(), entropy)), coalescing
     uuid = idempotent_uuid(call.service, None, call.handler, call.idempotency_key)
-    gather = msgspec.structs.replace(gather, repeatable_ms=repeatable_ms)
-    return make_invocation_id(partition_key, uuid), gather
+    coalescing = msgspec.structs.replace(coalescing, repeatable_ms=repeatable_ms)
+    return make_invocation_id(partition_key, uuid), coalescing

@@ -15,7 +15,7 @@ from perdure.core.limits import EAGER_STATE_BYTES_MAX
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.registry.accepted_inputs import accepted_inputs
 from perdure.node.registry.call_options import DeclaredOptions, read_declared
-from perdure.node.registry.gathering import GatherRule
+from perdure.node.registry.gathering import CoalescingRule
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from perdure.node.registry.model import (
     Deployment,
@@ -178,11 +178,11 @@ class Catalogue:
         self._missing: dict[tuple[str, str], bool] = {}
         self._presence = presence or Presence()
         # Handlers whose calls gather, by ``Service/handler``. ``runtime/rule_setup.py`` sets them.
-        self.gather_rules: Mapping[str, GatherRule] = {}
+        self.coalescing_rules: Mapping[str, CoalescingRule] = {}
         # Those whose calls enter shared pools.
         self.shared_pools: Mapping[str, HandlerPools] = {}
 
-    def on_processes(self) -> None:
+    def on_workers_changed(self) -> None:
         """Called when other hosts than before have processes that connect by themselves."""
         self._latest.clear()
         self._former.clear()
@@ -226,9 +226,9 @@ class Catalogue:
             self._missing[key] = is_handler_missing(self.registry, *key, self._presence)
         return self._missing[key]
 
-    def gather_rule(self, service: str, handler: str) -> GatherRule | None:
+    def coalescing_rule(self, service: str, handler: str) -> CoalescingRule | None:
         """Returns how calls of a handler gather, or None if each one runs."""
-        return self.gather_rules.get(f"{service}/{handler}") if self.gather_rules else None
+        return self.coalescing_rules.get(f"{service}/{handler}") if self.coalescing_rules else None
 
     def pools_of(self, service: str, handler: str) -> HandlerPools | None:
         """Returns the shared pools that calls of a handler enter, or None."""
@@ -247,11 +247,11 @@ class Catalogue:
         return route
 
     def successor(
-        self, deployment_id: str, service: str, handler: str, misfits: Container[str]
+        self, deployment_id: str, service: str, handler: str, incompatible: Container[str]
     ) -> Route | None:
         """Returns the route by which an invocation goes on if its version has no process."""
         successor = find_successor(
-            self.registry, deployment_id, service, handler, self._presence, misfits
+            self.registry, deployment_id, service, handler, self._presence, incompatible
         )
         return self.pinned(successor, service, handler) if successor is not None else None
 

@@ -7,15 +7,15 @@ import msgspec
 
 from perdure.core.errors import BadRequest
 from perdure.core.hashing import key_partition_key
-from perdure.core.limits import GATHERED_BYTES_MAX
-from perdure.engine.tables.gathering import Gather, Gathering
+from perdure.core.limits import COALESCED_BYTES_MAX
+from perdure.engine.tables.gathering import CoalescingRow, Gather
 from perdure.engine.tables.invocations import Flow
 from perdure.node.registry.templates import Template, TemplateValues
 
 _GROUP_BYTES = 16
 
 
-class GatheredCall(msgspec.Struct, frozen=True, kw_only=True):
+class CoalescedCall(msgspec.Struct, frozen=True, kw_only=True):
     """A call whose handler gathers calls. Names of headers are in lower case."""
 
     service: str
@@ -25,10 +25,10 @@ class GatheredCall(msgspec.Struct, frozen=True, kw_only=True):
     flow: Flow | None
 
 
-class GatherRule:
+class CoalescingRule:
     """The settings of a handler that gathers calls, ready for use."""
 
-    def __init__(self, settings: Gathering) -> None:
+    def __init__(self, settings: CoalescingRow) -> None:
         self.settings = settings
         self._by = Template(settings.by)
 
@@ -48,7 +48,7 @@ class GatherRule:
             return "its calls are gathered, which decides when they run: call it without a delay"
         return None
 
-    def place(self, call: GatheredCall) -> tuple[int, Gather]:
+    def assign_group(self, call: CoalescedCall) -> tuple[int, Gather]:
         """Returns the partition key of a call's group, and how the call joins it.
 
         Calls in different scopes, or with different limit keys, count for different limits. So they
@@ -90,9 +90,9 @@ class GatherRule:
 
 
 def _check_input(body: bytes, takes_lists: bool) -> None:
-    if len(body) > GATHERED_BYTES_MAX:
+    if len(body) > COALESCED_BYTES_MAX:
         raise BadRequest(
-            f"the input has {len(body)} bytes, and a batch has at most {GATHERED_BYTES_MAX}: send "
+            f"the input has {len(body)} bytes, and a batch has at most {COALESCED_BYTES_MAX}: send "
             "a reference to the content instead"
         )
     try:

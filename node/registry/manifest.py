@@ -190,28 +190,28 @@ def _handler(
     service: _Service, service_type: ServiceType, service_public: bool, declared: _Handler
 ) -> Handler:
     _check_name(declared.name, _HANDLER_NAME, "handler")
-    place = f"{service.name}/{declared.name}"
+    location = f"{service.name}/{declared.name}"
     kind = _HANDLER_KINDS.get((service.ty, declared.ty))
     if kind is None:
         raise InvalidRegistration(
-            f"{place}: a {service.ty} can't have a handler of type {declared.ty}"
+            f"{location}: a {service.ty} can't have a handler of type {declared.ty}"
         )
     is_run = kind is HandlerKind.WORKFLOW_RUN
     if declared.workflow_completion_retention is not None and not is_run:
         raise InvalidRegistration(
-            f"{place}: only a workflow's run handler can have a workflowCompletionRetention"
+            f"{location}: only a workflow's run handler can have a workflowCompletionRetention"
         )
     if declared.idempotency_retention is not None and is_run:
         raise InvalidRegistration(
-            f"{place}: a workflow's run handler can't have an idempotencyRetention"
+            f"{location}: a workflow's run handler can't have an idempotencyRetention"
         )
     if declared.ingress_private is False and not service_public:
-        raise InvalidRegistration(f"{place}: a private service can't have a public handler")
+        raise InvalidRegistration(f"{location}: a private service can't have a public handler")
     return Handler(
         name=declared.name,
         kind=kind,
-        input=_input(place, declared.input),
-        output=_output(place, declared.output),
+        input=_input(location, declared.input),
+        output=_output(location, declared.output),
         public=None if declared.ingress_private is None else not declared.ingress_private,
         options=_options(declared, declared.workflow_completion_retention),
         documentation=declared.documentation,
@@ -219,25 +219,25 @@ def _handler(
     )
 
 
-def _input(place: str, declared: _Input | None) -> InputRules:
+def _input(location: str, declared: _Input | None) -> InputRules:
     if declared is None:
         return InputRules(is_open=True)
-    _check_content_type(place, declared.content_type)
+    _check_content_type(location, declared.content_type)
     return InputRules(
         required=declared.required,
         content_type=declared.content_type,
-        json_schema=_schema(place, declared.json_schema),
+        json_schema=_schema(location, declared.json_schema),
     )
 
 
-def _output(place: str, declared: _Output | None) -> OutputRules:
+def _output(location: str, declared: _Output | None) -> OutputRules:
     if declared is None:
         return OutputRules(content_type="application/json")
-    _check_content_type(place, declared.content_type)
+    _check_content_type(location, declared.content_type)
     return OutputRules(
         content_type=declared.content_type,
         sets_content_type_if_empty=declared.set_content_type_if_empty,
-        json_schema=_schema(place, declared.json_schema),
+        json_schema=_schema(location, declared.json_schema),
     )
 
 
@@ -276,16 +276,16 @@ def _bounded(duration_ms: _Millis) -> int | None:
     return None if duration_ms is None else min(duration_ms, _DURATION_MS_MAX)
 
 
-def _schema(place: str, raw: msgspec.Raw) -> bytes | None:
+def _schema(location: str, raw: msgspec.Raw) -> bytes | None:
     text = bytes(raw)
     if text in (b"", b"null"):
         return None
     try:
         schema: object = msgspec.json.decode(text)
     except _UNREADABLE as error:  # raw JSON was not fully checked before
-        raise InvalidRegistration(f"{place}: the JSON schema can't be read: {error}") from error
+        raise InvalidRegistration(f"{location}: the JSON schema can't be read: {error}") from error
     if not isinstance(schema, dict | bool):
-        raise InvalidRegistration(f"{place}: a JSON schema must be an object or a boolean")
+        raise InvalidRegistration(f"{location}: a JSON schema must be an object or a boolean")
     pending: list[object] = [schema]
     while pending:
         item = pending.pop()
@@ -294,8 +294,8 @@ def _schema(place: str, raw: msgspec.Raw) -> bytes | None:
             reference = members.get("$ref")
             if isinstance(reference, str) and not reference.startswith("#"):
                 raise InvalidRegistration(
-                    f"{place}: the JSON schema refers to {reference!r}, but only references into "
-                    "the schema itself (#/…) can be resolved"
+                    f"{location}: the JSON schema refers to {reference!r}, but only references "
+                    "into the schema itself (#/…) can be resolved"
                 )
             pending.extend(v for name, v in members.items() if name not in _SCHEMA_VALUES)
         elif isinstance(item, list):
@@ -308,9 +308,9 @@ def _check_name(name: str, pattern: re.Pattern[str], what: str) -> None:
         raise BadManifest(f"{name!r} is not a valid {what} name")
 
 
-def _check_content_type(place: str, content_type: str | None) -> None:
+def _check_content_type(location: str, content_type: str | None) -> None:
     if content_type is not None and not _CONTENT_TYPE.match(content_type):
-        raise InvalidRegistration(f"{place}: {content_type!r} is not a content type")
+        raise InvalidRegistration(f"{location}: {content_type!r} is not a content type")
 
 
 _SERVICE_TYPES: dict[str, ServiceType] = {

@@ -11,7 +11,7 @@ from perdure.node.registry.templates import Template
 from perdure.node.ruleset.ranks import Ranks, first_name
 from perdure.node.ruleset.register import Ruleset
 
-URGENCY_LAST = 7
+PRIORITY_LOWEST = 7
 
 _HANDLERS = re.compile(r"([A-Za-z0-9_.-]+\*?|\*)(/([A-Za-z0-9_]+\*?|\*))?", re.ASCII)
 PARTS_MAX = 3
@@ -36,9 +36,9 @@ def put_membership(ruleset: Ruleset, membership: Membership, now_ms: int) -> Rul
             f"{handlers!r} is not a valid handler pattern: use a form such as Agent/* or Agent/run"
         )
     parse_pool(pool)
-    urgency = membership.urgency
-    if urgency is not None and not 0 <= urgency <= URGENCY_LAST:
-        raise Unprocessable(f"urgency must be from 0 (highest priority) to {URGENCY_LAST}")
+    priority = membership.urgency
+    if priority is not None and not 0 <= priority <= PRIORITY_LOWEST:
+        raise Unprocessable(f"urgency must be from 0 (highest priority) to {PRIORITY_LOWEST}")
     ranks = Ranks(ruleset)
     rank = ranks.choose(pool, membership.rank)
     name = name_of(handlers, pool)

@@ -12,8 +12,8 @@ from perdure.core.errors import BadRequest, Unprocessable
 from perdure.core.limits import SHARED_POOLS_PER_CALL_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.hooks import covers
-from perdure.engine.scopes import is_name, parse_urgency
-from perdure.engine.tables.invocations import URGENCY_DEFAULT, Flow, Target, make_flow
+from perdure.engine.scopes import is_name, parse_priority
+from perdure.engine.tables.invocations import PRIORITY_DEFAULT, Flow, Target, make_flow
 from perdure.engine.tables.ruleset import RANK_DEFAULT, Membership, ranks_in
 from perdure.node.registry.memberships import parse_pool
 from perdure.node.registry.model import Handler, Registry, Service
@@ -22,7 +22,7 @@ from perdure.node.ruleset.ranks import first_name
 from perdure.node.ruleset.register import Ruleset
 
 METADATA = "perdure.pool"
-URGENCY_HEADER = "x-perdure-urgency"
+PRIORITY_HEADER = "x-perdure-urgency"
 
 log = logger("pools")
 
@@ -42,7 +42,7 @@ class HandlerPools:
     def __init__(self, pools: list[Pool]) -> None:
         self.pools = sorted(pools, key=lambda pool: (pool.rank, pool.name))
         fixed = [pool.urgency for pool in self.pools if pool.urgency is not None]
-        self._urgency = min(fixed, default=None)
+        self._priority = min(fixed, default=None)
 
     def enter(self, flow: Flow | None, values: TemplateValues) -> Flow | None:
         """Returns the flow of a call that enters the pools.
@@ -51,21 +51,21 @@ class HandlerPools:
             ScopeError: the header ``x-perdure-urgency`` is invalid.
         """
         scope, limit_key = (flow.scope, flow.limit_key) if flow is not None else ("", "")
-        urgency = self._urgency
-        if urgency is None:
-            urgency = urgency_of(values.headers)
+        priority = self._priority
+        if priority is None:
+            priority = priority_of(values.headers)
         names = ("/".join(_fill(part, values) for part in pool.parts) for pool in self.pools)
-        return make_flow(scope, limit_key, urgency, tuple(names))
+        return make_flow(scope, limit_key, priority, tuple(names))
 
 
-def urgency_of(headers: Mapping[str, str]) -> int:
+def priority_of(headers: Mapping[str, str]) -> int:
     """Returns the urgency that a caller asks for.
 
     Raises:
         ScopeError: it is invalid.
     """
-    text = headers.get(URGENCY_HEADER)
-    return URGENCY_DEFAULT if text is None else parse_urgency(text)
+    text = headers.get(PRIORITY_HEADER)
+    return PRIORITY_DEFAULT if text is None else parse_priority(text)
 
 
 def as_name(text: str) -> str:

@@ -5,7 +5,7 @@ import msgspec
 from perdure.core.errors import BadRequest
 from perdure.engine.tables.invocations import Flow, make_flow
 from perdure.node.registry.memberships import PARTS_MAX, is_shared_name
-from perdure.node.registry.pool_members import HandlerPools, as_name, urgency_of
+from perdure.node.registry.pool_members import HandlerPools, as_name, priority_of
 from perdure.node.registry.templates import TemplateValues
 
 SERVICE, HANDLER = "perdure.Limits", "take"
@@ -24,7 +24,7 @@ class TakenPool(HandlerPools):
         except BadRequest:
             return flow
         scope, limit_key = (flow.scope, flow.limit_key) if flow is not None else ("", "")
-        return make_flow(scope, limit_key, urgency_of(values.headers), (pool,))
+        return make_flow(scope, limit_key, priority_of(values.headers), (pool,))
 
 
 def name_of(content: bytes) -> str:

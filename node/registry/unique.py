@@ -27,21 +27,23 @@ NEEDS_UPGRADE = "unique keys can't be used until all nodes run release 0.6.0 or 
 _GROUP_BYTES = 16
 _MODES = {"join": OnConflict.JOIN, "replace": OnConflict.REPLACE}
 _WORKFLOW = "a workflow already runs once per key, so it can't have a unique key"
-GATHERS = "a handler that debounces or batches calls can't have a unique key"
+COALESCING_CONFLICT = "a handler that debounces or batches calls can't have a unique key"
 _template = lru_cache(maxsize=1024)(Template)
 
 
 def claim_key(command: Invoke, handler: Handler, headers: Mapping[str, str], body: bytes) -> Invoke:
-    """Returns a call with its unique key. See ``place_call`` for the arguments and errors."""
-    if command.gather is not None:
-        raise BadRequest(GATHERS)
-    id, gather = place_call(command.id, command.target, command.flow, handler, headers, body)
+    """Returns a call with its unique key. See ``identify_call`` for the arguments and errors."""
+    if command.coalescing is not None:
+        raise BadRequest(COALESCING_CONFLICT)
+    id, coalescing = identify_call(command.id, command.target, command.flow, handler, headers, body)
     if command.idempotency_key is not None:
-        gather = msgspec.structs.replace(gather, repeatable_ms=command.completion_retention_ms)
-    return msgspec.structs.replace(command, id=id, gather=gather)
+        coalescing = msgspec.structs.replace(
+            coalescing, repeatable_ms=command.completion_retention_ms
+        )
+    return msgspec.structs.replace(command, id=id, coalescing=coalescing)
 
 
-def place_call(
+def identify_call(
     id: InvocationId,
     target: Target,
     flow: Flow | None,
@@ -100,7 +102,7 @@ def check_declared(services: Iterable[Service]) -> None:
                 if handler.kind == HandlerKind.WORKFLOW_RUN:
                     raise BadRequest(_WORKFLOW)
                 if any(name.startswith("perdure.gather.") for name in handler.metadata):
-                    raise BadRequest(GATHERS)
+                    raise BadRequest(COALESCING_CONFLICT)
             except BadRequest as error:
                 where = f"{METADATA} of {service.name}/{handler.name}"
                 raise BadRequest(f"the metadata {where} is invalid: {error.message}") from error

@@ -60,18 +60,18 @@ def find_former(registry: Registry, service: str, presence: Presence) -> list[st
     return [each.id for each in sorted(present, key=lambda each: -each.created_at_ms)]
 
 
-def count_processes(
-    registry: Registry, presence: Presence, processes: Mapping[str, int]
+def count_workers(
+    registry: Registry, presence: Presence, worker_counts: Mapping[str, int]
 ) -> dict[str, int]:
     """Returns how many processes get new calls of each service, if they connect by themselves.
 
-    ``processes``: their number by deployment.
+    ``worker_counts``: their number by deployment.
     """
     counts = dict[str, int]()
     for service, latest in registry.latest.items():
         if is_program(registry.deployments[latest]):
             version = find_version(registry, service, presence)
-            counts[service] = processes.get(version or latest, 0)
+            counts[service] = worker_counts.get(version or latest, 0)
     return counts
 
 
@@ -81,12 +81,12 @@ def find_successor(
     service: str,
     handler: str,
     presence: Presence,
-    misfits: Container[str],
+    incompatible: Container[str],
 ) -> str | None:
     """Returns the deployment that continues what a version of a program has begun, or None.
 
     What is in flight stays with its version while a process of it is connected, or may come back.
-    ``misfits``: deployments whose code doesn't fit.
+    ``incompatible``: deployments whose code doesn't fit.
     """
     deployment = registry.deployments.get(deployment_id)
     if deployment is None or not is_program(deployment):
@@ -95,7 +95,7 @@ def find_successor(
     if any(host in each for each in (presence.connected, presence.reserve, presence.returning)):
         return None
     versions = _versions(registry, service, deployment)
-    fitting = [e for e in versions if e.id not in misfits and _serves(e, service, handler)]
+    fitting = [e for e in versions if e.id not in incompatible and _serves(e, service, handler)]
     return _newest(fitting, deployment, presence)
 
 

@@ -4,7 +4,7 @@ from functools import cached_property
 
 import msgspec
 
-from perdure.engine.tables.gathering import Gathering
+from perdure.engine.tables.gathering import CoalescingRow
 from perdure.engine.tables.ruleset import (
     Connection,
     Hook,
@@ -13,10 +13,10 @@ from perdure.engine.tables.ruleset import (
     RuleRow,
     Subscription,
     Webhook,
+    coalescing_key,
+    coalescing_rows_in,
     connection_key,
     connections_in,
-    gathering_key,
-    gatherings_in,
     hook_key,
     hooks_in,
     membership_key,
@@ -49,7 +49,7 @@ class Ruleset(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     memberships: dict[str, Membership] = {}
     connections: dict[str, Connection] = {}
     subscriptions: dict[str, Subscription] = {}
-    gatherings: dict[str, Gathering] = {}
+    gatherings: dict[str, CoalescingRow] = {}
 
     @cached_property
     def rows(self) -> dict[str, RuleRow]:
@@ -60,8 +60,8 @@ class Ruleset(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         members = {membership_key(name): row for name, row in self.memberships.items()}
         connections = {connection_key(name): row for name, row in self.connections.items()}
         subscriptions = {subscription_key(id): row for id, row in self.subscriptions.items()}
-        gatherings = {gathering_key(name): row for name, row in self.gatherings.items()}
-        rows: dict[str, RuleRow] = {**rules, **hooks, **webhooks, **members, **gatherings}
+        coalescing_rows = {coalescing_key(name): row for name, row in self.gatherings.items()}
+        rows: dict[str, RuleRow] = {**rules, **hooks, **webhooks, **members, **coalescing_rows}
         return {**rows, **connections, **subscriptions}
 
 
@@ -76,5 +76,5 @@ def with_rows(ruleset: Ruleset, version: int, rows: dict[str, RuleRow]) -> Rules
         memberships=memberships_in(rows),
         connections=connections_in(rows),
         subscriptions=subscriptions_in(rows),
-        gatherings=gatherings_in(rows),
+        gatherings=coalescing_rows_in(rows),
     )

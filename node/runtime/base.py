@@ -112,9 +112,9 @@ class Runtime(ABC):
             local.leader.delay_scan.start()
         self._factory.on_catalogue_change()
 
-    def on_processes(self, host: str, count: int) -> None:
+    def on_workers_changed(self, host: str, count: int) -> None:
         """Records how many workers of a program version are connected."""
-        self._factory.on_processes(host, count)
+        self._factory.on_workers_changed(host, count)
         for local in self.partitions:
             local.leader.invoker.on_catalogue_change()
 

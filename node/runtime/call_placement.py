@@ -75,7 +75,7 @@ class CallPlacement:
         else:
             self._placed = min(self._placed + _MORE, _SHARES)
 
-    def place(self, service: str, bucket: int) -> int:
+    def choose_partition_key(self, service: str, bucket: int) -> int:
         """Returns the partition key of a call. ``bucket``: a random one of the service."""
         if bucket % _SHARES < self._placed:
             buckets = self._buckets.get(service) or self._list_buckets(service)

@@ -35,7 +35,7 @@ class ChildPlacement:
         self._placed = 0  # since an invocation has begun here
         self._keys = dict[str, tuple[int, ...]]()
 
-    def place(self, service: str, bucket: int) -> int:
+    def choose_partition_key(self, service: str, bucket: int) -> int:
         """Returns the partition key of a call. ``bucket``: a random one of the service."""
         running, begun = self._load()
         if begun != self._begun:

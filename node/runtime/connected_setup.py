@@ -12,7 +12,7 @@ from perdure.core.limits import CONNECTED_RETURN_MS
 from perdure.engine.apply_version import CONNECTED_HANDLERS, STICKY_HOSTS
 from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import Gate, check_right
+from perdure.node.access.gate import Gate, check_permission
 from perdure.node.access.rights import Right
 from perdure.node.connected.announcement import (
     Announced,
@@ -23,7 +23,7 @@ from perdure.node.connected.announcement import (
     uri_of,
 )
 from perdure.node.connected.ownership import Claimant
-from perdure.node.connected.processes import ConnectedProcesses, Process
+from perdure.node.connected.processes import ConnectedWorkers, WorkerInfo
 from perdure.node.connected.workers import Workers
 from perdure.node.ingress.connect import ConnectEndpoint, check_connect
 from perdure.node.registry.catalogue import STICKY
@@ -70,10 +70,10 @@ class ConnectedPrograms:
         self._runtime = runtime
         self._clock, self._entropy = process
         self._returning: dict[str, asyncio.TimerHandle] = {}
-        client.on_processes = self._on_processes
+        client.on_workers_changed = self._on_workers_changed
         others, self._gate = cluster
         headers = others.headers if others is not None else list[tuple[bytes, bytes]]
-        self.processes = workers.processes = ConnectedProcesses(
+        self.processes = workers.processes = ConnectedWorkers(
             client, headers, workers.on_connected, zone
         )
         registry.on_change(
@@ -95,7 +95,7 @@ class ConnectedPrograms:
         if (cluster_runtime := runtime.as_cluster()) is not None:
             workers.is_node_dead = cluster_runtime.is_node_dead
 
-    def accept(self, process: Process, is_local: bool) -> Callable[[asyncio.Transport], None]:
+    def accept(self, process: WorkerInfo, is_local: bool) -> Callable[[asyncio.Transport], None]:
         """Returns what uses the connection of a process that another node passes on.
 
         ``is_local``: it runs as the user of that node, and has no credentials.
@@ -105,7 +105,7 @@ class ConnectedPrograms:
         """
         return self.endpoint.accept(process, None if is_local else self._gate)
 
-    def _on_processes(self, origin: Origin, connected: ConnectedNow) -> None:
+    def _on_workers_changed(self, origin: Origin, connected: ConnectedNow) -> None:
         """Notes which processes of a version are connected. A lost one may come back."""
         host, presence = origin.host, self._registry.presence
         if (timer := self._returning.pop(host, None)) is not None:
@@ -117,10 +117,10 @@ class ConnectedPrograms:
         if connected.is_lost:
             presence.returning.add(host)
             self._returning[host] = asyncio.get_running_loop().call_later(
-                CONNECTED_RETURN_MS / 1000, self._on_processes, origin, ConnectedNow(0)
+                CONNECTED_RETURN_MS / 1000, self._on_workers_changed, origin, ConnectedNow(0)
             )
-        self._registry.catalogue.on_processes()
-        self._runtime.on_processes(host, connected.count)
+        self._registry.catalogue.on_workers_changed()
+        self._runtime.on_workers_changed(host, connected.count)
 
     async def _announce(self, announcement: Announcement, caller: Caller) -> Announced:
         """Registers a version of a program. A known one costs no write.
@@ -134,7 +134,7 @@ class ConnectedPrograms:
         names = {each.name for each in discovered.services}
         check_connect(caller, names)
         for name in names if announcement.replaces else ():
-            check_right(caller, Right.DEPLOY, name)
+            check_permission(caller, Right.DEPLOY, name)
         check_discovered(discovered)
         handlers = (each for service in discovered.services for each in service.handlers.values())
         if any(STICKY in each.metadata for each in handlers):

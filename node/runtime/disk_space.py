@@ -65,7 +65,7 @@ class DiskSpace:
         self.compactor = Compactor(compaction, ports.storage_thread, self._check, ports.on_failure)
         self._free_bytes = self._reserve_bytes = 0
         self._timer = Timer()
-        self.is_short = self._is_refusing = False
+        self.is_short = self._is_rejecting = False
 
     def start(self, writer: WalWriter) -> None:
         """Begins to check. The log and all tables must be open."""
@@ -85,11 +85,11 @@ class DiskSpace:
         # The reserve includes room for a compaction's copy.
         available = self._free_bytes + self.compactor.borrowed_bytes()
         is_short = available < self._reserve_bytes + (DISK_RESUME_BYTES if self.is_short else 0)
-        is_refusing = is_short or self._is_cluster_full()
-        if is_refusing != self._is_refusing:
-            self._is_refusing = is_refusing
+        is_rejecting = is_short or self._is_cluster_full()
+        if is_rejecting != self._is_rejecting:
+            self._is_rejecting = is_rejecting
             for local in self._partitions:
-                local.leader.check_space = self._check_command if is_refusing else None
+                local.leader.check_space = self._check_command if is_rejecting else None
         if is_short == self.is_short:
             return
         self.is_short = is_short
@@ -140,8 +140,8 @@ class DiskSpace:
         self._reserve_bytes = reserve_bytes(store.usage for store in self._tables.values())
         self._writer.wal.keep_free_bytes = self._reserve_bytes
         self.measure()
-        has_room = self.compactor.check(self._free_bytes, is_space_short=self.is_short)
-        if not has_room or self._free_bytes < DISK_CLEANUP_BYTES:
+        has_capacity = self.compactor.check(self._free_bytes, is_space_short=self.is_short)
+        if not has_capacity or self._free_bytes < DISK_CLEANUP_BYTES:
             self._writer.release_space()
 
     def _check_command(self, command: Command) -> None:

@@ -22,7 +22,7 @@ from perdure.node.config.model import Config
 log = logger("access")
 
 
-def make_doors(
+def make_authenticators(
     config: Config, metadata: Registers, clock: Clock, entropy: Entropy, start: Start
 ) -> Doors:
     """Returns the doors of a node. Load their ``store`` before a port is opened.
@@ -79,7 +79,7 @@ def _warn_about_ignored_entries(config: Config, access: Access) -> None:
 
 def _find_ignored_entries(config: Config, access: Access) -> Iterator[str]:
     for port, setting in ((Port.INGRESS, config.ingress.access), (Port.ADMIN, config.admin.access)):
-        if setting is not Door.AUTO and access.door(port) not in (Door.AUTO, setting):
+        if setting is not Door.AUTO and access.auth_mode(port) not in (Door.AUTO, setting):
             yield f"doors.{port} is ignored: the setting {port}.access = {setting} overrides it"
     if access.certificates and config.tls.client_authority_file is None:
         yield "certificates.rules is ignored: it needs the setting tls.client-authority-file"

@@ -91,10 +91,10 @@ def make_repeatable(command: Command) -> Command:
     """
     if not isinstance(command, Invoke):
         return command
-    if command.gather is not None:
-        repeatable_ms = max(command.gather.repeatable_ms, ROUTE_RESULT_RETENTION_MS)
-        gather = msgspec.structs.replace(command.gather, repeatable_ms=repeatable_ms)
-        command = msgspec.structs.replace(command, gather=gather)
+    if command.coalescing is not None:
+        repeatable_ms = max(command.coalescing.repeatable_ms, ROUTE_RESULT_RETENTION_MS)
+        coalescing = msgspec.structs.replace(command.coalescing, repeatable_ms=repeatable_ms)
+        command = msgspec.structs.replace(command, coalescing=coalescing)
     if command.completion_retention_ms < ROUTE_RESULT_RETENTION_MS:
         return msgspec.structs.replace(command, completion_retention_ms=ROUTE_RESULT_RETENTION_MS)
     return command

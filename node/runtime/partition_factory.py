@@ -100,9 +100,9 @@ class PartitionFactory:
         self.schedulers.on_catalogue_change()
         self.sources.on_catalogue_change()
 
-    def on_processes(self, host: str, count: int) -> None:
+    def on_workers_changed(self, host: str, count: int) -> None:
         """Notes how many processes of a program's version are connected."""
-        self._limiters.set_processes(host, count)
+        self._limiters.set_workers(host, count)
 
     def announcement(self, epoch: int) -> Announce:
         """Returns the first record for a segment that this process opened."""
@@ -144,7 +144,7 @@ class PartitionFactory:
                 ports.clock,
                 ports.entropy,
                 lambda: store.apply_version,
-                placement.place,
+                placement.choose_partition_key,
             ),
             clock=ports.clock,
             entropy=ports.entropy,

@@ -75,7 +75,7 @@ class PartitionRpc:
         def applied(outcome: Outcome) -> None:
             if request.is_awaited and isinstance(outcome, Accepted) and isinstance(command, Invoke):
                 id = run_of(command, outcome)
-                self._answer_with_result(
+                self._respond_with_result(
                     leader, id, outcome, (peer.writer, request.ticket), respond
                 )
             else:
@@ -83,7 +83,7 @@ class PartitionRpc:
 
         propose_once(leader, command, request.partition_key, applied, respond)
 
-    def _answer_with_result(
+    def _respond_with_result(
         self,
         leader: Leader,
         invocation: InvocationId,

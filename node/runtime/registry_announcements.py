@@ -48,9 +48,9 @@ class RegistryAnnouncements:
     async def announce(self) -> None:
         """Returns when all living nodes have read the stores again, or after a timeout."""
         me = self._transport.me.node
-        await asyncio.gather(*(self._ask(node) for node in self._alive() if node != me))
+        await asyncio.gather(*(self._request(node) for node in self._alive() if node != me))
 
-    async def _ask(self, node: NodeId) -> None:
+    async def _request(self, node: NodeId) -> None:
         try:
             timeout_s = REGISTRY_ANNOUNCEMENT_MS / 1000
             await self._transport.request(node, ReadRegistry(), timeout_s)

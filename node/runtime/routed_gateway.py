@@ -125,7 +125,7 @@ class RoutedGateway:
         self._leaders = leaders
         self._transport = transport
         self.placement = CallPlacement(partition_count, self.leads, slots)
-        self.place = self.placement.place
+        self.choose_partition_key = self.placement.choose_partition_key
         self.advise: AdviseClient | None = self.placement.advise
         self._tickets = count(1)
         self._tasks = TaskSet()

@@ -47,7 +47,7 @@ async def open_rules(
     rule_store.on_change(offer)
 
     def use_settings() -> None:
-        registry.catalogue.gather_rules = rules_in_effect(registry.registry, rule_store.ruleset)
+        registry.catalogue.coalescing_rules = rules_in_effect(registry.registry, rule_store.ruleset)
         pools = pools_in_effect(registry.registry, rule_store.ruleset)
         registry.catalogue.shared_pools = {**pools, f"{SERVICE}/{HANDLER}": TakenPool()}
 
@@ -60,7 +60,7 @@ async def open_rules(
     client = open_client(config, clock, entropy)
 
     def takes_lists(service: str, handler: str) -> bool:
-        rule = registry.catalogue.gather_rule(service, handler)
+        rule = registry.catalogue.coalescing_rule(service, handler)
         return rule is not None and rule.settings.takes_lists
 
     delivery = WebhookDelivery(lambda: rule_store.ruleset, client, clock, takes_lists)

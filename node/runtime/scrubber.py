@@ -34,8 +34,8 @@ if TYPE_CHECKING:
 log = logger("node")
 
 T = TypeVar("T")
-Place = Literal["tables", "log", "snapshots"]
-PLACES: tuple[Place, ...] = ("tables", "log", "snapshots")
+ScrubTarget = Literal["tables", "log", "snapshots"]
+SCRUB_TARGETS: tuple[ScrubTarget, ...] = ("tables", "log", "snapshots")
 _Lsns = dict[int, int]
 _PROGRESS_FILE = "SCRUBBED"
 _ADOPTED_FILE = "SCRUBS"
@@ -67,20 +67,22 @@ class Scrubber:
         snapshots: "SnapshotScheduler | None",
         supervisor: Supervisor,
     ) -> None:
-        self.failing: dict[Place, str] = {}
-        self.began_ms: dict[Place, int] = {}
+        self.failing: dict[ScrubTarget, str] = {}
+        self.began_ms: dict[ScrubTarget, int] = {}
         self._runtime = runtime
         self._cluster = runtime.as_cluster()
         self._snapshots = snapshots
         self._supervisor = supervisor
-        self._tasks: dict[Place, asyncio.Task[None]] = {}
+        self._tasks: dict[ScrubTarget, asyncio.Task[None]] = {}
         self._timer = Timer()
         self._seen: dict[int, Scrub] = {}  # by the last check
         self._is_closed = False
         self._ports = runtime.disk_space.ports
         self._discarded: tuple[_Lsns, int] = {}, 0  # the scrub, and its last log file
-        self._scrubbed: dict[Place, _Lsns] = {place: {} for place in PLACES}
-        self._scrubbed |= self._read(_PROGRESS_FILE, dict[Place, _Lsns]) or {}
+        self._scrubbed: dict[ScrubTarget, _Lsns] = {
+            scrub_target: {} for scrub_target in SCRUB_TARGETS
+        }
+        self._scrubbed |= self._read(_PROGRESS_FILE, dict[ScrubTarget, _Lsns]) or {}
         self._adopted = self._read(_ADOPTED_FILE, dict[int, Scrub]) or {}
 
     def start(self) -> None:
@@ -127,9 +129,9 @@ class Scrubber:
                 scrubs[partition] = scrub
         return scrubs
 
-    def pending(self, place: Place) -> list[Scrub]:
+    def pending(self, scrub_target: ScrubTarget) -> list[Scrub]:
         """Returns the scrubs that aren't finished in a place, whether they are due or not."""
-        done = self._scrubbed[place]
+        done = self._scrubbed[scrub_target]
         return [scrub for each, scrub in self.scrubs().items() if scrub.lsn > done.get(each, 0)]
 
     def _is_replica(self, partition: int) -> bool:
@@ -155,45 +157,49 @@ class Scrubber:
         if self._is_closed:
             return
         self._seen, now_ms = self.scrubs(), self._runtime.clock.now_ms()
-        for place, done in self._scrubbed.items():
+        for scrub_target, done in self._scrubbed.items():
             # Tables that went back, for example after a loss of records, will reuse these LSNs.
             for partition in [
                 p for p, lsn in done.items() if lsn > self._seen.get(p, NO_SCRUB).lsn
             ]:
                 del done[partition]
-            if place not in self._tasks and self._due(place):
-                self.began_ms[place] = now_ms
-                self._tasks[place] = self._supervisor.start(f"scrub.{place}", self._run(place))
+            if scrub_target not in self._tasks and self._due(scrub_target):
+                self.began_ms[scrub_target] = now_ms
+                self._tasks[scrub_target] = self._supervisor.start(
+                    f"scrub.{scrub_target}", self._run(scrub_target)
+                )
         self._timer.cancel()
         if later := [scrub.due_ms for scrub in self._seen.values() if scrub.due_ms > now_ms]:
             wait_ms = min(min(later) - now_ms, SCRUB_PAUSE_MS_MAX)  # the clock may jump
             self._timer.start(wait_ms / 1000, self._check)
 
-    def _due(self, place: Place) -> _Lsns:
-        now_ms, done = self._runtime.clock.now_ms(), self._scrubbed[place]
+    def _due(self, scrub_target: ScrubTarget) -> _Lsns:
+        now_ms, done = self._runtime.clock.now_ms(), self._scrubbed[scrub_target]
         lsns = ((each, scrub.due_lsn(now_ms)) for each, scrub in self.scrubs().items())
         return {each: lsn for each, lsn in lsns if lsn > done.get(each, 0)}
 
-    async def _run(self, place: Place) -> None:
+    async def _run(self, scrub_target: ScrubTarget) -> None:
         """Scrubs a place until nothing is due there."""
-        scrub = {"tables": self._tables, "log": self._log, "snapshots": self._old_snapshots}[place]
+        scrub = {"tables": self._tables, "log": self._log, "snapshots": self._old_snapshots}[
+            scrub_target
+        ]
         await asyncio.sleep(_CHECK_S)  # the other partitions are about to follow
-        while due := self._due(place):
+        while due := self._due(scrub_target):
             try:
                 await scrub(due)
-                self._scrubbed[place] |= due
+                self._scrubbed[scrub_target] |= due
                 await self._save(_PROGRESS_FILE, self._scrubbed)
             except (PerdureError, OSError) as error:
-                if str(error) != self.failing.get(place):
-                    log.warning("erasure.scrub.failed", place=place, reason=error)
-                self.failing[place] = str(error)
+                if str(error) != self.failing.get(scrub_target):
+                    log.warning("erasure.scrub.failed", place=scrub_target, reason=error)
+                self.failing[scrub_target] = str(error)
                 await asyncio.sleep(_OTHERS_WAIT_S)
             else:
-                self.failing.pop(place, None)
-                self.began_ms[place] = self._runtime.clock.now_ms()
-                log.info("erasure.scrubbed", place=place)
-        self.failing.pop(place, None)
-        del self._tasks[place], self.began_ms[place]
+                self.failing.pop(scrub_target, None)
+                self.began_ms[scrub_target] = self._runtime.clock.now_ms()
+                log.info("erasure.scrubbed", place=scrub_target)
+        self.failing.pop(scrub_target, None)
+        del self._tasks[scrub_target], self.began_ms[scrub_target]
         self._check()
 
     async def _tables(self, due: _Lsns) -> None:
@@ -254,7 +260,7 @@ class Scrubber:
             await self._renew_snapshots("snapshots", partial(snapshots.delete_before, due), pause_s)
 
     async def _renew_snapshots(
-        self, place: Place, is_gone: Callable[[], Awaitable[bool]], pause_s: float
+        self, scrub_target: ScrubTarget, is_gone: Callable[[], Awaitable[bool]], pause_s: float
     ) -> None:
         """Has the retained snapshots replaced until ``is_gone`` returns True.
 
@@ -262,7 +268,11 @@ class Scrubber:
         scrub takes the snapshots itself, which shortens their retention. It does so only while
         that is urgent: a node that joins months later finds the same row in its tables.
         """
-        snapshots, loop, done = self._snapshots, asyncio.get_running_loop(), self._scrubbed[place]
+        snapshots, loop, done = (
+            self._snapshots,
+            asyncio.get_running_loop(),
+            self._scrubbed[scrub_target],
+        )
         assert snapshots is not None
         next_at, forced_lsn, rounds_left = loop.time() + pause_s, 0, 0
         while not await is_gone():
@@ -282,7 +292,7 @@ class Scrubber:
                 await schedule_scrub(self._runtime.gateway, None)
                 if rounds_left:
                     await snapshots.create()
-            self.failing.pop(place, None)
+            self.failing.pop(scrub_target, None)
             rounds_left = max(rounds_left - 1, 0)
             pause_s = min(max(2 * pause_s, 2 * _OTHERS_WAIT_S), SCRUB_PAUSE_MS_MAX / 1000)
             next_at = loop.time() + pause_s

@@ -41,7 +41,7 @@ class SingleNodeRuntime(Runtime):
         self._recovery = Recovery(identity, ports, options.apply_version)
         self.disk_space = DiskSpace(ports, self.partitions)
         placement = CallPlacement(identity.partition_count, lambda _: True, options.slots)
-        self.gateway = LocalGateway(self.partitions, placement.place)
+        self.gateway = LocalGateway(self.partitions, placement.choose_partition_key)
 
     # --- Opening --------------------------------------------------------------------------------
 

@@ -25,8 +25,8 @@ from perdure.node.streams.requests import (
     Answer,
     Read,
     Request,
-    decode_answer,
     decode_request,
+    decode_response,
     encode,
 )
 from perdure.node.streams.stream_access import StreamAccess
@@ -116,26 +116,26 @@ def _open_access(
         return StreamAccess(partitions, count, runtime.clock, limits, notify=notify)
     from perdure.node.streams.stream_messages import AskStream, StreamAnswered
 
-    async def ask_node(node: NodeId, partition: PartitionId, request: Request) -> Answer:
+    async def query_node(node: NodeId, partition: PartitionId, request: Request) -> Answer:
         wait_ms = request.wait_ms if isinstance(request, Read) else 0
         timeout_s = (ROUTE_REQUEST_TIMEOUT_MS + wait_ms) / 1000
         response = await transport.request(node, AskStream(partition, encode(request)), timeout_s)
-        return decode_answer(response.answer)
+        return decode_response(response.answer)
 
     streams = StreamAccess(
-        partitions, count, runtime.clock, limits, cluster.gateway.call_leader, ask_node, notify
+        partitions, count, runtime.clock, limits, cluster.gateway.call_leader, query_node, notify
     )
 
-    def answer(_: Peer, message: AskStream, respond: Respond) -> None:
-        def on_answer(response: Answer | PerdureError) -> None:
+    def reply(_: Peer, message: AskStream, respond: Respond) -> None:
+        def on_response(response: Answer | PerdureError) -> None:
             if isinstance(response, PerdureError):
                 respond(response)
             else:
                 respond(StreamAnswered(encode(response)))
 
-        streams.answer_node(message.partition, decode_request(message.request), on_answer)
+        streams.serve_node(message.partition, decode_request(message.request), on_response)
 
-    transport.serve(AskStream, answer)
+    transport.serve(AskStream, reply)
     return streams
 
 

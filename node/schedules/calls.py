@@ -59,7 +59,7 @@ class RunCalls:
             return made
         uuid = run_uuid(name, row.created_lsn, planned_ms)
         partition_key = partition_key_of(made.id)
-        if key is None and call.flow is None and made.gather is None:
+        if key is None and call.flow is None and made.coalescing is None:
             partition_key = service_bucket_partition_key(service, uuid)
         return msgspec.structs.replace(made, id=make_invocation_id(partition_key, uuid))
 

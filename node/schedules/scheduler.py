@@ -18,7 +18,7 @@ from perdure.core.limits import (
     SCHEDULE_BYTES_PER_RECORD,
     SCHEDULE_PLANS_PER_RECORD_MAX,
     SCHEDULE_SCAN_COUNT,
-    SCHEDULE_TURN_MS,
+    SCHEDULE_TIME_SLICE_MS,
 )
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
@@ -52,7 +52,7 @@ from perdure.node.schedules.statistics import ScheduleCounters
 
 log = logger("schedules")
 
-_REFUSED_RETRY_S = 0.1
+_REJECTED_RETRY_S = 0.1
 _DECLARED_RETRY_S = 1.0
 # Wake up at least this often, to notice a change of the wall clock.
 _SLEEP_S_MAX = 5.0
@@ -143,7 +143,9 @@ class Scheduler:
         size = 0
         while len(plans) < SCHEDULE_PLANS_PER_RECORD_MAX and size < SCHEDULE_BYTES_PER_RECORD:
             due = self._window.take_due(now_ms, 1)
-            if not due or (keys and self._clock.monotonic() - start > SCHEDULE_TURN_MS / 1000):
+            if not due or (
+                keys and self._clock.monotonic() - start > SCHEDULE_TIME_SLICE_MS / 1000
+            ):
                 self._window.put_back(due)
                 break
             keys += due
@@ -156,7 +158,7 @@ class Scheduler:
                     starts.append(split_schedule_time_key(due[0])[0])
         if plans and not self._send(plans, starts):
             self._window.put_back(keys)
-            self._wake_timer.start(_REFUSED_RETRY_S, self._wake)
+            self._wake_timer.start(_REJECTED_RETRY_S, self._wake)
         else:
             self._arm()
 
@@ -191,7 +193,7 @@ class Scheduler:
             call = self._calls.make(name, row, planned_ms)
             if (call.labels or call.deadline_ms) and self._store.apply_version < LABELS:
                 raise NotImplementedHere(LABELS_NEED_UPGRADE)
-            if call.gather is not None and self._store.apply_version < UNIQUE_KEYS:
+            if call.coalescing is not None and self._store.apply_version < UNIQUE_KEYS:
                 raise NotImplementedHere(unique.NEEDS_UPGRADE)  # runs of schedules never gather
         except PerdureError as error:
             log.warning("schedule.run.failed", schedule=name, reason=error)
@@ -219,7 +221,7 @@ class Scheduler:
         try:
             self._propose(PauseSchedule(name, True, reason), _nothing)
         except PerdureError:
-            self._loop.call_later(_REFUSED_RETRY_S, self._pause_later, name, reason)
+            self._loop.call_later(_REJECTED_RETRY_S, self._pause_later, name, reason)
 
     def _pause_later(self, name: str, reason: str) -> None:
         if not self.is_stopped:
@@ -254,7 +256,7 @@ class Scheduler:
                 plan = self._plan_row(name, row, now_ms)
                 plans += [plan] if plan is not None else []
         if plans and not self._send(plans, []):
-            self._scan_timer.start(_REFUSED_RETRY_S, self._check_some, lower, from_code)
+            self._scan_timer.start(_REJECTED_RETRY_S, self._check_some, lower, from_code)
         elif rows:
             after = table.after(rows[-1][0])
             self._scan_timer.start_soon(self._check_some, after, from_code)

@@ -55,8 +55,9 @@ def _advise(name: str) -> str:
         return "UTC"
     from difflib import get_close_matches
 
-    places = [each for each in known if "/" in each]  # EST has no summer, as CEST would suggest
-    close = get_close_matches(name.strip().casefold(), places, n=1, cutoff=0.55)
+    # EST has no summer, as CEST would suggest
+    regional_zones = [each for each in known if "/" in each]
+    close = get_close_matches(name.strip().casefold(), regional_zones, n=1, cutoff=0.55)
     return known[close[0]] if close else "Europe/Berlin"
 
 

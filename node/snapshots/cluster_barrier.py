@@ -79,7 +79,7 @@ class SnapshotBarrier:
         self._replies = DeferredResponses()
         transport.serve(CutStep, self._serve_step)
         transport.serve(StoreCut, self._serve_store)
-        transport.serve(ReleaseCut, lambda _peer, message, _answer: self.release(message.token))
+        transport.serve(ReleaseCut, lambda _peer, message, _respond: self.release(message.token))
 
     async def step(
         self, token: int, step: str, partitions: Sequence[int]

@@ -56,7 +56,7 @@ class ClusterSnapshots:
         self._ports = ports
 
     @property
-    def is_our_turn(self) -> bool:
+    def is_responsible(self) -> bool:
         """True if this node is the cluster's controller, which takes the sets.
 
         If two nodes act as controller at the same time, the barriers reject one of them.

@@ -55,7 +55,7 @@ class SnapshotCoordinator(Protocol):
     """Takes sets of snapshots in a cluster."""
 
     @property
-    def is_our_turn(self) -> bool:
+    def is_responsible(self) -> bool:
         """True if this node takes the sets that are due."""
         ...
 
@@ -240,7 +240,7 @@ class SnapshotScheduler:
                 if any(map(self._is_due, self._ports.processors())) or self._is_set_incomplete():
                     await self._take("due")
                 return
-            if coordinator.is_our_turn and self._is_set_due(coordinator):
+            if coordinator.is_responsible and self._is_set_due(coordinator):
                 await self._read_sets()  # the previous controller may have taken it
                 if self._is_set_due(coordinator):
                     await self._take("due")

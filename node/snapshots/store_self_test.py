@@ -72,7 +72,7 @@ class StoreSelfTest:
 
         Returns the object that one of them has written, or the fault of the store.
         """
-        has_refused_all = False
+        has_rejected_all = False
         for _ in range(_ROUNDS_MAX):
             outcomes = await asyncio.gather(*(self._put(condition) for _ in range(_WRITERS)))
             tags = {outcome for outcome in outcomes if isinstance(outcome, str)}
@@ -84,9 +84,9 @@ class StoreSelfTest:
                 return stored if is_same else "it doesn't return what was just written"
             if tags:
                 return "it doesn't return what was just written"
-            has_refused_all = all(isinstance(outcome, ConditionFailed) for outcome in outcomes)
+            has_rejected_all = all(isinstance(outcome, ConditionFailed) for outcome in outcomes)
             await asyncio.sleep(OBJECT_REWRITE_MS / 1000)
-        if has_refused_all:
+        if has_rejected_all:
             return "it refuses to write although the condition is met"
         raise ObjectStoreUnavailable(
             "the object store is temporarily rejecting writes: check its rate limits"

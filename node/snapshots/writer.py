@@ -57,7 +57,7 @@ class SnapshotWriter:
         self.latest: dict[int, Latest] = {}
         self.is_busy = False  # during a cluster's snapshot, and that of a single partition
         self._loaded_epochs: dict[int, int] = {}
-        self._refusal: SnapshotForeign | None = None
+        self._rejection: SnapshotForeign | None = None
         self._evicted: list[tuple[float, int, Retained]] = []
         self._unpruned: set[int] = set()  # partitions that may have unused packs
         self._prune_at = 0.0
@@ -72,8 +72,8 @@ class SnapshotWriter:
             SnapshotForeign: a snapshot is newer than this node, although no other one could take
                 it.
         """
-        if self._refusal is not None:
-            raise self._refusal
+        if self._rejection is not None:
+            raise self._rejection
         fresh = [item for item in led if self._loaded_epochs.get(item.partition) != _epoch_of(item)]
         for processor in fresh:
             partition, term = processor.partition, _epoch_of(processor)
@@ -93,13 +93,13 @@ class SnapshotWriter:
         node reaches the same LSN again, the snapshots would be taken for its present state.
         """
         if latest.newest_lsn > processor.store.applied_lsn:
-            self._refusal = SnapshotForeign(
+            self._rejection = SnapshotForeign(
                 f"there is a snapshot of partition {processor.partition} at {latest.newest_lsn}, "
                 f"but this node is at {processor.store.applied_lsn}: an older copy of its data "
                 "directory was put back, or a copy of the node is running. Set "
                 "snapshots.destination to an empty location"
             )
-            raise self._refusal
+            raise self._rejection
 
     def forget(self) -> None:
         """Has all published snapshots read again, because the store may have changed."""
@@ -119,7 +119,7 @@ class SnapshotWriter:
                     waiting.remove(item)
                     item.tables.release()
             while waiting:
-                self._check_room(waiting)
+                self._check_free_space(waiting)
                 item = waiting.pop(0)  # the copy releases it
                 images[item.partition] = await self._copy_one(item)
         except BaseException:  # bulkhead: releases all tables, then raises the error again
@@ -183,7 +183,7 @@ class SnapshotWriter:
             await self.ports.repository.prune_packs(partition)
             self._unpruned.remove(partition)
 
-    def _check_room(self, waiting: Sequence[HeldPartition]) -> None:
+    def _check_free_space(self, waiting: Sequence[HeldPartition]) -> None:
         """Checks the free space before anything is written.
 
         If copies used the node's reserve, it would refuse new work until they are uploaded.

@@ -16,12 +16,12 @@ from perdure.engine.sources import sample_sink
 from perdure.engine.tables.gathering import Gather
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
 from perdure.engine.tables.ruleset import Subscription
-from perdure.engine.tables.sources import ParkedRecord, part_partition_key
+from perdure.engine.tables.sources import ParkedRecord, partition_key_of_source
 from perdure.node.registry import unique
 from perdure.node.registry.callee import find_long_key, new_invocation_id
 from perdure.node.registry.calls import add_options, enter_pools
 from perdure.node.registry.catalogue import Catalogue, Route
-from perdure.node.registry.gathering import GatheredCall, GatherRule
+from perdure.node.registry.gathering import CoalescedCall, CoalescingRule
 from perdure.node.registry.pool_members import HandlerPools
 from perdure.node.sources.interface import SourceRecord
 
@@ -34,13 +34,14 @@ _RESERVED = ("x-restate-", "x-perdure-", "restate.")
 class Callee(msgspec.Struct, frozen=True):
     """The handler that a subscription calls, as it is registered now.
 
-    ``gather_rule``: set if one run takes several records. ``pools``: those that its calls enter.
+    ``coalescing_rule``: set if one run takes several records. ``pools``: those that its calls
+    enter.
     """
 
     service: str
     handler: str
     route: Route
-    gather_rule: GatherRule | None
+    coalescing_rule: CoalescingRule | None
     pools: HandlerPools | None
 
 
@@ -49,7 +50,7 @@ def find_callee(catalogue: Catalogue, service: str, handler: str) -> Callee | No
     route = catalogue.latest(service, handler)
     if route is None:
         return None
-    rule, pools = catalogue.gather_rule(service, handler), catalogue.pools_of(service, handler)
+    rule, pools = catalogue.coalescing_rule(service, handler), catalogue.pools_of(service, handler)
     return Callee(service, handler, route, rule, pools)
 
 
@@ -57,17 +58,22 @@ class RecordCalls:
     """Makes the calls of one part."""
 
     def __init__(
-        self, id: str, subscription: Subscription, part: str, clock: Clock, entropy: Entropy
+        self,
+        id: str,
+        subscription: Subscription,
+        source_partition: str,
+        clock: Clock,
+        entropy: Entropy,
     ) -> None:
         self._id = id
-        self._part = part
+        self._source_partition = source_partition
         self._clock = clock
         self._entropy = entropy
         self._created = subscription.created
         # A record that is read again because an operator wants it so is another call.
         self._series = f"{subscription.created}.{subscription.seek_version}"
         self._source = Source(SourceKind.SUBSCRIPTION, target=id)
-        self._partition_key = part_partition_key(id, part)
+        self._partition_key = partition_key_of_source(id, source_partition)
 
     def make(self, callee: Callee, record: SourceRecord, era: int | None) -> Invoke:
         """Returns the call of a record. The same record has the same id.
@@ -81,16 +87,16 @@ class RecordCalls:
             raise ValueError(record.problem)
         kind = callee.route.handler.kind
         key = None if kind == HandlerKind.SERVICE else read_key(record.key)
-        target, gather = Target(callee.service, callee.handler, key, kind), None
+        target, coalescing = Target(callee.service, callee.handler, key, kind), None
         if kind == HandlerKind.WORKFLOW_RUN:
             id = new_invocation_id(target, None, self._clock, self._entropy)
         else:
-            names = (self._id, self._series, self._part, record.id)
+            names = (self._id, self._series, self._source_partition, record.id)
             uuid = source_record_uuid(record.created_at_ms, *names)
             # Calls without a key begin in the partition that reads them: there is no message.
             partition_key = self._partition_key if key is None else key_partition_key(key)
-            if callee.gather_rule is not None:
-                partition_key, gather = _gather(callee, callee.gather_rule, record)
+            if callee.coalescing_rule is not None:
+                partition_key, coalescing = _coalesce(callee, callee.coalescing_rule, record)
             id = make_invocation_id(partition_key, uuid)
         completion_ms, journal_ms = callee.route.effective.retention(kind, False)
         headers = [(SUBSCRIPTION_HEADER, self._id)]
@@ -100,19 +106,20 @@ class RecordCalls:
             raise ValueError(
                 f"it has {len(input)} bytes, and handlers take up to {MESSAGE_BYTES_MAX}"
             )
+        sink = None
+        if era is not None:
+            sink = sample_sink(self._id, self._source_partition, self._created, era)
         command = Invoke(
             id=id,
             target=target,
             source=self._source,
-            sink=(
-                sample_sink(self._id, self._part, self._created, era) if era is not None else None
-            ),
+            sink=sink,
             execute_at_ms=0,
             idempotency_key=None,
             completion_retention_ms=completion_ms,
             journal_retention_ms=journal_ms,
             input=input,
-            gather=gather,
+            coalescing=coalescing,
         )
         route = callee.route
         is_unique = unique.METADATA in route.handler.metadata
@@ -135,15 +142,15 @@ def _is_reserved(header: str) -> bool:
     return header.lower().startswith(_RESERVED)
 
 
-def _gather(callee: Callee, rule: GatherRule, record: SourceRecord) -> tuple[int, Gather]:
+def _coalesce(callee: Callee, rule: CoalescingRule, record: SourceRecord) -> tuple[int, Gather]:
     """Returns the partition key of a record's group, and how its call joins the others.
 
     Raises:
         ValueError: the record can't be part of a batch.
     """
     try:
-        return rule.place(
-            GatheredCall(
+        return rule.assign_group(
+            CoalescedCall(
                 service=callee.service,
                 handler=callee.handler,
                 input=record.value or b"",

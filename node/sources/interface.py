@@ -46,7 +46,7 @@ class PositionLost(Exception):
     """Reading can't continue where it was. An operator has to say where to continue."""
 
 
-class PartReader(Protocol):
+class PartitionReader(Protocol):
     """Reads a part from a position on."""
 
     async def read(self, count_max: int) -> SourceBatch:
@@ -83,18 +83,18 @@ class SourceClient(Protocol):
         """Returns the names of all parts."""
         ...
 
-    async def first_position(self, part: str) -> bytes:
+    async def first_position(self, source_partition: str) -> bytes:
         """Returns where a new subscription begins."""
         ...
 
-    async def find_position(self, part: str, to: str) -> bytes:
+    async def find_position(self, source_partition: str, to: str) -> bytes:
         """Returns the position that an operator asks for.
 
         ``to``: ``beginning``, ``end``, or a time in milliseconds since 1970.
         """
         ...
 
-    async def open(self, part: str, position: bytes) -> PartReader:
+    async def open(self, source_partition: str, position: bytes) -> PartitionReader:
         """Starts to read a part from a position on.
 
         Raises:

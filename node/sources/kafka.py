@@ -77,7 +77,7 @@ class KafkaClient:
         self._thread = PoolExecutor("kafka", 1)
         self._jobs: deque[Callable[[], None]] = deque()  # for the thread
         self._serials: dict[int, int] = {}  # by partition, only used by the thread
-        self._parts: dict[int, KafkaPart] = {}
+        self._source_partitions: dict[int, KafkaPartition] = {}
         self.topic_id = ""  # unknown before the first question
         self._problem = ""
         self._tasks: list[asyncio.Task[None]] = []  # none before it has connected
@@ -109,66 +109,66 @@ class KafkaClient:
 
         if not self._tasks:
             await self._connect()
-        asked = self._admin.describe_topics(
+        futures = self._admin.describe_topics(
             TopicCollection([self._topic]), request_timeout=KAFKA_REQUEST_MS / 1000
         )
         try:
-            description = await wait_for_answer(asked[self._topic])
+            description = await wait_for_answer(futures[self._topic])
         except Exception as error:  # bulkhead: the library names no common class
             raise SourceUnavailable(self._problem or _text(error)) from error
         self._problem = ""
         topic_id = str(description.topic_id)
         if self.topic_id and not is_same_topic(self.topic_id, topic_id):
-            self._fail(self._parts, "the topic was deleted and made again")
+            self._fail(self._source_partitions, "the topic was deleted and made again")
         if topic_id != UNKNOWN_TOPIC_ID or not self.topic_id:
             self.topic_id = topic_id
         return tuple(str(each.id) for each in description.partitions)
 
-    async def first_position(self, part: str) -> bytes:
+    async def first_position(self, source_partition: str) -> bytes:
         """Returns the group's offset if it has one, or what ``auto.offset.reset`` says.
 
         ``latest`` means records since the subscription exists, so none is left out while it starts.
         """
         await self._find_topic()
-        partition = self._partition(part)
-        (committed,) = await self._ask(
+        partition = self._partition(source_partition)
+        (committed,) = await self._run_job(
             lambda: self._consumer.committed([partition], timeout=KAFKA_REQUEST_MS / 1000)
         )
         if committed.offset >= 0:
             return self.position(committed.offset)
         if self._reset in _EARLIEST:
-            return self.position((await self._ends(part))[0])
-        return self.position(await self._offset_at(part, self._created_at_ms))
+            return self.position((await self._ends(source_partition))[0])
+        return self.position(await self._offset_at(source_partition, self._created_at_ms))
 
-    async def find_position(self, part: str, to: str) -> bytes:
+    async def find_position(self, source_partition: str, to: str) -> bytes:
         """Returns the beginning, the end, or the first record of a time or later."""
         await self._find_topic()
         if to in (BEGINNING, END):
-            first, end = await self._ends(part)
+            first, end = await self._ends(source_partition)
             return self.position(end if to == END else first)
-        return self.position(await self._offset_at(part, int(to)))
+        return self.position(await self._offset_at(source_partition, int(to)))
 
-    async def _offset_at(self, part: str, time_ms: int) -> int:
+    async def _offset_at(self, source_partition: str, time_ms: int) -> int:
         """Returns the offset of the first record of a time or later, or the end.
 
         The end is that of before, so no record is left out that comes between both questions.
         """
-        _, end = await self._ends(part)
-        query = self._partition(part, time_ms)
-        (located,) = await self._ask(
+        _, end = await self._ends(source_partition)
+        query = self._partition(source_partition, time_ms)
+        (located,) = await self._run_job(
             lambda: self._consumer.offsets_for_times([query], timeout=KAFKA_REQUEST_MS / 1000)
         )
         return int(located.offset) if located.offset >= 0 else end
 
-    async def _ends(self, part: str) -> tuple[int, int]:
+    async def _ends(self, source_partition: str) -> tuple[int, int]:
         """Returns the first offset that the broker has, and the next one that it will give."""
-        partition = self._partition(part)
-        first, end = await self._ask(
+        partition = self._partition(source_partition)
+        first, end = await self._run_job(
             lambda: self._consumer.get_watermark_offsets(partition, timeout=KAFKA_REQUEST_MS / 1000)
         )
         return int(first), int(end)
 
-    async def _ask(self, job: Callable[[], T]) -> T:
+    async def _run_job(self, job: Callable[[], T]) -> T:
         """Returns the result of a job that uses the consumer."""
         future: asyncio.Future[T] = self._loop.create_future()
 
@@ -191,38 +191,43 @@ class KafkaClient:
         if not self.topic_id:
             await self.parts()
 
-    def _partition(self, part: str, offset: int = -1001) -> "TopicPartition":
+    def _partition(self, source_partition: str, offset: int = -1001) -> "TopicPartition":
         from confluent_kafka import TopicPartition
 
-        return TopicPartition(self._topic, int(part), offset)
+        return TopicPartition(self._topic, int(source_partition), offset)
 
     def position(self, offset: int) -> bytes:
         return encode_position(self.topic_id, offset)
 
     # --- Reading ----------------------------------------------------------------------------------
 
-    async def open(self, part: str, position: bytes) -> "KafkaPart":
+    async def open(self, source_partition: str, position: bytes) -> "KafkaPartition":
         """Starts to read a partition. Records that the broker has deleted meanwhile are skipped."""
         await self.parts()  # the topic may have been made again
         topic_id, offset = decode_position(position)
-        first, last = await self._ends(part)
+        first, last = await self._ends(source_partition)
         if not is_same_topic(topic_id, self.topic_id):
-            log.warning("source.topic.replaced", topic=self._topic, part=part, was_at=offset)
+            log.warning(
+                "source.topic.replaced", topic=self._topic, part=source_partition, was_at=offset
+            )
             offset = first
         elif offset < first:
             log.warning(
-                "source.records.expired", topic=self._topic, part=part, count=first - offset
+                "source.records.expired",
+                topic=self._topic,
+                part=source_partition,
+                count=first - offset,
             )
             offset = first
         elif offset > last:
             raise PositionLost(
-                f"record {offset} is next, but partition {part} of {self._topic} ends at {last}: "
-                "records were lost there, or it is another topic of the same name. Seek to the "
-                "offset at which reading should resume"
+                f"record {offset} is next, but partition {source_partition} of {self._topic} ends "
+                f"at {last}: records were lost there, or it is another topic of the same name. "
+                "Seek to the offset at which reading should resume"
             )
-        reader = KafkaPart(self, int(part), offset)
-        self._parts[int(part)] = reader
-        await self._ask(partial(self._assign, reader.number, reader.serial, offset))
+        reader = KafkaPartition(self, int(source_partition), offset)
+        self._source_partitions[int(source_partition)] = reader
+        await self._run_job(partial(self._assign, reader.number, reader.serial, offset))
         return reader
 
     def _assign(self, number: int, serial: int, offset: int) -> None:
@@ -238,10 +243,10 @@ class KafkaClient:
         if self._serials.pop(number, None) is not None:
             self._consumer.incremental_unassign([self._partition(str(number))])
 
-    def forget(self, reader: "KafkaPart") -> None:
+    def forget(self, reader: "KafkaPartition") -> None:
         """Ends reading a partition."""
-        if self._parts.get(reader.number) is reader:
-            del self._parts[reader.number]
+        if self._source_partitions.get(reader.number) is reader:
+            del self._source_partitions[reader.number]
             self._jobs.append(partial(self._end, reader.number, reader.serial))
 
     def _end(self, number: int, serial: int) -> None:
@@ -261,15 +266,15 @@ class KafkaClient:
             try:
                 messages, ends = await run_in_executor(self._thread, self._poll)
             except Exception as error:  # bulkhead: the library names no common class
-                self._fail(self._parts, _text(error))
+                self._fail(self._source_partitions, _text(error))
                 await asyncio.sleep(KAFKA_POLL_MS / 1000)
                 continue
             for serial, message in messages:
-                reader = self._parts.get(cast(int, message.partition()))
+                reader = self._source_partitions.get(cast(int, message.partition()))
                 if reader is not None and reader.serial == serial:
                     reader.add(message)
             for number, end in ends.items():
-                if (reader := self._parts.get(number)) is not None:
+                if (reader := self._source_partitions.get(number)) is not None:
                     reader.end = end
 
     def _poll(self) -> "tuple[list[tuple[int, Message]], dict[int, int]]":
@@ -302,23 +307,23 @@ class KafkaClient:
         """Notices a topic that was made again, and commits offsets for tools that show lag."""
         while True:
             await asyncio.sleep(KAFKA_CHECK_MS / 1000)
-            if not self._parts:
+            if not self._source_partitions:
                 continue
             try:
                 await self.parts()
             except SourceUnavailable as error:
-                self._fail(self._parts, str(error))
+                self._fail(self._source_partitions, str(error))
             self._commit()
 
     def _fail(self, numbers: Iterable[int], reason: str) -> None:
         for number in list(numbers):
-            self._parts[number].fail(reason)
+            self._source_partitions[number].fail(reason)
 
     def _commit(self) -> None:
         """Stores offsets in the group. Our own are in the tables, so a failure changes nothing."""
         offsets = [
             self._partition(str(number), offset)
-            for number, reader in self._parts.items()
+            for number, reader in self._source_partitions.items()
             if (offset := reader.take_applied()) is not None
         ]
         if offsets:
@@ -348,7 +353,7 @@ class KafkaClient:
         self._consumer.close()
 
 
-class KafkaPart:
+class KafkaPartition:
     """Reads one partition. ``offset``: of the next record."""
 
     def __init__(self, client: KafkaClient, number: int, offset: int) -> None:
@@ -429,11 +434,11 @@ class KafkaPart:
             self._client.pause(self.number)
         self._arrived.set()
 
-    def _is_full(self, part: int) -> bool:
+    def _is_full(self, source_partition: int) -> bool:
         """Returns whether the buffer is full, or has a part of that: 4 for a quarter."""
         return (
-            part * len(self._messages) >= KAFKA_BUFFERED_MAX
-            or part * self._bytes >= KAFKA_BUFFERED_BYTES_MAX
+            source_partition * len(self._messages) >= KAFKA_BUFFERED_MAX
+            or source_partition * self._bytes >= KAFKA_BUFFERED_BYTES_MAX
         )
 
     def fail(self, reason: str) -> None:

@@ -18,7 +18,7 @@ OF_READERS = {
 }
 """What reading relies on: positions are ours, and the end of a partition shows where it is."""
 _SIGNED = {"security.protocol": "SASL_SSL", "sasl.mechanisms": "OAUTHBEARER"}
-_REFUSED = ("plugin.library.paths", "sasl.kerberos.kinit.cmd", "ssl.engine.location")
+_REJECTED = ("plugin.library.paths", "sasl.kerberos.kinit.cmd", "ssl.engine.location")
 """They would run programs, or load code into the node."""
 _UNKNOWN = ("No such configuration property", "not supported")
 _OF_JAVA = {
@@ -85,7 +85,7 @@ def check_properties(properties: Mapping[str, str]) -> None:
         BadRequest: librdkafka doesn't have one, or it isn't allowed here.
     """
     for name in properties:
-        if name in _REFUSED:
+        if name in _REJECTED:
             raise BadRequest(f"{name} isn't allowed here")
         if name.startswith(OWN_PREFIX) or name in KNOWN or is_in_library(name):
             continue
@@ -121,8 +121,8 @@ def make_config(
         ValueError: a secret isn't where its property says, or a property can't be used.
     """
     config = _DEFAULTS | {_GROUP: id} | revealed(properties) | revealed(options)
-    if (refused := next((name for name in _REFUSED if name in config), None)) is not None:
-        raise ValueError(f"{refused} isn't allowed here")
+    if (rejected := next((name for name in _REJECTED if name in config), None)) is not None:
+        raise ValueError(f"{rejected} isn't allowed here")
     if not config[_GROUP]:  # the library would end the process
         raise ValueError(f"{_GROUP} is empty")
     if properties.get(AUTH) != AWS_MSK:

@@ -28,11 +28,11 @@ from perdure.engine.commands import Ingest, Invoke
 from perdure.engine.sources import is_stopped
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Subscription
-from perdure.engine.tables.sources import ParkedRecord, SourcePart, part_key
+from perdure.engine.tables.sources import ParkedRecord, SourcePartition, source_partition_key
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.sources.calls import Callee, RecordCalls, find_callee, park
 from perdure.node.sources.interface import (
-    PartReader,
+    PartitionReader,
     PositionLost,
     SourceBatch,
     SourceClient,
@@ -40,7 +40,7 @@ from perdure.node.sources.interface import (
     SourceUnavailable,
 )
 from perdure.node.sources.settings import OwnOptions, split_sink
-from perdure.node.sources.statistics import PartStatistics, SourceCounters
+from perdure.node.sources.statistics import SourceCounters, SourcePartitionStatistics
 
 log = logger("sources")
 
@@ -63,29 +63,29 @@ class _Moved(Exception):
     """The part isn't where this reader believed it to be: begin again."""
 
 
-class PartReading:
+class PartitionConsumer:
     """One part of a subscription, as this version of it wants to be read."""
 
     def __init__(
         self,
         id: str,
         subscription: Subscription,
-        part: str,
+        source_partition: str,
         client: SourceClient,
         ports: ReadingPorts,
     ) -> None:
         self._id = id
         self._subscription = subscription
-        self._part = part
+        self._source_partition = source_partition
         self._client = client
         self._ports = ports
-        self._key = part_key(id, part)
+        self._key = source_partition_key(id, source_partition)
         self._options = OwnOptions.read(subscription.options)
         self._sample_every = max(self._options.pending_max // SOURCE_SAMPLES, 1)
-        self._calls = RecordCalls(id, subscription, part, ports.clock, ports.entropy)
-        self._reader: PartReader | None = None
+        self._calls = RecordCalls(id, subscription, source_partition, ports.clock, ports.entropy)
+        self._reader: PartitionReader | None = None
         self._in_flight: deque[asyncio.Future[Outcome | PerdureError]] = deque()
-        self._room = asyncio.Event()
+        self._capacity_freed = asyncio.Event()
         self._waits_for = "it has just begun"
         self._is_failing = False
         # As of the last proposal: where the part will be, and what will have been read.
@@ -113,22 +113,24 @@ class PartReading:
                 return
             except Exception as error:  # bulkhead: other parts and subscriptions go on
                 self._fail(f"there is a bug: {error!r}")
-                log.error("source.failed", cause=error, subscription=self._id, part=self._part)
+                log.error(
+                    "source.failed", cause=error, subscription=self._id, part=self._source_partition
+                )
             finally:
                 await self._settle()
             if self._ports.clock.monotonic() - begun_at > SOURCE_RETRY_MS_MAX / 1000:
                 backoff.reset()
             await asyncio.sleep(backoff.next_delay_ms() / 1000)
 
-    def make_room(self) -> None:
+    def notify_capacity(self) -> None:
         """Looks again whether more may be read, because invocations have ended."""
-        self._room.set()
+        self._capacity_freed.set()
 
-    def statistics(self) -> PartStatistics:
+    def statistics(self) -> SourcePartitionStatistics:
         lag = self._reader.lag() if self._reader is not None else None
-        return PartStatistics(
+        return SourcePartitionStatistics(
             self._id,
-            self._part,
+            self._source_partition,
             self._waits_for,
             lag,
             self._subscription.source,
@@ -150,24 +152,24 @@ class PartReading:
         if not position or row.seek_version < self._subscription.seek_version:
             position = await self._begin(row)
         self._position, self._record_count = position, row.record_count
-        reader = self._reader = await self._client.open(self._part, position)
+        reader = self._reader = await self._client.open(self._source_partition, position)
         while True:
-            callee, count_max = await self._wait_for_room()
+            callee, count_max = await self._wait_for_capacity()
             self._waits_for, self._is_failing = "", False
             batch = await reader.read(min(count_max, self._count_max))
             self._count_max = SOURCE_RECORDS_PER_BATCH_MAX
             await self._take(batch, callee)
 
-    async def _begin(self, row: SourcePart) -> bytes:
+    async def _begin(self, row: SourcePartition) -> bytes:
         """Stores where a new subscription begins, or where an operator wants it to continue."""
         subscription = self._subscription
         if subscription.seek_version:
-            position = await self._client.find_position(self._part, subscription.seek)
+            position = await self._client.find_position(self._source_partition, subscription.seek)
         else:
-            position = await self._client.first_position(self._part)
+            position = await self._client.first_position(self._source_partition)
         command = Ingest(
             self._id,
-            self._part,
+            self._source_partition,
             subscription.version,
             row.position,
             position,
@@ -179,7 +181,7 @@ class PartReading:
             raise _Moved
         return position
 
-    async def _wait_for_room(self) -> tuple[Callee, int]:
+    async def _wait_for_capacity(self) -> tuple[Callee, int]:
         """Waits until the handler exists and few enough invocations are open.
 
         Returns the handler, and how many records may be read.
@@ -188,18 +190,18 @@ class PartReading:
             await self._settle_first()
         service, handler = split_sink(self._subscription.sink)
         while True:
-            self._room.clear()
+            self._capacity_freed.clear()
             callee = find_callee(self._ports.catalogue(), service, handler)
             open_count = (self._row().open_count + self._samples_in_flight) * self._sample_every
-            room = self._options.pending_max - open_count
+            capacity = self._options.pending_max - open_count
             if callee is None or not callee.route.is_supported:
                 self._fail(f"the handler {service}/{handler} isn't registered")
-            elif room <= 0:
+            elif capacity <= 0:
                 self._waits_for = f"{open_count} invocations have not ended"
                 self._is_failing = False
             else:
-                return callee, room
-            await self._room.wait()
+                return callee, capacity
+            await self._capacity_freed.wait()
 
     async def _take(self, batch: SourceBatch, callee: Callee) -> None:
         """Proposes the calls of a batch."""
@@ -221,7 +223,7 @@ class PartReading:
         self._propose(
             Ingest(
                 self._id,
-                self._part,
+                self._source_partition,
                 self._subscription.version,
                 self._position,
                 batch.position,
@@ -254,9 +256,15 @@ class PartReading:
         await self._settle()
         position = self._row().position
         version = self._subscription.version
-        log.warning("source.stopped", subscription=self._id, part=self._part, reason=reason)
+        log.warning(
+            "source.stopped", subscription=self._id, part=self._source_partition, reason=reason
+        )
         self._fail(reason)
-        self._propose(Ingest(self._id, self._part, version, position, position, stop_reason=reason))
+        self._propose(
+            Ingest(
+                self._id, self._source_partition, version, position, position, stop_reason=reason
+            )
+        )
         await self._settle()
 
     # --- Proposals --------------------------------------------------------------------------------
@@ -309,11 +317,16 @@ class PartReading:
             if reader is not None:
                 reader.close()
 
-    def _row(self) -> SourcePart:
-        return self._ports.store.sources.get(self._key) or SourcePart(b"", 0)
+    def _row(self) -> SourcePartition:
+        return self._ports.store.sources.get(self._key) or SourcePartition(b"", 0)
 
     def _fail(self, reason: str) -> None:
         self._waits_for, self._is_failing = reason, True
 
     def _report(self, error: Exception) -> None:
-        log.warning("source.part.unavailable", subscription=self._id, part=self._part, reason=error)
+        log.warning(
+            "source.part.unavailable",
+            subscription=self._id,
+            part=self._source_partition,
+            reason=error,
+        )

@@ -40,7 +40,7 @@ PROPERTIES = frozenset(
 """Properties of libpq that a connection may have. Others could load code into the node."""
 CHANNEL = "perdure_outbox"
 """Databases notify this channel of new rows."""
-PART = "0"
+SOURCE_PARTITION = "0"
 _NOTHING = b"-"
 _YEAR_10000_S = 253_402_300_800
 _TIME = (
@@ -112,16 +112,16 @@ class PostgresClient:
         self._closing = TaskSet()
 
     async def parts(self) -> tuple[str, ...]:
-        return (PART,)
+        return (SOURCE_PARTITION,)
 
-    async def first_position(self, part: str) -> bytes:
+    async def first_position(self, source_partition: str) -> bytes:
         return _NOTHING
 
-    async def find_position(self, part: str, to: str) -> bytes:
+    async def find_position(self, source_partition: str, to: str) -> bytes:
         """Returns the only position: an outbox has just the rows that are left."""
         return _NOTHING
 
-    async def open(self, part: str, position: bytes) -> "Outbox":
+    async def open(self, source_partition: str, position: bytes) -> "Outbox":
         """Connects, and deletes the rows that were handed over before."""
         outbox = Outbox(self._table, self._handler, decode_position(position), self._closing)
         is_open = False

@@ -17,7 +17,7 @@ from perdure.core.errors import PerdureError
 from perdure.core.ids import partition_of
 from perdure.core.limits import (
     SOURCE_IDLE_MS,
-    SOURCE_PARTS_REFRESH_MS,
+    SOURCE_PARTITIONS_REFRESH_MS,
     SOURCE_RETRY_MS_INITIAL,
     SOURCE_RETRY_MS_MAX,
 )
@@ -25,18 +25,22 @@ from perdure.core.retry import Backoff
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet, cancel_and_wait
 from perdure.core.timer import Timer
-from perdure.engine.actions import Action, Outcome, PartChanged, SubscriptionsChanged
+from perdure.engine.actions import Action, Outcome, SourcePartitionChanged, SubscriptionsChanged
 from perdure.engine.commands import Ingest
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Connection, Subscription
-from perdure.engine.tables.sources import part_partition_key, split_part_key
+from perdure.engine.tables.sources import partition_key_of_source, split_source_partition_key
 from perdure.node.partition.duty import Duty
 from perdure.node.partition.leader import Leader
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.sources.interface import OpenSource, SourceClient, SourceUnavailable
-from perdure.node.sources.part_reading import PartReading, ReadingPorts
+from perdure.node.sources.part_reading import PartitionConsumer, ReadingPorts
 from perdure.node.sources.settings import split_source
-from perdure.node.sources.statistics import PartStatistics, SourceCounters, SourceStatistics
+from perdure.node.sources.statistics import (
+    SourceCounters,
+    SourcePartitionStatistics,
+    SourceStatistics,
+)
 
 log = logger("sources")
 
@@ -98,22 +102,24 @@ class SourceReaders:
         if not self._update_timer.is_pending:
             self._update_timer.start_soon(self._update_now)
 
-    def make_room(self, key: bytes) -> None:
+    def notify_capacity(self, key: bytes) -> None:
         """Lets a part be read on, because invocations have ended."""
-        subscription, part = split_part_key(key)
+        subscription, source_partition = split_source_partition_key(key)
         if (reader := self._readers.get(subscription)) is not None:
-            reader.make_room(part)
+            reader.notify_capacity(source_partition)
 
     def on_catalogue_change(self) -> None:
         """Lets all parts look for their handlers again."""
         for reader in self._readers.values():
-            reader.make_room(None)
+            reader.notify_capacity(None)
 
     def statistics(self) -> SourceStatistics:
-        parts = [each for reader in self._readers.values() for each in reader.statistics()]
+        source_partitions = [
+            each for reader in self._readers.values() for each in reader.statistics()
+        ]
         counters = self.counters
         return SourceStatistics(
-            tuple(parts),
+            tuple(source_partitions),
             dict(counters.records),
             dict(counters.parked),
             counters.delays.statistics(),
@@ -162,8 +168,8 @@ class Term:
 
     def act(self, action: Action) -> None:
         """Reads on when invocations have ended, or as changed subscriptions say."""
-        if isinstance(action, PartChanged):
-            self._readers.make_room(action.key)
+        if isinstance(action, SourcePartitionChanged):
+            self._readers.notify_capacity(action.key)
         elif isinstance(action, SubscriptionsChanged):
             self._readers.update_soon()
 
@@ -176,11 +182,11 @@ class SubscriptionReader:
         self._readers = readers
         self._id = id
         self._client: SourceClient | None = None
-        self._parts: tuple[str, ...] = ()
+        self._source_partitions: tuple[str, ...] = ()
         self._terms: dict[int, Term] = {}
-        self._running: dict[str, tuple[int, PartReading, asyncio.Task[None]]] = {}
+        self._running: dict[str, tuple[int, PartitionConsumer, asyncio.Task[None]]] = {}
         # Tasks that are shutting down. The reader waits for them before it finishes.
-        self._ending = TaskSet()
+        self._stopping_tasks = TaskSet()
         self._has_duty = asyncio.Event()
         self._problem = ""
         self._task = asyncio.create_task(self._run(), name=f"source.{id}")
@@ -198,33 +204,41 @@ class SubscriptionReader:
         client = self._client
         if client is None:
             return
-        for part, home in led:
+        for source_partition, home in led:
             term = terms[home]
-            if part in self._running:
+            if source_partition in self._running:
                 continue
             if term.ports.store.ruleset.subscriptions.get(self._id) == self.wanted.subscription:
-                reading = PartReading(self._id, self.wanted.subscription, part, client, term.ports)
-                task = asyncio.create_task(reading.run(), name=f"source.{self._id}.{part}")
-                self._running[part] = home, reading, task
+                reading = PartitionConsumer(
+                    self._id, self.wanted.subscription, source_partition, client, term.ports
+                )
+                task = asyncio.create_task(
+                    reading.run(), name=f"source.{self._id}.{source_partition}"
+                )
+                self._running[source_partition] = home, reading, task
 
     def end(self, partition: int) -> None:
         """Stops reading for a partition that this node no longer leads."""
-        for part, (home, _, task) in list(self._running.items()):
+        for source_partition, (home, _, task) in list(self._running.items()):
             if home == partition:
                 task.cancel()
-                self._ending.add(task)
-                del self._running[part]
+                self._stopping_tasks.add(task)
+                del self._running[source_partition]
 
-    def make_room(self, part: str | None) -> None:
+    def notify_capacity(self, source_partition: str | None) -> None:
         """Lets a part look again whether more may be read. None: all of them."""
         for name, (_, reading, _) in self._running.items():
-            if part in (None, name):
-                reading.make_room()
+            if source_partition in (None, name):
+                reading.notify_capacity()
 
-    def statistics(self) -> list[PartStatistics]:
+    def statistics(self) -> list[SourcePartitionStatistics]:
         if self._problem and not self._running:
             source = self.wanted.subscription.source
-            return [PartStatistics(self._id, "", self._problem, None, source, is_failing=True)]
+            return [
+                SourcePartitionStatistics(
+                    self._id, "", self._problem, None, source, is_failing=True
+                )
+            ]
         return [reading.statistics() for _, reading, _ in self._running.values()]
 
     async def _run(self) -> None:
@@ -237,7 +251,7 @@ class SubscriptionReader:
                         self._client = self._readers.open_source(
                             self._id, self.wanted.subscription, self.wanted.connection
                         )
-                    self._parts = await self._client.parts()
+                    self._source_partitions = await self._client.parts()
                     self._problem = ""
                 except (SourceUnavailable, PerdureError) as error:
                     if self._problem != str(error):
@@ -248,7 +262,7 @@ class SubscriptionReader:
                     log.error("source.failed", cause=error, subscription=self._id, part="all")
                 else:
                     self.assign(self._terms)
-                    await asyncio.sleep(SOURCE_PARTS_REFRESH_MS / 1000)
+                    await asyncio.sleep(SOURCE_PARTITIONS_REFRESH_MS / 1000)
                     if not self._running:
                         await self._rest()
                     continue
@@ -256,7 +270,7 @@ class SubscriptionReader:
         finally:
             tasks = [task for _, _, task in self._running.values()]
             await cancel_and_wait(*tasks)
-            await asyncio.gather(*self._ending, return_exceptions=True)
+            await asyncio.gather(*self._stopping_tasks, return_exceptions=True)
             if self._client is not None:
                 await self._client.close()
 
@@ -264,17 +278,24 @@ class SubscriptionReader:
         """Returns the known parts that this node has to read, and their partitions."""
         count = self._readers.partition_count
         homes = {
-            part: partition_of(part_partition_key(self._id, part), count) for part in self._parts
+            source_partition: partition_of(
+                partition_key_of_source(self._id, source_partition), count
+            )
+            for source_partition in self._source_partitions
         }
-        return [(part, home) for part, home in homes.items() if home in self._terms]
+        return [
+            (source_partition, home)
+            for source_partition, home in homes.items()
+            if home in self._terms
+        ]
 
     async def _rest(self) -> None:
         """Disconnects until there is something to read, or it is time to look for new parts."""
         client, self._client = self._client, None
         assert client is not None
-        await asyncio.gather(*self._ending, return_exceptions=True)
-        self._ending.start(client.close())
-        await asyncio.wait(self._ending)
+        await asyncio.gather(*self._stopping_tasks, return_exceptions=True)
+        self._stopping_tasks.start(client.close())
+        await asyncio.wait(self._stopping_tasks)
         self._has_duty.clear()
         if not self._find_led():
             with suppress(TimeoutError):

@@ -29,7 +29,7 @@ _SECRETS = (
     *("password", "secret", "passphrase", "jaas.config", "sasl.username", "key.pem"),
     "oauthbearer.config",
 )
-_PLACES = ("env:", "file:")
+_SECRET_PREFIXES = ("env:", "file:")
 _READING = (
     *(OWN_PREFIX, "auto.offset.", "client.id", "fetch.", "group.id", "isolation.level"),
     *("max.partition.", "max.poll.", "message.max.", "queued."),
@@ -115,7 +115,7 @@ def check_options(options: Mapping[str, str]) -> None:
             raise BadRequest(f"{name}: more than {SOURCE_OPTION_CHARACTERS_MAX} characters")
         if value == REDACTED:
             raise BadRequest(f"{name}: {REDACTED} is a placeholder: provide the actual secret")
-        if value.startswith(_PLACES) and is_secret(name):
+        if value.startswith(_SECRET_PREFIXES) and is_secret(name):
             try:
                 check_reference(value)
             except ValueError as error:
@@ -168,7 +168,7 @@ def revealed(options: Mapping[str, str]) -> dict[str, str]:
     for name, value in options.items():
         if name.startswith(OWN_PREFIX):
             continue
-        if value.startswith(_PLACES) and is_secret(name):
+        if value.startswith(_SECRET_PREFIXES) and is_secret(name):
             try:
                 value = read_secret(value).reveal()
             except ValueError as error:

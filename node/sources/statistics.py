@@ -5,7 +5,7 @@ import msgspec
 from perdure.core.summary import NO_DURATIONS, Summary, SummaryStatistics
 
 
-class PartStatistics(msgspec.Struct, frozen=True):
+class SourcePartitionStatistics(msgspec.Struct, frozen=True):
     """A part that this node reads.
 
     - ``waits_for``: why it isn't read now, or "". ``is_failing``: not only for a moment, or because
@@ -30,7 +30,7 @@ class SourceStatistics(msgspec.Struct, frozen=True):
     ``delays``: from the time of a record until its invocation was stored.
     """
 
-    parts: tuple[PartStatistics, ...]
+    parts: tuple[SourcePartitionStatistics, ...]
     records: dict[str, int]
     parked: dict[str, int]
     delays: SummaryStatistics

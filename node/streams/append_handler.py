@@ -52,8 +52,8 @@ class AppendHandler:
         payload = b",".join(map(bytes, given.messages))
         producer = Producer(call.id, 0, 0)
         write = Write(name, JSON, payload, len(given.messages), producer, is_internal=True)
-        answer = await self.access.request(write)
-        result = StreamResult(answer.result)
+        response = await self.access.request(write)
+        result = StreamResult(response.result)
         if result not in (StreamResult.DONE, StreamResult.DUPLICATE):
             reason = result.name.lower().replace("_", " ")
             raise TerminalError(409, f"the stream {name} takes no messages: {reason}")

@@ -84,8 +84,8 @@ class AttemptWriters:
         """Appends the first messages of a writer in this attempt."""
         writer = state.writer
 
-        def on_answer(answer: Answer | PerdureError) -> None:
-            state.end(on_stored, isinstance(answer, Answer) and answer.result in _STORED)
+        def on_response(response: Answer | PerdureError) -> None:
+            state.end(on_stored, isinstance(response, Answer) and response.result in _STORED)
 
         write = Write(
             state.name,
@@ -93,11 +93,11 @@ class AttemptWriters:
             publication.messages,
             count,
             Producer(writer.id, 0, publication.sequence),
-            piece=writer.piece,
+            chunk=writer.piece,
             tries=writer.tries,
             edition=writer.id,
         )
-        self._appends.write_first(write, self._attempt, on_answer)
+        self._appends.write_first(write, self._attempt, on_response)
 
     def _extend(
         self, state: "_WriterState", publication: Publication, count: int, on_stored: OnStored
@@ -120,7 +120,7 @@ class _WriterState:
         self.name = f"{invocation}/{writer.stream}" if writer.stream else invocation
         self.key = stream_key(self.name)
         self.stream_bytes = self.waiting = 0
-        self._is_refused = False
+        self._is_rejected = False
         self._on_stored: list[OnStored] = []
 
     def on_extended(self, on_stored: OnStored, outcome: StreamOutcome | PerdureError) -> None:
@@ -134,19 +134,19 @@ class _WriterState:
         """Counts a publication that has ended, and calls back."""
         self.waiting -= 1
         if not is_stored:
-            self._is_refused = True
+            self._is_rejected = True
         on_stored(is_stored)
         if self._on_stored and self.waiting == 0:
             callbacks, self._on_stored = self._on_stored, []
             for callback in callbacks:
-                callback(not self._is_refused)
+                callback(not self._is_rejected)
 
     def when_stored(self, on_stored: OnStored) -> None:
         """Calls back once all publications have ended."""
         if self.waiting:
             self._on_stored.append(on_stored)
         else:
-            on_stored(not self._is_refused)
+            on_stored(not self._is_rejected)
 
 
 def count_messages(messages: bytes) -> int:

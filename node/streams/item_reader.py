@@ -30,12 +30,12 @@ def read_items(
         if start < position or after > end:
             skip, keep = max(position - start, 0), min(end, after) - start
             payload, after = _cut(payload, stream.is_json, skip, keep), start + keep
-        room = bytes_max - size
-        if len(payload) > room:
+        capacity = bytes_max - size
+        if len(payload) > capacity:
             if parts and (stream.is_json or len(payload) <= bytes_max):
                 break
             if not stream.is_json:
-                payload = _whole_characters(payload, room)
+                payload = _whole_characters(payload, capacity)
                 parts.append(payload)
                 return separator.join(parts), max(start, position) + len(payload)
         parts.append(payload)

@@ -125,9 +125,9 @@ class PartitionStreams:
         if isinstance(action, ForkDecided):
             key = action.stream
             is_made = action.result is StreamResult.DONE
-            answer = self._readers.describe(key) if is_made else Answer(action.result)
+            response = self._readers.describe(key) if is_made else Answer(action.result)
             for respond in self._forks.pop(key, ()):
-                respond(answer)
+                respond(response)
             return
         has_followers = self.followers.count > 0
         for key in action.streams:
@@ -177,22 +177,22 @@ class PartitionStreams:
         """
         is_from_tables, is_cancelled = True, False
 
-        def on_answer(answer: Answer | PerdureError) -> None:
-            if is_from_tables and isinstance(answer, Answer):
-                self._leader.check(lambda error: on_checked(error or answer))
+        def on_response(response: Answer | PerdureError) -> None:
+            if is_from_tables and isinstance(response, Answer):
+                self._leader.check(lambda error: on_checked(error or response))
             else:
-                respond(answer)
+                respond(response)
 
-        def on_checked(answer: Answer | PerdureError) -> None:
+        def on_checked(response: Answer | PerdureError) -> None:
             if not is_cancelled:
-                respond(answer)
+                respond(response)
 
         def cancel() -> None:
             nonlocal is_cancelled
             is_cancelled = True
             end_wait()
 
-        end_wait = self._handle(request, on_answer)
+        end_wait = self._handle(request, on_response)
         is_from_tables = isinstance(request, Read)
         return cancel
 
@@ -264,7 +264,7 @@ class PartitionStreams:
             respond(Answer(StreamResult.OTHER_TYPE, stream.spec.content_type))
             return
         if stream.state == StreamState.OPEN:
-            self._make_room(stream, request.payload)
+            self._free_capacity(stream, request.payload)
         append = StreamAppend(
             key,
             stream.spec.number,
@@ -330,10 +330,10 @@ class PartitionStreams:
             return
         self.check_size(stream.size if stream is not None else 0, request.payload)
 
-        def confirm(answer: Answer | PerdureError) -> None:
-            if isinstance(answer, Answer):
-                answer = msgspec.structs.replace(answer, is_closed=True)
-            respond(answer)
+        def confirm(response: Answer | PerdureError) -> None:
+            if isinstance(response, Answer):
+                response = msgspec.structs.replace(response, is_closed=True)
+            respond(response)
 
         append = StreamAppend(
             key,
@@ -344,7 +344,7 @@ class PartitionStreams:
             request.sequence,
             False,
             number,
-            request.piece,
+            request.chunk,
             request.tries,
             "call" if request.is_internal else request.edition,
             opens,
@@ -380,7 +380,7 @@ class PartitionStreams:
 
         self.append(append, on_done)
 
-    def _make_room(self, stream: Stream, payload: bytes) -> None:
+    def _free_capacity(self, stream: Stream, payload: bytes) -> None:
         """Checks the size of a stream, or drops its oldest items, an eighth at a time."""
         limit = self._limits.bytes_max
         if stream.size + len(payload) <= limit:

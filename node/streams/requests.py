@@ -42,7 +42,7 @@ class Write(msgspec.Struct, frozen=True, array_like=True, tag=1):
     sequence: str = ""
     closes: bool = False
     token: str = ""
-    piece: str = ""
+    chunk: str = ""
     tries: int = 0
     edition: str = ""
     is_create: bool = False
@@ -200,7 +200,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
 
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE_REQUEST = msgspec.msgpack.Decoder(Request).decode
-_DECODE_ANSWER = msgspec.msgpack.Decoder(Answer).decode
+_DECODE_RESPONSE = msgspec.msgpack.Decoder(Answer).decode
 
 
 def encode(value: Request | Answer | Growth | list[StreamSummary]) -> bytes:
@@ -217,11 +217,11 @@ def decode_request(data: bytes) -> Request:
     return request
 
 
-def decode_answer(data: bytes) -> Answer:
+def decode_response(data: bytes) -> Answer:
     """Returns the answer of another node.
 
     Raises:
         msgspec.DecodeError: a later release sent it.
     """
-    response: Answer = _DECODE_ANSWER(data)
+    response: Answer = _DECODE_RESPONSE(data)
     return response

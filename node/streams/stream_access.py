@@ -14,7 +14,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import OutcomeUnknown, PartitionUnavailable, PerdureError
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import PartitionId, partition_of
-from perdure.core.limits import STREAM_GATHER_MS
+from perdure.core.limits import STREAM_BATCH_MS
 from perdure.core.summary import Summary, SummaryStatistics
 from perdure.core.task_set import cancel_and_wait
 from perdure.engine.stream_commands import StreamResult
@@ -67,7 +67,7 @@ class CallLeader(Protocol):
     ) -> T: ...
 
 
-AskNode = Callable[[NodeId, PartitionId, Request], Awaitable[Answer]]
+RequestFromNode = Callable[[NodeId, PartitionId, Request], Awaitable[Answer]]
 """Sends a request to the leader on another node."""
 
 
@@ -90,7 +90,7 @@ class StreamStatistics(msgspec.Struct, frozen=True):
 class StreamAccess:
     """The streams of all partitions, for the ports of a node.
 
-    ``call_leader`` and ``ask_node`` are None if this node leads all partitions. ``notify``:
+    ``call_leader`` and ``query_node`` are None if this node leads all partitions. ``notify``:
     notifies subscriptions.
     """
 
@@ -101,12 +101,12 @@ class StreamAccess:
         clock: Clock,
         limits: StreamLimits,
         call_leader: CallLeader | None = None,
-        ask_node: AskNode | None = None,
+        query_node: RequestFromNode | None = None,
         notify: Notify = ignore,
     ) -> None:
         self._count = partition_count
         self._call_leader = call_leader
-        self._ask_node = ask_node
+        self._query_node = query_node
         self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -114,7 +114,7 @@ class StreamAccess:
         self._durations = Summary()
         self.wakes: Counter[tuple[str, str]] = Counter()
         self.backlogs = SubscriptionBacklogs()
-        batcher = Batcher(STREAM_GATHER_MS)  # records of all partitions share a sync
+        batcher = Batcher(STREAM_BATCH_MS)  # records of all partitions share a sync
         for local in partitions:
             streams = PartitionStreams(
                 local.processor, local.leader, clock, limits, self._durations, batcher, notify
@@ -137,8 +137,8 @@ class StreamAccess:
             numbers = [partition_of(stream_partition_key(prefix), self._count)]
         else:
             numbers = [PartitionId(number) for number in range(self._count)]
-        answers = await asyncio.gather(*(self._ask_leader(each, request) for each in numbers))
-        summaries = [summary for answer in answers for summary in answer.summaries()]
+        responses = await asyncio.gather(*(self._query_leader(each, request) for each in numbers))
+        summaries = [summary for response in responses for summary in response.summaries()]
         return sorted(summaries, key=lambda each: stream_key(each.name))[:limit]
 
     async def read_growth(self, request: ReadGrowth) -> Growth:
@@ -147,7 +147,7 @@ class StreamAccess:
         Raises:
             PerdureError: the partition has no leader now, or doesn't know the follower.
         """
-        return (await self._ask_leader(PartitionId(request.partition), request)).growth()
+        return (await self._query_leader(PartitionId(request.partition), request)).growth()
 
     def followers(self, partition: int) -> StreamFollowers:
         """Returns the followers of a partition on this node."""
@@ -165,29 +165,33 @@ class StreamAccess:
     def partition_count(self) -> int:
         return self._count
 
-    def ask(self, request: NamedRequest, respond: Respond) -> Cancel:
+    def submit(self, request: NamedRequest, respond: Respond) -> Cancel:
         """Has the leader answer a request. The result ends the wait of a read."""
         partition = partition_of(stream_partition_key(request.name), self._count)
         local, streams = self._local.get(partition, (None, None))
         if local is None or streams is None or not local.leader.is_leading:
-            return self._start(self._ask(partition, request), respond)
+            return self._start(self._request(partition, request), respond)
         current: list[Cancel] = []
 
-        def on_answer(answer: Answer | PerdureError) -> None:
-            if isinstance(answer, Answer) and answer.part is not None and isinstance(request, Read):
-                current[:] = [self._start(self._join(request, answer), respond)]
-            elif isinstance(answer, PartitionUnavailable | OutcomeUnknown) and self._call_leader:
+        def on_response(response: Answer | PerdureError) -> None:
+            if (
+                isinstance(response, Answer)
+                and response.part is not None
+                and isinstance(request, Read)
+            ):
+                current[:] = [self._start(self._join(request, response), respond)]
+            elif isinstance(response, PartitionUnavailable | OutcomeUnknown) and self._call_leader:
                 if _may_repeat(request):
-                    current[:] = [self._start(self._ask(partition, request), respond)]
+                    current[:] = [self._start(self._request(partition, request), respond)]
                 else:
-                    respond(OutcomeUnknown(answer.message))
+                    respond(OutcomeUnknown(response.message))
             else:
-                respond(answer)
+                respond(response)
 
         try:
-            cancel = streams.handle(request, on_answer)
+            cancel = streams.handle(request, on_response)
         except PerdureError as error:
-            self._loop.call_soon(on_answer, error)
+            self._loop.call_soon(on_response, error)
             return lambda: current[0]() if current else None
         if current:  # answered already, by a task
             return lambda: current[0]()
@@ -210,7 +214,7 @@ class StreamAccess:
             return None
         return streams.follow(request, take)
 
-    def answer_node(self, partition: int, request: Request, respond: Respond) -> None:
+    def serve_node(self, partition: int, request: Request, respond: Respond) -> None:
         """Answers a request of another node.
 
         Raises:
@@ -230,7 +234,7 @@ class StreamAccess:
             PerdureError: no leader could answer, or it refuses the request.
         """
         done: asyncio.Future[Answer] = self._loop.create_future()
-        cancel = self.ask(request, lambda answer: _settle(done, answer))
+        cancel = self.submit(request, lambda response: _settle(done, response))
         try:
             return await done
         except asyncio.CancelledError:
@@ -256,68 +260,70 @@ class StreamAccess:
         """Ends all requests that wait for another node."""
         await cancel_and_wait(*self._tasks)
 
-    async def _ask(self, partition: PartitionId, request: Request) -> Answer:
+    async def _request(self, partition: PartitionId, request: Request) -> Answer:
         """Asks the leader, and reads what a fork inherits."""
-        answer = await self._ask_leader(partition, request)
-        if answer.part is not None and isinstance(request, Read):
-            return await self._join(request, answer)
-        return answer
+        response = await self._query_leader(partition, request)
+        if response.part is not None and isinstance(request, Read):
+            return await self._join(request, response)
+        return response
 
-    async def _ask_leader(self, partition: PartitionId, request: Request) -> Answer:
+    async def _query_leader(self, partition: PartitionId, request: Request) -> Answer:
         """Asks the leader, wherever it is, until there is one."""
 
         async def call_local(local: LocalPartition) -> Answer:
             done: asyncio.Future[Answer] = self._loop.create_future()
             streams = self._local[local.processor.partition][1]
-            cancel = streams.handle(request, lambda answer: _settle(done, answer))
+            cancel = streams.handle(request, lambda response: _settle(done, response))
             try:
                 return await done
             except asyncio.CancelledError:
                 cancel()
                 raise
 
-        if self._call_leader is None or self._ask_node is None:
+        if self._call_leader is None or self._query_node is None:
             return await call_local(self._local[partition][0])
-        ask_node = self._ask_node
+        query_node = self._query_node
 
         async def call_node(node: NodeId) -> Answer:
-            return await ask_node(node, partition, request)
+            return await query_node(node, partition, request)
 
         return await self._call_leader(
             partition, call_local, call_node, may_repeat=_may_repeat(request)
         )
 
-    async def _join(self, request: Read, answer: Answer) -> Answer:
+    async def _join(self, request: Read, response: Answer) -> Answer:
         """Reads what a fork inherits from the streams that have it, then its own text."""
         partition = partition_of(stream_partition_key(request.name), self._count)
-        begin, rewound, room = answer.begin, answer.rewound, request.bytes_max
+        begin, rewound, capacity = response.begin, response.rewound, request.bytes_max
         texts: list[bytes] = []
-        while answer.part is not None and room > 0:
-            part = answer.part
-            inherited = await self.request(ReadInherited(part.stream, answer.begin, part.end, room))
-            if not inherited.payload or (inherited.begin != answer.begin and answer.begin > 0):
+        while response.part is not None and capacity > 0:
+            part = response.part
+            inherited = await self.request(
+                ReadInherited(part.stream, response.begin, part.end, capacity)
+            )
+            if not inherited.payload or (inherited.begin != response.begin and response.begin > 0):
                 return Answer(StreamResult.BAD_OFFSET)  # its source has dropped this
             texts.append(inherited.payload)
-            room -= len(inherited.payload)
-            at = Break(answer.at.number, inherited.at.position)
-            answer = await self._ask_leader(partition, Read(request.name, at, max(room, 1)))
-            if not answer.is_done:
-                return answer
-        if answer.payload:
-            texts.append(answer.payload)
-        separator = b"," if answer.content_type == JSON else b""
+            capacity -= len(inherited.payload)
+            at = Break(response.at.number, inherited.at.position)
+            response = await self._query_leader(partition, Read(request.name, at, max(capacity, 1)))
+            if not response.is_done:
+                return response
+        if response.payload:
+            texts.append(response.payload)
+        separator = b"," if response.content_type == JSON else b""
         text = separator.join(texts)
         return msgspec.structs.replace(
-            answer, begin=begin, payload=text, rewound=rewound, part=None
+            response, begin=begin, payload=text, rewound=rewound, part=None
         )
 
     def _start(self, work: Coroutine[None, None, Answer], respond: Respond) -> Cancel:
         async def run() -> None:
             try:
-                answer: Answer | PerdureError = await work
+                response: Answer | PerdureError = await work
             except PerdureError as error:
-                answer = error
-            respond(answer)
+                response = error
+            respond(response)
 
         task = self._loop.create_task(run())
         self._tasks.add(task)
@@ -332,13 +338,13 @@ def _may_repeat(request: Request) -> bool:
     return not isinstance(request, Delete)
 
 
-def _settle(done: "asyncio.Future[Answer]", answer: Answer | PerdureError) -> None:
+def _settle(done: "asyncio.Future[Answer]", response: Answer | PerdureError) -> None:
     if done.done():
         return
-    if isinstance(answer, PerdureError):
-        done.set_exception(answer)
+    if isinstance(response, PerdureError):
+        done.set_exception(response)
     else:
-        done.set_result(answer)
+        done.set_result(response)
 
 
 def _cancel(task: "asyncio.Task[None]") -> None:

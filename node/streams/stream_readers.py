@@ -63,7 +63,7 @@ Take = Callable[[Answer | PerdureError], bool]
 """Takes the next text of a stream; returns whether the reader can take more now."""
 
 
-Answers = dict[tuple[Break | None, bool], Answer]
+ResponseCache = dict[tuple[Break | None, bool], Answer]
 """Answers by offset, and whether the reader rewinds. Equal requests share them."""
 
 
@@ -86,10 +86,10 @@ class _Follower:
         self.rest: asyncio.TimerHandle | None = None
         self.taken_at = 0.0
 
-    def on_change(self, answers: "Answers", stream: Stream | None = None) -> None:
+    def on_change(self, responses: "ResponseCache", stream: Stream | None = None) -> None:
         """Passes new text on, now or after the pause.
 
-        ``answers``: those of other readers. ``stream``: as in ``StreamReaders.proceed``.
+        ``responses``: those of other readers. ``stream``: as in ``StreamReaders.proceed``.
         """
         now = self._loop.time()
         pause = self.taken_at + _PAUSE_SECONDS - now
@@ -101,17 +101,17 @@ class _Follower:
             self.rest.cancel()
             self.rest = None
         at = self.at, self.request.rewinds
-        answer = answers.get(at)
-        if answer is None:
-            answer = self._readers.read_after(self.key, self.request, self.at, stream)
-            answers[at] = answer
-        if is_empty(answer):
+        response = responses.get(at)
+        if response is None:
+            response = self._readers.read_after(self.key, self.request, self.at, stream)
+            responses[at] = response
+        if is_empty(response):
             return
-        self.at = answer.at
+        self.at = response.at
         self.taken_at = now
-        if not self._take(answer):
+        if not self._take(response):
             self.leave()
-        elif not answer.is_end:
+        elif not response.is_end:
             self.taken_at = 0.0
             self.rest = self._loop.call_later(0, self._on_rested)
 
@@ -152,7 +152,7 @@ class StreamReaders:
         readers, self._readers = self._readers, {}
         for waiting in readers.values():
             for reader in waiting:
-                self._answer(reader, error)
+                self._respond(reader, error)
         for follower in [each for group in self._followers.values() for each in group]:
             follower.fail(error)
 
@@ -177,8 +177,8 @@ class StreamReaders:
     def read_after(self, key: bytes, request: Read, at: Break, stream: Stream | None) -> Answer:
         """Returns the text after an offset for a reader that follows the stream."""
         if stream is None or stream.outcome or stream.state == StreamState.FORKING:
-            return self._answer_read(key, request, at)
-        return self._answer_stream(stream, request, at)
+            return self._read_response(key, request, at)
+        return self._stream_response(stream, request, at)
 
     def forget(self, follower: _Follower) -> None:
         """Forgets a reader that has ended."""
@@ -195,13 +195,13 @@ class StreamReaders:
             self._lifetimes.note_read(key, stream)
         if request.wait_ms and stream is not None and _is_at_end(stream, request.at):
             return self._wait(key, request, respond)
-        answer = self._answer_read(key, request, request.at)
-        if request.at is None and answer.is_done:  # from now on
+        response = self._read_response(key, request, request.at)
+        if request.at is None and response.is_done:  # from now on
             request = Read(
-                request.name, answer.at, request.bytes_max, request.wait_ms, request.rewinds
+                request.name, response.at, request.bytes_max, request.wait_ms, request.rewinds
             )
-        if not request.wait_ms or not is_empty(answer):
-            respond(answer)
+        if not request.wait_ms or not is_empty(response):
+            respond(response)
             return nothing
         return self._wait(key, request, respond)
 
@@ -221,7 +221,7 @@ class StreamReaders:
 
         def give_up() -> None:
             forget()
-            respond(self._answer_read(key, request, request.at))
+            respond(self._read_response(key, request, request.at))
 
         reader.timer = self._loop.call_later(request.wait_ms / 1000, give_up)
         return forget
@@ -231,31 +231,31 @@ class StreamReaders:
 
         ``stream``: its row, unless that may be of an earlier invocation, or its time is over.
         """
-        answers: Answers = {}
+        responses: ResponseCache = {}
         if key in self._followers:
             for follower in tuple(self._followers[key]):
-                follower.on_change(answers, stream)
+                follower.on_change(responses, stream)
         if key not in self._readers:
             return
         for reader in self._readers.pop(key):
             request = reader.request
             at = request.at, request.rewinds
-            answer = answers.get(at)
-            if answer is None:
-                answer = answers[at] = self._answer_read(key, request, request.at)
-            if is_empty(answer):
+            response = responses.get(at)
+            if response is None:
+                response = responses[at] = self._read_response(key, request, request.at)
+            if is_empty(response):
                 self._readers.setdefault(key, []).append(reader)
             else:
-                self._answer(reader, answer)
+                self._respond(reader, response)
 
     @staticmethod
-    def _answer(reader: _Reader, answer: Answer | PerdureError) -> None:
+    def _respond(reader: _Reader, response: Answer | PerdureError) -> None:
         if reader.timer is not None:
             reader.timer.cancel()
             reader.timer = None
-        reader.respond(answer)
+        reader.respond(response)
 
-    def _answer_read(self, key: bytes, request: Read, at: Break | None) -> Answer:
+    def _read_response(self, key: bytes, request: Read, at: Break | None) -> Answer:
         stream = self._find(key)
         if stream is None or stream.state == StreamState.FORKING:
             unpublished = self._unpublished(request.name)
@@ -266,9 +266,9 @@ class StreamReaders:
             if request.rewinds:
                 return msgspec.structs.replace(unpublished, rewound=0)
             return Answer(StreamResult.BAD_OFFSET)
-        return self._answer_stream(stream, request, at)
+        return self._stream_response(stream, request, at)
 
-    def _answer_stream(self, stream: Stream, request: Read, at: Break | None) -> Answer:
+    def _stream_response(self, stream: Stream, request: Read, at: Break | None) -> Answer:
         if stream.state == StreamState.DELETED:
             return Answer(StreamResult.DELETED)
         inherited = stream.spec.inherited
@@ -390,10 +390,10 @@ def _is_at_end(stream: Stream, at: Break | None) -> bool:
     )
 
 
-def is_empty(answer: Answer) -> bool:
+def is_empty(response: Answer) -> bool:
     """Returns whether a reader has nothing from an answer, and can go on waiting."""
-    has_news = answer.payload or answer.part or answer.is_closed or answer.rewound >= 0
-    return answer.is_done and not has_news
+    has_news = response.payload or response.part or response.is_closed or response.rewound >= 0
+    return response.is_done and not has_news
 
 
 def describe_outcome(outcome: StreamOutcome) -> Answer:

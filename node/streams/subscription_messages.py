@@ -10,7 +10,7 @@ import msgspec
 from perdure.node.streams.subscription_state import SubscriptionSpec
 
 
-class HttpAnswer(msgspec.Struct):
+class HttpResponse(msgspec.Struct):
     """The response to a client, which the ingress only passes on. ``body``: JSON, null for none."""
 
     status: int
@@ -73,14 +73,14 @@ class Problem(msgspec.Struct, omit_defaults=True):
     generation: int = 0
 
 
-def refuse(status: int, code: str, message: str) -> HttpAnswer:
+def reject(status: int, code: str, message: str) -> HttpResponse:
     """Returns a response with an error of the protocol."""
-    return json_answer(status, {"error": Problem(code, message)})
+    return json_response(status, {"error": Problem(code, message)})
 
 
-def json_answer(status: int, body: Mapping[str, object]) -> HttpAnswer:
+def json_response(status: int, body: Mapping[str, object]) -> HttpResponse:
     """Returns a response with a JSON body."""
-    return HttpAnswer(status, msgspec.Raw(msgspec.json.encode(body)))
+    return HttpResponse(status, msgspec.Raw(msgspec.json.encode(body)))
 
 
-MISSING = refuse(404, "SUBSCRIPTION_NOT_FOUND", "there is no such subscription")
+MISSING = reject(404, "SUBSCRIPTION_NOT_FOUND", "there is no such subscription")

@@ -33,13 +33,13 @@ from perdure.node.streams.subscription_messages import (
     Acknowledgement,
     Claim,
     Creation,
-    HttpAnswer,
+    HttpResponse,
     Paths,
     Problem,
     Report,
     Retry,
-    json_answer,
-    refuse,
+    json_response,
+    reject,
 )
 from perdure.node.streams.subscription_names import SERVICE, id_of, without_path
 from perdure.node.streams.subscription_state import (
@@ -56,7 +56,7 @@ _RETRY_S = 0.5
 _FULL = "it follows as many streams as it can, and leaves new ones out: use narrower patterns"
 
 T = TypeVar("T")
-Change = Callable[[str, SubscriptionState, T], Awaitable[HttpAnswer]]
+Change = Callable[[str, SubscriptionState, T], Awaitable[HttpResponse]]
 
 
 class SubscriptionPorts(msgspec.Struct, frozen=True):
@@ -77,7 +77,7 @@ class SubscriptionService:
     def __init__(self, services: BuiltinServices) -> None:
         self.ports: SubscriptionPorts | None = None
         self._followers = FollowerService(services)
-        self._looks: dict[str, bool] = {}  # being sent; whether another one has to follow
+        self._pending_polls: dict[str, bool] = {}  # being sent; whether another one has to follow
         self._tasks = TaskSet()
         exclusive = {
             "put": self._put,
@@ -88,7 +88,7 @@ class SubscriptionService:
             "acknowledge": self._changing(Acknowledgement, self._acknowledge),
             "report": self._changing(Report, self._report),
             "retry": self._changing(Retry, self._retry),
-            "look": self._look,
+            "look": self._poll,
         }
         shared = {"describe": self._describe, "deliver": self._deliver}
         options = Options(journal_retention_ms=0, retry=RETRY)
@@ -109,7 +109,7 @@ class SubscriptionService:
         self.ports = ports
         self._followers.open(ports.access, ports.calls)
 
-    async def call(self, key: str, handler: str, input: msgspec.Struct | None) -> HttpAnswer:
+    async def call(self, key: str, handler: str, input: msgspec.Struct | None) -> HttpResponse:
         """Returns the response to a client's request.
 
         Raises:
@@ -119,8 +119,8 @@ class SubscriptionService:
         try:
             result = await self._opened().calls.call(SERVICE, key, handler, body)
         except TerminalError as error:
-            return refuse(error.code, "INVALID_REQUEST", str(error))
-        return msgspec.json.decode(result, type=HttpAnswer)
+            return reject(error.code, "INVALID_REQUEST", str(error))
+        return msgspec.json.decode(result, type=HttpResponse)
 
     def key(self) -> SigningKey:
         """Returns the key that signs webhooks."""
@@ -133,26 +133,26 @@ class SubscriptionService:
 
     def notify(self, key: str) -> None:
         """Has a subscription look after its streams soon."""
-        if key in self._looks:
-            self._looks[key] = True
+        if key in self._pending_polls:
+            self._pending_polls[key] = True
             return
-        self._looks[key] = False
-        self._tasks.start(self._send_look(key))
+        self._pending_polls[key] = False
+        self._tasks.start(self._send_poll(key))
 
     async def aclose(self) -> None:
         """Notifies no subscription any longer. The next leaders do that."""
         await self._tasks.aclose()
 
-    async def _send_look(self, key: str) -> None:
+    async def _send_poll(self, key: str) -> None:
         is_due = True
         while is_due:
-            self._looks[key] = False
+            self._pending_polls[key] = False
             try:
                 await self._opened().calls.send(SERVICE, key, "look", b"0")
-                is_due = self._looks[key]
+                is_due = self._pending_polls[key]
             except PerdureError:
                 await asyncio.sleep(_RETRY_S)
-        del self._looks[key]
+        del self._pending_polls[key]
 
     def _opened(self) -> SubscriptionPorts:
         if self.ports is None:
@@ -166,9 +166,9 @@ class SubscriptionService:
             state = SubscriptionState.read(call.state)
             if state is None:
                 return Reply(msgspec.json.encode(MISSING), {})
-            answer = await change(call.key, state, msgspec.json.decode(call.input, type=type))
+            response = await change(call.key, state, msgspec.json.decode(call.input, type=type))
             await self._plan(call.key, state)
-            return self._reply(call.key, state, answer)
+            return self._reply(call.key, state, response)
 
         return run
 
@@ -193,18 +193,18 @@ class SubscriptionService:
         given = msgspec.json.decode(call.input, type=Creation)
         known = SubscriptionState.read(call.state)
         if known is not None:
-            answer = self._show(call.key, known, 200)
+            response = self._show(call.key, known, 200)
             if known.subscription.spec != given.spec:
                 problem = "a subscription with this id already exists with different properties"
-                answer = refuse(409, "SUBSCRIPTION_ALREADY_EXISTS", problem)
-            return Reply(msgspec.json.encode(answer), {})
+                response = reject(409, "SUBSCRIPTION_ALREADY_EXISTS", problem)
+            return Reply(msgspec.json.encode(response), {})
         now_ms = ports.clock.now_ms()
         subscription = Subscription(spec=given.spec, address=given.address, created_at_ms=now_ms)
         state = SubscriptionState(subscription, {})
         state.add(given.spec.streams)
         try:
             await self._followers.follow(call.key, state.followed)
-            await self._ask(call.key, state, is_new=True)
+            await self._query_changes(call.key, state, is_new=True)
             _check_size(state)
         except TerminalError:
             await self._followers.unfollow(call.key, state.followed)
@@ -213,8 +213,8 @@ class SubscriptionService:
 
     async def _describe(self, call: Call) -> bytes:
         state = SubscriptionState.read(call.state)
-        answer = self._show(call.key, state, 200) if state is not None else MISSING
-        return msgspec.json.encode(answer)
+        response = self._show(call.key, state, 200) if state is not None else MISSING
+        return msgspec.json.encode(response)
 
     async def _remove(self, call: Call) -> Reply:
         known = SubscriptionState.read(call.state)
@@ -222,9 +222,9 @@ class SubscriptionService:
             await self._followers.unfollow(call.key, known.followed)
         access = self._opened().access
         access.backlogs.remove(access.home(call.key), call.key)
-        return Reply(msgspec.json.encode(HttpAnswer(204)), dict.fromkeys(call.state))
+        return Reply(msgspec.json.encode(HttpResponse(204)), dict.fromkeys(call.state))
 
-    async def _add_streams(self, key: str, state: SubscriptionState, given: Paths) -> HttpAnswer:
+    async def _add_streams(self, key: str, state: SubscriptionState, given: Paths) -> HttpResponse:
         access = self._opened().access
         root = state.subscription.spec.root
         former = state.followed
@@ -233,25 +233,27 @@ class SubscriptionService:
         await self._followers.follow(key, state.followed, former)
         descriptions = await asyncio.gather(*(access.request(Describe(name)) for name in new))
         present = [
-            GrownStream(name, answer.at)
-            for name, answer in zip(new, descriptions, strict=True)
-            if answer.is_done
+            GrownStream(name, response.at)
+            for name, response in zip(new, descriptions, strict=True)
+            if response.is_done
         ]
         state.skip(present)
-        return HttpAnswer(204)
+        return HttpResponse(204)
 
-    async def _remove_streams(self, key: str, state: SubscriptionState, given: Paths) -> HttpAnswer:
+    async def _remove_streams(
+        self, key: str, state: SubscriptionState, given: Paths
+    ) -> HttpResponse:
         former = state.followed
         for path in given.streams:
             state.drop(path)
         await self._followers.follow(key, state.followed, former)
-        return HttpAnswer(204)
+        return HttpResponse(204)
 
-    async def _claim(self, key: str, state: SubscriptionState, given: Claim) -> HttpAnswer:
+    async def _claim(self, key: str, state: SubscriptionState, given: Claim) -> HttpResponse:
         """Gives a worker the lease, unless another one has it."""
         ports = self._opened()
         if state.subscription.spec.type != PULL_WAKE:
-            return refuse(
+            return reject(
                 400,
                 "INVALID_REQUEST",
                 "this subscription uses a webhook, so there is nothing to claim",
@@ -262,13 +264,13 @@ class SubscriptionService:
             problem = Problem("ALREADY_CLAIMED", f"{wake.worker} has the lease")
             problem.current_holder = wake.worker
             problem.generation = state.subscription.generation
-            return json_answer(409, {"error": problem})
+            return json_response(409, {"error": problem})
         if wake is not None and wake.ends_at_ms:
             state.end()
-        await self._ask(key, state)
+        await self._query_changes(key, state)
         if not state.has_pending:
             state.end()
-            return refuse(409, "NO_PENDING_WORK", "no stream has anything new")
+            return reject(409, "NO_PENDING_WORK", "no stream has anything new")
         links = state.begin(self._new_id(), now_ms, given.worker)
         subscription = state.subscription
         assert subscription.wake is not None
@@ -279,26 +281,26 @@ class SubscriptionService:
             "streams": links,
             "lease_ttl_ms": subscription.spec.lease_ttl_ms,
         }
-        return json_answer(200, claimed)
+        return json_response(200, claimed)
 
     async def _acknowledge(
         self, key: str, state: SubscriptionState, given: Acknowledgement
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         """Moves cursors for the worker that has the lease, and extends or ends it."""
         ports = self._opened()
         wake = state.subscription.wake
         now_ms = ports.clock.now_ms()
         expected = ports.key().token(key, given.wake_id, str(given.generation))
         if not compare_digest(given.token.encode(), expected.encode()):
-            return refuse(401, "TOKEN_INVALID", "the token doesn't belong to this wake")
+            return reject(401, "TOKEN_INVALID", "the token doesn't belong to this wake")
         is_current = wake is not None and wake.id == given.wake_id and wake.ends_at_ms > now_ms
         if not is_current:
-            return refuse(409, "FENCED", "this lease has expired: stop, and wait for the next wake")
+            return reject(409, "FENCED", "this lease has expired: stop, and wait for the next wake")
         if any(state.is_beyond(path, offset) for path, offset in given.offsets.items()):
-            await self._ask(key, state)
+            await self._query_changes(key, state)
         wrong = state.acknowledge(given.offsets)
         if wrong is not None:
-            return refuse(409, "INVALID_OFFSET", f"the stream {wrong} has no such offset")
+            return reject(409, "INVALID_OFFSET", f"the stream {wrong} has no such offset")
         state.succeed()
         has_next = False
         if given.done or given.is_release:
@@ -307,30 +309,30 @@ class SubscriptionService:
         else:
             state.extend(now_ms)
         if given.is_release:
-            return HttpAnswer(204)
-        return json_answer(200, {"ok": True, "next_wake": has_next})
+            return HttpResponse(204)
+        return json_response(200, {"ok": True, "next_wake": has_next})
 
-    async def _retry(self, key: str, state: SubscriptionState, _: Retry) -> HttpAnswer:
+    async def _retry(self, key: str, state: SubscriptionState, _: Retry) -> HttpResponse:
         """Calls the worker now, instead of after the pause that follows a failure."""
         wake = state.subscription.wake
         if wake is not None and wake.ends_at_ms > self._opened().clock.now_ms():
             until = format_time(wake.ends_at_ms)
             problem = f"{wake.worker or 'the worker'} was called, and has until {until}"
-            return refuse(409, "ALREADY_CLAIMED", problem)
+            return reject(409, "ALREADY_CLAIMED", problem)
         state.end()
         if await self._wake(key, state):
-            return HttpAnswer(204)
-        return refuse(409, "NO_PENDING_WORK", "no stream has anything new")
+            return HttpResponse(204)
+        return reject(409, "NO_PENDING_WORK", "no stream has anything new")
 
     # --- Called by the node -----------------------------------------------------------------------
 
-    async def _look(self, call: Call) -> Reply:
+    async def _poll(self, call: Call) -> Reply:
         """Wakes a worker if streams have grown, and no worker has the lease."""
         state = SubscriptionState.read(call.state)
         if state is None:  # its creation has failed, or an operator has deleted its state
             await self._followers.unfollow(call.key)
             return Reply(b"null", {})
-        state.on_look(msgspec.json.decode(call.input, type=int))
+        state.on_poll(msgspec.json.decode(call.input, type=int))
         now_ms = self._opened().clock.now_ms()
         wake = state.subscription.wake
         if wake is not None and 0 < wake.ends_at_ms <= now_ms and state.calls_handler:
@@ -357,39 +359,41 @@ class SubscriptionService:
 
             self._tasks.start(run_worker(ports.calls, call.key, state.subscription, delivery))
             return b"null"
-        answer = await ports.delivery.deliver(call.key, state.subscription, delivery)
-        if answer.problem or answer.done or state.subscription.failures:
-            read = {link.path: link.tail_offset for link in delivery.streams if answer.done}
-            report = Report(delivery.wake_id, answer.problem, read, answer.done)
+        response = await ports.delivery.deliver(call.key, state.subscription, delivery)
+        if response.problem or response.done or state.subscription.failures:
+            read = {link.path: link.tail_offset for link in delivery.streams if response.done}
+            report = Report(delivery.wake_id, response.problem, read, response.done)
             await ports.calls.send(SERVICE, call.key, "report", msgspec.json.encode(report))
         return b"null"
 
-    async def _report(self, key: str, state: SubscriptionState, given: Report) -> HttpAnswer:
+    async def _report(self, key: str, state: SubscriptionState, given: Report) -> HttpResponse:
         """Notes whether a worker was woken, and what it has read at once."""
         ports = self._opened()
         wake = state.subscription.wake
         if wake is None or wake.id != given.wake_id or wake.worker:
-            return HttpAnswer(204)
+            return HttpResponse(204)
         if given.is_running:
             state.extend(ports.clock.now_ms())
-            return HttpAnswer(204)
+            return HttpResponse(204)
         if state.calls_handler:
             outcome = "failed" if given.problem else "delivered"
             ports.access.wakes[state.subscription.spec.type, outcome] += 1
         if given.problem:
             jitter = 0.8 + ports.entropy.jitter(0.4)
             state.fail(given.problem, ports.clock.now_ms(), jitter)
-            return HttpAnswer(204)
+            return HttpResponse(204)
         state.succeed()
         if given.done:
             state.acknowledge({at: end for at, end in given.offsets.items() if at in state.cursors})
             state.end()
             await self._wake(key, state)
-        return HttpAnswer(204)
+        return HttpResponse(204)
 
     # --- Common parts -----------------------------------------------------------------------------
 
-    async def _ask(self, key: str, state: SubscriptionState, *, is_new: bool = False) -> None:
+    async def _query_changes(
+        self, key: str, state: SubscriptionState, *, is_new: bool = False
+    ) -> None:
         """Asks the partitions of the streams what has grown.
 
         ``is_new``: what there is already wakes no worker.
@@ -397,9 +401,9 @@ class SubscriptionService:
         access = self._opened().access
         partitions = self._followers.partitions(state.followed)
         feeds = dict(state.subscription.feeds)
-        asked = (self._ask_partition(key, each, state) for each in partitions)
-        answers = await asyncio.gather(*asked)
-        for partition, (feed, number, streams, is_list) in zip(partitions, answers, strict=True):
+        requests = (self._query_partition(key, each, state) for each in partitions)
+        responses = await asyncio.gather(*requests)
+        for partition, (feed, number, streams, is_list) in zip(partitions, responses, strict=True):
             feeds[partition] = feed, number
             if is_new:
                 state.skip(streams)
@@ -409,7 +413,7 @@ class SubscriptionService:
                 state.keep_only({each.name for each in streams}, partition, access.partition)
         state.subscription = replace(state.subscription, feeds=feeds)
 
-    async def _ask_partition(
+    async def _query_partition(
         self, key: str, partition: int, state: SubscriptionState
     ) -> tuple[int, int, list[GrownStream], bool]:
         """Returns feed, number and streams of a partition; and whether these are all."""
@@ -437,7 +441,7 @@ class SubscriptionService:
     async def _wake(self, key: str, state: SubscriptionState) -> bool:
         """Wakes a worker if an idle subscription has streams that have grown."""
         ports = self._opened()
-        await self._ask(key, state)
+        await self._query_changes(key, state)
         if not state.has_pending:
             return False
         links = state.begin(self._new_id(), ports.clock.now_ms())
@@ -453,14 +457,14 @@ class SubscriptionService:
 
     async def _plan(self, key: str, state: SubscriptionState) -> None:
         """Plans the next look, at the end of a lease or after a failure."""
-        at_ms = state.next_look()
+        at_ms = state.next_poll()
         if at_ms:
             await self._opened().calls.send(SERVICE, key, "look", b"%d" % at_ms, at_ms)
 
     def _new_id(self) -> str:
         return f"w_{self._opened().entropy.bits(64):016x}"
 
-    def _show(self, key: str, state: SubscriptionState, status: int) -> HttpAnswer:
+    def _show(self, key: str, state: SubscriptionState, status: int) -> HttpResponse:
         """Returns the response that describes a subscription."""
         subscription = state.subscription
         spec = state.subscription.spec
@@ -484,7 +488,7 @@ class SubscriptionService:
                 "jwks_url": f"{subscription.address.rpartition('/subscriptions/')[0]}/jwks.json",
             }
             shown["webhook"] = {"url": spec.url, "signing": signing}
-        return json_answer(status, shown)
+        return json_response(status, shown)
 
 
 def _check_size(state: SubscriptionState) -> None:

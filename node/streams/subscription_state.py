@@ -157,14 +157,14 @@ class SubscriptionState:
         return Followed(spec.root, spec.pattern, explicit, spec.wake_stream)
 
     @property
-    def room(self) -> int:
+    def capacity(self) -> int:
         """The bytes that further cursors may take."""
         return SUBSCRIPTION_BYTES_MAX - sum(map(_size, self.cursors))
 
     @property
     def is_full(self) -> bool:
         """True if new streams may have to be left out."""
-        return self.room < _CURSOR_BYTES + STREAM_NAME_BYTES_MAX
+        return self.capacity < _CURSOR_BYTES + STREAM_NAME_BYTES_MAX
 
     def add(self, paths: Iterable[str]) -> list[str]:
         """Follows streams by their names. Returns those that were not followed before."""
@@ -198,14 +198,14 @@ class SubscriptionState:
 
         If there is no room, new ones are left out until they grow again.
         """
-        room = self.room
+        capacity = self.capacity
         for stream in streams:
             path = self._path(stream)
             known = self.cursors.get(path)
             if known is None and stream.end is not None:
-                if room < _size(path):
+                if capacity < _size(path):
                     continue
-                room -= _size(path)
+                capacity -= _size(path)
             if stream.end is not None:
                 end = format_offset(stream.end)
                 self.cursors[path] = replace(known or Cursor(BEGIN, end), end=end)
@@ -334,7 +334,7 @@ class SubscriptionState:
             retry_at_ms=now_ms + int(pause_ms * jitter),
         )
 
-    def next_look(self) -> int:
+    def next_poll(self) -> int:
         """Returns when the subscription has to look after itself, if nothing is planned for then.
 
         0: it needn't. The result counts as planned.
@@ -346,7 +346,7 @@ class SubscriptionState:
         self.subscription = replace(known, look_at_ms=due_ms)
         return due_ms
 
-    def on_look(self, planned_ms: int) -> None:
+    def on_poll(self, planned_ms: int) -> None:
         """Notes that a planned look has begun."""
         if planned_ms == self.subscription.look_at_ms:
             self.subscription = replace(self.subscription, look_at_ms=0)

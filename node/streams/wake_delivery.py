@@ -82,7 +82,7 @@ class WakeMessage(msgspec.Struct):
     type: str = "wake"
 
 
-class WorkerAnswer(msgspec.Struct):
+class ConsumerResponse(msgspec.Struct):
     """The answer of a worker. ``problem``: empty if it was woken. ``done``: it has read all."""
 
     done: bool = False
@@ -108,27 +108,27 @@ class WakeDelivery:
 
     async def deliver(
         self, name: str, subscription: Subscription, delivery: Delivery
-    ) -> WorkerAnswer:
+    ) -> ConsumerResponse:
         """Wakes a worker once.
 
         Raises:
             PerdureError: the partition of the wake stream has no leader now.
         """
         if subscription.spec.type == WEBHOOK:
-            answer = await self._post(name, subscription, delivery)
+            response = await self._post(name, subscription, delivery)
         else:
-            answer = await self._append(name, subscription, delivery)
-        outcome = "failed" if answer.problem else "delivered"
+            response = await self._append(name, subscription, delivery)
+        outcome = "failed" if response.problem else "delivered"
         self._access.wakes[subscription.spec.type, outcome] += 1
-        return answer
+        return response
 
     async def _post(
         self, name: str, subscription: Subscription, delivery: Delivery
-    ) -> WorkerAnswer:
+    ) -> ConsumerResponse:
         url = subscription.spec.url
         problem = self._guard.find_problem(url)  # the setting may have changed
         if problem is not None:
-            return WorkerAnswer(problem=problem)
+            return ConsumerResponse(problem=problem)
         key = self._key()
         notification = Notification(
             subscription_id=id_of(name),
@@ -146,14 +146,14 @@ class WakeDelivery:
         ]
         response = await post(self._client, url, headers, body)
         if isinstance(response, StreamFailure):
-            return WorkerAnswer(problem=response.message)
+            return ConsumerResponse(problem=response.message)
         if not 200 <= response.status < 300:
-            return WorkerAnswer(problem=f"{url} answered with status {response.status}")
-        return WorkerAnswer(done=_is_done(response.body))
+            return ConsumerResponse(problem=f"{url} answered with status {response.status}")
+        return ConsumerResponse(done=_is_done(response.body))
 
     async def _append(
         self, name: str, subscription: Subscription, delivery: Delivery
-    ) -> WorkerAnswer:
+    ) -> ConsumerResponse:
         """Writes a message, once for each generation. The stream remembers only the last one."""
         spec = subscription.spec
         message = WakeMessage(
@@ -168,18 +168,18 @@ class WakeDelivery:
         try:
             result = StreamResult((await self._access.request(write)).result)
         except BodyTooLarge as error:
-            return WorkerAnswer(problem=f"the wake stream {spec.wake_stream} is full: {error}")
+            return ConsumerResponse(problem=f"the wake stream {spec.wake_stream} is full: {error}")
         if result in (StreamResult.DONE, StreamResult.DUPLICATE):
-            return WorkerAnswer()
+            return ConsumerResponse()
         reason = result.name.lower().replace("_", " ")
-        return WorkerAnswer(
+        return ConsumerResponse(
             problem=f"the wake stream {spec.wake_stream} takes no messages: {reason}"
         )
 
 
 def _is_done(body: bytes) -> bool:
     try:
-        return msgspec.json.decode(body, type=WorkerAnswer).done
+        return msgspec.json.decode(body, type=ConsumerResponse).done
     except (msgspec.DecodeError, UnicodeDecodeError):
         return False  # the worker answers later
 

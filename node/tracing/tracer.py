@@ -53,7 +53,7 @@ class Tracer:
 
     # --- Ingress --------------------------------------------------------------------------------
 
-    def request_answered(
+    def request_completed(
         self,
         request: tuple[str, str, str],
         headers: Headers,

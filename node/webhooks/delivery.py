@@ -63,7 +63,7 @@ class _Event(msgspec.Struct):
     id: str
 
 
-class _Answer(msgspec.Struct):
+class _ReceiverResponse(msgspec.Struct):
     """The answer of a receiver. ``problem``: empty if it has accepted the event."""
 
     status: int
@@ -151,19 +151,19 @@ class WebhookDelivery:
         hook = self._ruleset().hooks.get(name)
         if hook is None or hook.to.startswith(HANDLER_PREFIX):
             raise TerminalError(404, f"there is no webhook for hook {name} any longer")
-        answer = await self._send(name, hook, call.input)
-        if not answer.problem:
-            return msgspec.json.encode({"status": answer.status})
-        if answer.status == _GONE:
-            raise TerminalError(_GONE, f"{answer.problem}: it doesn't want this event")
+        response = await self._send(name, hook, call.input)
+        if not response.problem:
+            return msgspec.json.encode({"status": response.status})
+        if response.status == _GONE:
+            raise TerminalError(_GONE, f"{response.problem}: it doesn't want this event")
         if call.waited_ms > HOOK_RETRIES_MS_MAX:
             raise PauseInvocation(
-                f"{answer.problem}. Resume the delivery when the receiver works again"
+                f"{response.problem}. Resume the delivery when the receiver works again"
             )
-        if answer.retry_after_ms is not None:
-            delay_ms = min(answer.retry_after_ms, HOOK_RETRY_INTERVAL_MS_MAX)
-            raise RetryLater(answer.problem, delay_ms)
-        raise OSError(answer.problem)
+        if response.retry_after_ms is not None:
+            delay_ms = min(response.retry_after_ms, HOOK_RETRY_INTERVAL_MS_MAX)
+            raise RetryLater(response.problem, delay_ms)
+        raise OSError(response.problem)
 
     async def send_once(self, name: str, hook: Hook, event: bytes) -> str:
         """Posts an event, and returns what went wrong, if anything did."""
@@ -172,31 +172,33 @@ class WebhookDelivery:
         except ValueError as error:  # the secret
             return str(error)
 
-    async def _send(self, name: str, hook: Hook, event: bytes) -> _Answer:
+    async def _send(self, name: str, hook: Hook, event: bytes) -> _ReceiverResponse:
         try:
-            answer = await self._answer(name, hook, event)
+            response = await self._deliver(name, hook, event)
         except ValueError as error:  # the secret
             self._last_failures[name] = hook, str(error)
             raise
         self._last_failures.pop(name, None)
-        if answer.problem:
-            self._last_failures[name] = hook, answer.problem
-        return answer
+        if response.problem:
+            self._last_failures[name] = hook, response.problem
+        return response
 
-    async def _answer(self, name: str, hook: Hook, event: bytes) -> _Answer:
+    async def _deliver(self, name: str, hook: Hook, event: bytes) -> _ReceiverResponse:
         response = await self._post(hook, event)
         if isinstance(response, StreamFailure):
             self.outcomes[name, "failed"] += 1
-            return _Answer(0, response.message)
+            return _ReceiverResponse(0, response.message)
         if 200 <= response.status < 300:
             self.outcomes[name, "delivered"] += 1
-            return _Answer(response.status)
+            return _ReceiverResponse(response.status)
         self.outcomes[name, "failed"] += 1
         problem = f"{hook.to} answered with status {response.status}"
         if 300 <= response.status < 400:
             problem += ". Redirects aren't followed: set the URL that it names"
         retry_after = dict(reversed(response.headers)).get(b"retry-after", b"")
-        return _Answer(response.status, problem, retry_after_ms(retry_after, self._clock.now_ms()))
+        return _ReceiverResponse(
+            response.status, problem, retry_after_ms(retry_after, self._clock.now_ms())
+        )
 
     async def _post(self, hook: Hook, body: bytes) -> WholeResponse | StreamFailure:
         event_id = msgspec.json.decode(body, type=_Event).id

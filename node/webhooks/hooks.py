@@ -97,7 +97,7 @@ def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tupl
         raise ValueError(f"to: {to} runs only once: choose another handler")
     has_pools = catalogue.pools_of(service, handler) is not None
     is_unique = unique.METADATA in route.handler.metadata
-    if has_pools or is_unique or catalogue.gather_rule(service, handler) is not None:
+    if has_pools or is_unique or catalogue.coalescing_rule(service, handler) is not None:
         return _forward(name, catalogue)
     return Target(service, handler, key, kind), route.effective.retention(kind, False)
 

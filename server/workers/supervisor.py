@@ -20,7 +20,7 @@ from perdure.core import structured_logging
 from perdure.core.child_process import Child, fork_child
 from perdure.core.clock import Clock
 from perdure.core.errors import AddressInUse, InvalidConfiguration
-from perdure.core.limits import WORKER_RESTART_MS_INITIAL, WORKER_RESTART_MS_MAX, WORKER_STOP_MS
+from perdure.core.limits import ENGINE_RESTART_MS_INITIAL, ENGINE_RESTART_MS_MAX, ENGINE_STOP_MS
 from perdure.core.output_queue import flush_output
 from perdure.core.retry import RestartBackoff
 from perdure.node.config.model import Config
@@ -41,14 +41,14 @@ _READ_BYTES = 65_536
 _WAIT_S_MAX = 3600.0  # the grace period may be infinite
 
 
-class _Worker(msgspec.Struct):
+class _Engine(msgspec.Struct):
     """An engine process. ``output`` collects the ``ReadyInfo`` that it sends when it serves."""
 
     config: Config
     process: Child | None = None
     pipe: int | None = None
     backoff: RestartBackoff = msgspec.field(
-        default_factory=lambda: RestartBackoff(WORKER_RESTART_MS_INITIAL, WORKER_RESTART_MS_MAX)
+        default_factory=lambda: RestartBackoff(ENGINE_RESTART_MS_INITIAL, ENGINE_RESTART_MS_MAX)
     )
     restart_at: float | None = None
     output: bytearray = msgspec.field(default_factory=bytearray)
@@ -60,7 +60,7 @@ class _Worker(msgspec.Struct):
         return self.config.node_name
 
 
-class WorkerSupervisor:
+class EngineSupervisor:
     """Runs one worker process for each configuration."""
 
     def __init__(
@@ -73,7 +73,7 @@ class WorkerSupervisor:
     ) -> None:
         self._machine = machine
         self._grace_s = grace_s
-        self._workers = [_Worker(config) for config in configs]
+        self._engines = [_Engine(config) for config in configs]
         self._work = work
         self._clock = clock
         self._signals: list[int] = []
@@ -91,17 +91,17 @@ class WorkerSupervisor:
             self._catch_signals(stack)
             # Import before forking, so that all engine processes share the memory.
             preload((*CLUSTER_MODULES, *ADMIN_MODULES))
-            for worker in self._workers:
-                self._start(worker)
+            for engine in self._engines:
+                self._start(engine)
             while not self._is_stopping():
                 self._wait()
                 self._forward_reports()
                 self._reap()
-                for worker in self._workers:
-                    if self._is_due(worker):
-                        self._start(worker)
-                infos = [worker.ready for worker in self._workers if worker.ready is not None]
-                if not self._is_announced and len(infos) == len(self._workers):
+                for engine in self._engines:
+                    if self._is_due(engine):
+                        self._start(engine)
+                infos = [engine.ready for engine in self._engines if engine.ready is not None]
+                if not self._is_announced and len(infos) == len(self._engines):
                     self._is_announced = True
                     on_ready(infos)
             code = self._stop()
@@ -131,18 +131,18 @@ class WorkerSupervisor:
         for number in REPORT_SIGNALS:
             while number in self._signals:
                 self._signals.remove(number)
-                for worker in self._workers:
-                    self._send(worker, number)
+                for engine in self._engines:
+                    self._send(engine, number)
 
     def _wait(self, until: float | None = None) -> None:
         """Waits for output of a worker, for a signal, or until a restart or ``until`` is due."""
-        times = [worker.restart_at for worker in self._workers if worker.restart_at is not None]
+        times = [engine.restart_at for engine in self._engines if engine.restart_at is not None]
         if until is not None:
             times = [until]
         timeout = (
             min(max(min(times) - self._clock.monotonic(), 0.0), _WAIT_S_MAX) if times else None
         )
-        pipes = {worker.pipe: worker for worker in self._workers if worker.pipe is not None}
+        pipes = {engine.pipe: engine for engine in self._engines if engine.pipe is not None}
         readable, _, _ = select.select([self._wakeup[0], *pipes], [], [], timeout)
         for fd in readable:
             if fd in pipes:
@@ -150,55 +150,55 @@ class WorkerSupervisor:
         with suppress(BlockingIOError):
             os.read(self._wakeup[0], _READ_BYTES)
 
-    def _read_output(self, worker: _Worker) -> None:
-        assert worker.pipe is not None
-        chunk = os.read(worker.pipe, _READ_BYTES)
-        worker.output += chunk
+    def _read_output(self, engine: _Engine) -> None:
+        assert engine.pipe is not None
+        chunk = os.read(engine.pipe, _READ_BYTES)
+        engine.output += chunk
         if chunk:
             return
-        os.close(worker.pipe)
-        worker.pipe = None
+        os.close(engine.pipe)
+        engine.pipe = None
         with suppress(msgspec.DecodeError):  # the worker died before it had written everything
-            worker.ready = msgspec.json.decode(worker.output, type=ReadyInfo, dec_hook=_read_path)
-            worker.ready_at = self._clock.monotonic()
+            engine.ready = msgspec.json.decode(engine.output, type=ReadyInfo, dec_hook=_read_path)
+            engine.ready_at = self._clock.monotonic()
 
     def _reap(self) -> None:
-        for worker in self._workers:
-            if worker.process is None or (code := worker.process.poll()) is None:
+        for engine in self._engines:
+            if engine.process is None or (code := engine.process.poll()) is None:
                 continue
-            was_ready = worker.ready is not None
-            worker.process, worker.ready = None, None
+            was_ready = engine.ready is not None
+            engine.process, engine.ready = None, None
             if self._machine is not None:
-                self._machine.clear(worker.name)
-            if worker.pipe is not None:  # an unread ReadyInfo is outdated
-                os.close(worker.pipe)
-                worker.pipe = None
+                self._machine.clear(engine.name)
+            if engine.pipe is not None:  # an unread ReadyInfo is outdated
+                os.close(engine.pipe)
+                engine.pipe = None
             if self._is_stopping():
                 continue
             if not self._is_announced and not was_ready and code > _TRANSIENT_FAILURE:
                 self._failed = code  # the worker has printed the reason
                 return
-            self._restart_later(worker, code)
+            self._restart_later(engine, code)
 
-    def _restart_later(self, worker: _Worker, code: int | str) -> None:
+    def _restart_later(self, engine: _Engine, code: int | str) -> None:
         now = self._clock.monotonic()
-        served_s = now - worker.ready_at if worker.ready_at is not None else 0
-        delay_ms = worker.backoff.next_delay_ms(served_s)
-        worker.ready_at, worker.restart_at = None, now + delay_ms / 1000
-        log.error("worker.ended", worker=worker.name, code=code, restart_ms=delay_ms)
+        served_s = now - engine.ready_at if engine.ready_at is not None else 0
+        delay_ms = engine.backoff.next_delay_ms(served_s)
+        engine.ready_at, engine.restart_at = None, now + delay_ms / 1000
+        log.error("worker.ended", worker=engine.name, code=code, restart_ms=delay_ms)
 
-    def _is_due(self, worker: _Worker) -> bool:
-        is_due = worker.restart_at is not None and worker.restart_at <= self._clock.monotonic()
-        return is_due and worker.process is None and not self._is_stopping()
+    def _is_due(self, engine: _Engine) -> bool:
+        is_due = engine.restart_at is not None and engine.restart_at <= self._clock.monotonic()
+        return is_due and engine.process is None and not self._is_stopping()
 
     # --- Starting and stopping ------------------------------------------------------------------
 
-    def _start(self, worker: _Worker) -> None:
-        if worker.pipe is not None:
-            os.close(worker.pipe)
-            worker.pipe = None
-        worker.restart_at = None
-        worker.output.clear()
+    def _start(self, engine: _Engine) -> None:
+        if engine.pipe is not None:
+            os.close(engine.pipe)
+            engine.pipe = None
+        engine.restart_at = None
+        engine.output.clear()
         with ExitStack() as on_failure:
             try:
                 ours, theirs = os.pipe()
@@ -206,17 +206,17 @@ class WorkerSupervisor:
                 on_failure.callback(os.close, theirs)
                 process = fork_child()
             except OSError as error:  # a shortage of memory or file descriptors may pass
-                self._restart_later(worker, str(error))
+                self._restart_later(engine, str(error))
                 return
             on_failure.pop_all()
         if process is None:
-            self._run_worker(worker, theirs)
+            self._run_engine(engine, theirs)
         os.close(theirs)
-        worker.process, worker.pipe = process, ours
-        starts = worker.backoff.failures + 1
-        log.info("worker.started", worker=worker.name, process=process.pid, starts=starts)
+        engine.process, engine.pipe = process, ours
+        starts = engine.backoff.failures + 1
+        log.info("worker.started", worker=engine.name, process=process.pid, starts=starts)
 
-    def _run_worker(self, worker: _Worker, pipe: int) -> NoReturn:
+    def _run_engine(self, engine: _Engine, pipe: int) -> NoReturn:
         """Runs the worker in the new process, and ends the process."""
         code = 70
         try:
@@ -225,16 +225,16 @@ class WorkerSupervisor:
                 signal.signal(number, signal.SIG_DFL)
             for number in REPORT_SIGNALS:  # until the node handles them
                 signal.signal(number, signal.SIG_IGN)
-            for fd in (*self._wakeup, *(other.pipe for other in self._workers)):
+            for fd in (*self._wakeup, *(other.pipe for other in self._engines)):
                 if fd is not None:
                     os.close(fd)
-            structured_logging.name_process(worker=worker.name)
+            structured_logging.name_process(worker=engine.name)
 
             def on_ready(info: ReadyInfo) -> None:
                 os.write(pipe, msgspec.json.encode(info, enc_hook=str))
                 os.close(pipe)
 
-            code = self._work(worker.config, on_ready)
+            code = self._work(engine.config, on_ready)
         finally:
             with suppress(OSError):
                 sys.stdout.flush()
@@ -250,41 +250,41 @@ class WorkerSupervisor:
         keep everything.
         """
         codes = [0]
-        first = self._workers[0]
+        first = self._engines[0]
         is_only_member = [name for name, _ in first.config.cluster.members] == [first.name]
-        for group in (self._workers[1:], [first]) if is_only_member else (self._workers,):
+        for group in (self._engines[1:], [first]) if is_only_member else (self._engines,):
             self._signals.clear()
-            for worker in group:
-                self._send(worker, signal.SIGTERM)
-            wait_ms = self._workers[0].config.shutdown_timeout_ms + WORKER_STOP_MS
+            for engine in group:
+                self._send(engine, signal.SIGTERM)
+            wait_ms = self._engines[0].config.shutdown_timeout_ms + ENGINE_STOP_MS
             ends_at = self._clock.monotonic() + self._grace_s + wait_ms / 1000
-            while left := [worker for worker in group if self._is_running(worker, codes)]:
+            while left := [engine for engine in group if self._is_running(engine, codes)]:
                 is_late = self._clock.monotonic() >= ends_at
                 if is_late or self._has_stop_signal():
-                    for worker in left:
-                        self._send(worker, signal.SIGKILL)
+                    for engine in left:
+                        self._send(engine, signal.SIGKILL)
                 self._wait(ends_at if not is_late else None)
-        for worker in self._workers:
-            if worker.pipe is not None:
-                os.close(worker.pipe)
-                worker.pipe = None
+        for engine in self._engines:
+            if engine.pipe is not None:
+                os.close(engine.pipe)
+                engine.pipe = None
         return max(codes)
 
     @staticmethod
-    def _is_running(worker: _Worker, codes: list[int]) -> bool:
+    def _is_running(engine: _Engine, codes: list[int]) -> bool:
         """True while the worker runs. When it has just ended, adds its exit code to ``codes``."""
-        if worker.process is None:
+        if engine.process is None:
             return False
-        if (code := worker.process.poll()) is None:
+        if (code := engine.process.poll()) is None:
             return True
-        worker.process = None
+        engine.process = None
         codes.append(abs(code))
         return False
 
     @staticmethod
-    def _send(worker: _Worker, number: signal.Signals) -> None:
-        if worker.process is not None:
-            worker.process.signal(number)
+    def _send(engine: _Engine, number: signal.Signals) -> None:
+        if engine.process is not None:
+            engine.process.signal(number)
 
 
 def _read_path(kind: type, raw: object) -> object:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from perdure.core.entropy import Entropy
 from perdure.core.errors import DataDirectoryDamaged, InvalidConfiguration
-from perdure.core.limits import WORKER_PORTS_EACH
+from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 from perdure.node.config.model import Config
 from perdure.node.config.values import PORT_MAX, Address
 from perdure.storage.data_directory import no_access
@@ -34,12 +34,12 @@ class _Marker(msgspec.Struct, frozen=True):
     workers: int
 
 
-def worker_name(number: int) -> str:
+def engine_name(number: int) -> str:
     """Returns the node name of a worker. Workers are numbered from 1."""
     return f"worker-{number}"
 
 
-def worker_count(base_dir: Path) -> int | None:
+def engine_process_count(base_dir: Path) -> int | None:
     """Returns the number of workers that the data directory was made for.
 
     Returns None if the directory is new or belongs to a single node.
@@ -61,13 +61,13 @@ def worker_count(base_dir: Path) -> int | None:
         ) from error
 
 
-def check_not_for_workers(base_dir: Path) -> None:
+def check_not_for_engine_processes(base_dir: Path) -> None:
     """Checks that a node without workers may use the data directory.
 
     Raises:
         InvalidConfiguration: it was made for workers.
     """
-    count = worker_count(base_dir)
+    count = engine_process_count(base_dir)
     if count is not None:
         raise InvalidConfiguration(
             f"{base_dir} was created for {count} engine processes: start it with `perdure up "
@@ -82,11 +82,11 @@ def process_configs(config: Config, count: int) -> list[Config]:
         InvalidConfiguration: the data directory or the settings don't allow this number.
     """
     if count > 1 and not config.is_clustered:
-        return worker_configs(config, count)
+        return engine_configs(config, count)
     if not config.is_clustered:
-        check_not_for_workers(config.base_dir)
+        check_not_for_engine_processes(config.base_dir)
         return [config]
-    if worker_count(config.base_dir) is not None:
+    if engine_process_count(config.base_dir) is not None:
         raise InvalidConfiguration(
             f"{config.base_dir} was created for engine processes that form a cluster of their "
             "own, and can't join another one: remove `cluster.members` and `etcd` from the "
@@ -97,16 +97,16 @@ def process_configs(config: Config, count: int) -> list[Config]:
     return machine_configs(config, count)
 
 
-def prepare_workers(config: Config, count: int, entropy: Entropy) -> list[Config]:
+def prepare_engine_processes(config: Config, count: int, entropy: Entropy) -> list[Config]:
     """Sets up the data directory, which the caller has locked. Returns each worker's configuration.
 
     Raises:
         InvalidConfiguration: the directory was made for another number of workers or for a single
             node, or a setting isn't possible with workers.
     """
-    configs = worker_configs(config, count)
+    configs = engine_configs(config, count)
     base = config.base_dir
-    if worker_count(base) is None:
+    if engine_process_count(base) is None:
         _make_secret(base, entropy)
         OsDisk(base).replace(MARKER, msgspec.json.encode(_Marker(_FORMAT, count)))
     for worker_config in configs:
@@ -114,14 +114,14 @@ def prepare_workers(config: Config, count: int, entropy: Entropy) -> list[Config
     return configs
 
 
-def worker_configs(config: Config, count: int) -> list[Config]:
+def engine_configs(config: Config, count: int) -> list[Config]:
     """Returns each worker's configuration, without changing the data directory.
 
     Raises:
-        InvalidConfiguration: as ``prepare_workers``.
+        InvalidConfiguration: as ``prepare_engine_processes``.
     """
     _check(config, count)
-    known = worker_count(config.base_dir)
+    known = engine_process_count(config.base_dir)
     if known is None:
         _check_new(config.base_dir, count)
     elif known != count:
@@ -130,7 +130,7 @@ def worker_configs(config: Config, count: int) -> list[Config]:
             f"--engine-processes {known}, or choose another --base-dir. The data is divided among "
             "the processes, so their number can't be changed"
         )
-    return [_worker_config(config, number) for number in range(1, count + 1)]
+    return [_engine_config(config, number) for number in range(1, count + 1)]
 
 
 def _check(config: Config, count: int) -> None:
@@ -139,15 +139,15 @@ def _check(config: Config, count: int) -> None:
             f"worker.partition-count is {config.initial_partition_count}, but {count} engine "
             "processes need at least one partition each: use fewer processes or more partitions"
         )
-    ahead = (count - 1) * WORKER_PORTS_EACH
+    ahead = (count - 1) * PORTS_PER_ENGINE_PROCESS
     own, between = config.bind_address, config.cluster.bind_address
     highest = max(own.port, between.port) + ahead
     if between.port in (0, own.port) or highest > PORT_MAX:
         raise InvalidConfiguration(
             f"there are not enough ports for {count} engine processes: the first uses "
             f"bind-address {own} and cluster.bind-address {between}, and each additional process "
-            f"adds {WORKER_PORTS_EACH} to both port numbers. Choose two different ports no higher "
-            f"than {PORT_MAX - ahead}; the second can't be 0"
+            f"adds {PORTS_PER_ENGINE_PROCESS} to both port numbers. Choose two different ports no "
+            f"higher than {PORT_MAX - ahead}; the second can't be 0"
         )
 
 
@@ -183,18 +183,18 @@ def _make_secret(base: Path, entropy: Entropy) -> None:
     sync_path(base)
 
 
-def _worker_config(config: Config, number: int) -> Config:
+def _engine_config(config: Config, number: int) -> Config:
     first = config.cluster.bind_address.port
-    ahead = (number - 1) * WORKER_PORTS_EACH
+    ahead = (number - 1) * PORTS_PER_ENGINE_PROCESS
     own = config.bind_address
     return replace(
         config,
-        node_name=worker_name(number),
+        node_name=engine_name(number),
         worker=replace(config.worker, partition_count=config.initial_partition_count),
         bind_address=Address(own.host, own.port + ahead if own.port else 0),
         cluster=replace(
             config.cluster,
-            members=((worker_name(1), str(Address(_LOOPBACK, first))),),
+            members=((engine_name(1), str(Address(_LOOPBACK, first))),),
             bind_address=Address(_LOOPBACK, first + ahead),
             advertised_address=None,
             host=None,  # nothing is replicated, and each process leads its own partitions

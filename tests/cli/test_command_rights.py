@@ -233,7 +233,7 @@ def test_documented_permissions_match_requests(
             *name.split(), *arguments, "--json", "--admin-url", admin.url, answer=TOKEN
         )
         assert done.code == 0, done.err
-    rights = {ROUTER.match(*request).route.right for request in admin.requests}
+    rights = {ROUTER.match(*request).route.permission for request in admin.requests}
     assert {right for right in rights if isinstance(right, Right)} == DOCUMENTED[name]
 
 

@@ -27,7 +27,7 @@ from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.node.config.model import Config
 from perdure.node.config.resolution import resolve
-from perdure.server.workers.worker_config import prepare_workers
+from perdure.server.workers.worker_config import prepare_engine_processes
 from perdure.storage.data_directory import (
     Marker,
     lock_folder,
@@ -413,7 +413,7 @@ def test_each_worker_is_checked(terminal: Terminal, tmp_path: Path) -> None:
     assert not (tmp_path / "data").exists()
     base = tmp_path / "data"
     base.mkdir()
-    prepare_workers(config(tmp_path), 2, SystemEntropy())
+    prepare_engine_processes(config(tmp_path), 2, SystemEntropy())
     done = terminal.type(
         *arguments(tmp_path), "--json"
     )  # the number of workers comes from the directory

@@ -21,7 +21,7 @@ from perdure.cli.admin_client import AdminClient
 from perdure.cli.tls_trust import trusting, trusting_only
 from perdure.cli.up import welcome
 from perdure.core.errors import NodeUnreachable
-from perdure.core.limits import WORKER_PORTS_EACH
+from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 from perdure.server.ready_info import ReadyInfo
 from perdure.web.tls_files import certificate_of_server
 
@@ -177,7 +177,7 @@ def test_workers_share_ports_with_tls(terminal: Terminal, tmp_path: Path) -> Non
         "tls.certificate-file": made["certificate"],
         "tls.key-file": made["key"],
         "tls.required": "true",
-        "cluster.bind-address": f"127.0.0.1:{free_ports(2 * WORKER_PORTS_EACH)}",
+        "cluster.bind-address": f"127.0.0.1:{free_ports(2 * PORTS_PER_ENGINE_PROCESS)}",
     }
     flags = [word for name, value in settings.items() for word in ("--set", f"{name}={value}")]
     words = [*node_words("up", tmp_path), "--workers", "2", *flags]

@@ -24,7 +24,7 @@ class FlakyRegisters:
         self.delay_s = 0.002
         self.is_down = False
         self.writes = 0
-        self._hints: list[tuple[str, Callable[[str], None], Context]] = []
+        self._watchers: list[tuple[str, Callable[[str], None], Context]] = []
 
     async def get(self, key: str) -> Versioned | None:
         await self._delay()
@@ -54,8 +54,8 @@ class FlakyRegisters:
 
     def watch(self, prefix: str, hint: Callable[[str], None]) -> Callable[[], None]:
         entry = (prefix, hint, copy_context())  # a hint runs in the context of its watcher
-        self._hints.append(entry)
-        return lambda: self._hints.remove(entry)
+        self._watchers.append(entry)
+        return lambda: self._watchers.remove(entry)
 
     def _write(self, key: str, expected: int | None, value: bytes) -> CasOutcome:
         known = self.values.get(key)
@@ -65,7 +65,7 @@ class FlakyRegisters:
         written = self.values[key] = Versioned((version or 0) + 1, value)
         self.writes += 1
         loop = asyncio.get_running_loop()
-        for prefix, hint, context in self._hints:
+        for prefix, hint, context in self._watchers:
             if key.startswith(prefix) and self.dice.random() >= self.lost_hint_chance:
                 delay = self.dice.random() * self.delay_s
                 loop.call_later(delay, hint, key, context=context.copy())

@@ -22,7 +22,7 @@ from perdure.engine.actions import (
     OperatorResult,
     Outcome,
     Recorded,
-    Refused,
+    Rejected,
     SendMessage,
     Stale,
     StartAttempt,
@@ -271,7 +271,7 @@ class EngineHarness:
         flow: Flow | None = None,
         labels: Labels = (),
         deadline_ms: int = 0,
-    ) -> Accepted | Existing | Refused:
+    ) -> Accepted | Existing | Rejected:
         """Submits a client's call and returns the response."""
         source = Source(SourceKind.INGRESS, request=request)
         entry = input_entry([], body)
@@ -280,7 +280,7 @@ class EngineHarness:
         )
         command = replace(command, labels=labels, deadline_ms=deadline_ms)
         outcome = self.propose(command, self.partition_for(id))
-        assert isinstance(outcome, Accepted | Existing | Refused)
+        assert isinstance(outcome, Accepted | Existing | Rejected)
         return outcome
 
     def effects(

@@ -172,7 +172,7 @@ def test_gathered_calls_go_on_after_loss(loser: int, lost: int) -> None:
         lengths.append(length(harness, 1))
         joining = call(2, harness.new_id(1), OTHER, b"1")
         assert joining.call is not None
-        joining = replace(joining, call=replace(joining.call, gather=gather))
+        joining = replace(joining, call=replace(joining.call, coalescing=gather))
         harness.effects(caller, joining)
     lengths.append(length(harness, 1))
     harness.lose(loser, lengths[2 - lost] if loser else length(harness, 0))
@@ -194,7 +194,7 @@ def test_sender_learns_an_id_after_loss(loser: int, is_known: bool) -> None:
     caller, child = harness.invoke(id=harness.new_id(0)), harness.new_id(1)
     one_way = send(1, child, OTHER)
     assert one_way.call is not None
-    call_info = replace(one_way.call, gather=gather)
+    call_info = replace(one_way.call, coalescing=gather)
     lengths = [length(harness, 0), length(harness, 1)]
     harness.effects(caller, replace(one_way, call=call_info))
     lengths[0] += 1  # the call itself is known

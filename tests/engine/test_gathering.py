@@ -11,15 +11,15 @@ from tests.engine.engine_harness import EngineHarness, invoked, result_text
 from tests.engine.test_sources import Subscribed
 
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
-from perdure.core.limits import GATHERED_BYTES_MAX
-from perdure.engine.actions import Accepted, Existing, RunGathered
-from perdure.engine.apply_version import GATHERING
+from perdure.core.limits import COALESCED_BYTES_MAX
+from perdure.engine.actions import Accepted, Existing, RunCoalesced
+from perdure.engine.apply_version import COALESCING
 from perdure.engine.attempt_effects import Append
 from perdure.engine.command_versions import needed_version
 from perdure.engine.commands import Cancel, Invoke, Kill, Restart
 from perdure.engine.endings import KILLED
 from perdure.engine.notifications import CANCEL_SIGNAL, input_entry
-from perdure.engine.tables.gathering import Gather, GatheredInput, OpenGroup
+from perdure.engine.tables.gathering import CoalescedInput, Gather, OpenGroup
 from perdure.engine.tables.invocations import Scheduled, Source, SourceKind, Success
 from perdure.proto import service_pb2 as pb
 
@@ -63,7 +63,7 @@ def test_last_input_runs_after_quiet_time() -> None:
     harness.advance(1)
     assert harness.status(run) == "invoked"
     assert input_of(harness, run) == b"2"
-    assert RunGathered(e.SERVICE, 2) in harness.take_actions()
+    assert RunCoalesced(e.SERVICE, 2) in harness.take_actions()
     assert send(harness, b"3", LAST) != run
     harness.check()
 
@@ -96,14 +96,14 @@ def test_batch_starts_when_it_is_full_or_old() -> None:
     harness.advance(1)
     assert input_of(harness, rest) == b"[null]"
     store = harness.partitions[0].store
-    assert not store.gathering.scan(b"", 9)
-    assert not store.gathered.scan(full[0])
+    assert not store.coalescing_groups.scan(b"", 9)
+    assert not store.coalesced_inputs.scan(full[0])
     harness.check()
 
 
 def test_batch_starts_before_it_is_too_large() -> None:
     harness = EngineHarness()
-    large = b'"%s"' % (b"x" * (GATHERED_BYTES_MAX // 2))
+    large = b'"%s"' % (b"x" * (COALESCED_BYTES_MAX // 2))
     first, second = send(harness, large, BATCH), send(harness, large, BATCH)
     assert first != second
     assert (harness.status(first), harness.status(second)) == ("invoked", "scheduled")
@@ -158,7 +158,7 @@ def test_handlers_get_id_and_result_of_the_run(gather: Gather) -> None:
 
 def joining(command: Append, gather: Gather) -> Append:
     assert command.call is not None
-    return replace(command, call=replace(command.call, gather=gather))
+    return replace(command, call=replace(command.call, coalescing=gather))
 
 
 def join(
@@ -211,7 +211,7 @@ def test_last_caller_ends_the_run() -> None:
     cancel_call(harness, first, run)
     assert harness.status(run) == "free"
     assert harness.last(first) == "failure 409 canceled"
-    assert not harness.partitions[0].store.gathering.scan(b"", 9)
+    assert not harness.partitions[0].store.coalescing_groups.scan(b"", 9)
     harness.check()
 
 
@@ -316,13 +316,13 @@ def test_batch_from_before_callers_could_leave_keeps_its_inputs() -> None:
     harness = EngineHarness()
     run = send(harness, b"1", BATCH)
     store = harness.partitions[0].store
-    (found,) = store.gathering.scan(b"", 9)
+    (found,) = store.coalescing_groups.scan(b"", 9)
     group = msgspec.msgpack.decode(msgspec.msgpack.encode([*astuple(found[1])[:4]]), type=OpenGroup)
-    store.gathering.put(BATCH.group, group)
+    store.coalescing_groups.put(BATCH.group, group)
     store.attachers.clear(run)
-    ((suffix, _),) = store.gathered.scan(run)
-    item = msgspec.msgpack.decode(msgspec.msgpack.encode([b"1"]), type=GatheredInput)
-    store.gathered.put(run, suffix, item)
+    ((suffix, _),) = store.coalesced_inputs.scan(run)
+    item = msgspec.msgpack.decode(msgspec.msgpack.encode([b"1"]), type=CoalescedInput)
+    store.coalesced_inputs.put(run, suffix, item)
     leaving, _ = join(harness, b"2", BATCH)
     cancel_call(harness, leaving, run)
     send(harness, b"3", BATCH)
@@ -369,7 +369,7 @@ def test_result_is_kept_as_long_as_any_caller_wants() -> None:
 
 def test_gathered_calls_need_their_version() -> None:
     harness = EngineHarness()
-    assert needed_version(make(harness, b"1", BATCH)) == GATHERING
+    assert needed_version(make(harness, b"1", BATCH)) == COALESCING
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -405,7 +405,7 @@ def test_each_input_is_in_one_run(seed: int) -> None:
 def test_records_of_subscriptions_join() -> None:
     """Open invocations are counted by samples, and several samples may be in one run."""
     harness = Subscribed(2)
-    calls = [replace(harness.call(number, 0), gather=BATCH) for number in range(3)]
+    calls = [replace(harness.call(number, 0), coalescing=BATCH) for number in range(3)]
     assert harness.ingest(b"", b"3", *calls)
     assert harness.part is not None
     assert harness.part.open_count == 1

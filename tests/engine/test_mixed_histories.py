@@ -107,7 +107,9 @@ _AWAITED = (T.CALL_COMMAND, T.ATTACH_INVOCATION_COMMAND, T.SLEEP_COMMAND)
 
 def _needs_upgrade(effect: Effect) -> bool:
     if isinstance(effect, Append) and (call := effect.call) is not None:
-        return bool(call.labels or call.deadline_ms or (call.gather and call.gather.on_conflict))
+        return bool(
+            call.labels or call.deadline_ms or (call.coalescing and call.coalescing.on_conflict)
+        )
     return isinstance(effect, SetLabels | HoldBack)
 
 
@@ -280,7 +282,7 @@ class History:
             call = self._call()
             made = dice.choice((e.call, e.call, e.send))(number, call.id, call.target)
             retention = call.completion_retention_ms, call.journal_retention_ms
-            options = call.gather, call.flow, call.labels, call.deadline_ms
+            options = call.coalescing, call.flow, call.labels, call.deadline_ms
             info = CallInfo(call.id, call.target.kind, call.target.key, *retention, None, *options)
             return replace(made, call=info)
         callees = [

@@ -11,7 +11,7 @@ from tests.engine.pool_checks import check_pools
 from tests.engine.test_pools import finish, running, submit
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Accepted, CallRefused, Existing, Refused
+from perdure.engine.actions import Accepted, CallRejected, Existing, Rejected
 from perdure.engine.commands import Cancel, FireTimers, Invoke
 from perdure.engine.pool_rates import after_start, latest_arrival_us, next_start_ms
 from perdure.engine.tables.invocations import Flow, Source, SourceKind, make_flow
@@ -204,8 +204,8 @@ def test_call_that_would_wait_in_a_full_queue_is_refused() -> None:
     assert harness.submit(SERVICE, first, flow=Flow("s")) == Accepted(0)
     assert harness.submit(SERVICE, second, flow=Flow("s", "a")) == Accepted(0)
     harness.take_actions()
-    assert harness.submit(SERVICE, third, flow=Flow("s", "b")) == Refused("s", "s", 0)
-    assert harness.take_actions() == [CallRefused("s")]
+    assert harness.submit(SERVICE, third, flow=Flow("s", "b")) == Rejected("s", "s", 0)
+    assert harness.take_actions() == [CallRejected("s")]
     assert (harness.row(third), harness.entries(third)) == (None, [])
     assert isinstance(harness.submit(SERVICE, second, flow=Flow("s", "a")), Existing)
     harness.operate(Cancel, second)
@@ -217,7 +217,7 @@ def test_rate_with_an_empty_queue_refuses_instead_of_delaying() -> None:
     harness.set_rules(**{"*": Rule(rate=(1, 2500), queue=0)})
     one, two = harness.new_id(), harness.new_id()
     assert harness.submit(SERVICE, one, flow=Flow("s")) == Accepted(0)
-    assert harness.submit(SERVICE, two, flow=Flow("s")) == Refused("s", "*", 2500)
+    assert harness.submit(SERVICE, two, flow=Flow("s")) == Rejected("s", "*", 2500)
     harness.advance(2500)
     assert harness.submit(SERVICE, two, flow=Flow("s")) == Accepted(0)
     assert harness.status(two) == "invoked"

@@ -203,11 +203,11 @@ MUTANTS: dict[str, tuple[object, str, object]] = {
     "those who leave the queue are taken out": (PoolTree, "dequeue", _ignore),
     "free places are given to others": (pools, "_start_in", _starts_nothing),
     "a free lock wakes the queues that wait": (PoolTree, "unpark", _ignore),
-    "a limit holds": (pool_queue, "_has_room", lambda *_: True),
+    "a limit holds": (pool_queue, "_has_capacity", lambda *_: True),
     "new exclusive calls need the lock": (pool_queue, "_is_free", lambda *_: True),
     "the holder of a lock needs none": (PoolTree, "_startable", _forgets_holder),
     "a rate holds": (pool_queue, "next_start_ms", lambda *_: 0),
-    "rates let waiting ones start later": (PoolTree, "look_again", _ignore),
+    "rates let waiting ones start later": (PoolTree, "wake_rate_limited", _ignore),
     "a branch has a turn only if it can start something": (PoolTree, "refresh", _ignore),
 }
 

@@ -6,7 +6,7 @@ from tests.engine.entries import exclusive, sleep
 from tests.engine.shared_pool_checks import check_shared_pools
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Accepted, CallDecided, Existing, OperatorResult, Refused
+from perdure.engine.actions import Accepted, CallDecided, Existing, OperatorResult, Rejected
 from perdure.engine.attempt_effects import BackOff
 from perdure.engine.commands import Cancel, Kill, Pause, Resume
 from perdure.engine.tables.invocations import Failure, Flow, HandlerKind, Target, make_flow
@@ -212,7 +212,7 @@ def test_client_is_refused_if_the_queue_is_full(partition: int) -> None:
     for id in ids:
         outcome = harness.submit(SERVICE, id, flow=flow)
         ticket = harness.partitions[partition].store.pool_tickets.get(id)
-        if ticket is not None and ticket.may_refuse:  # the client has to wait for the pool
+        if ticket is not None and ticket.may_reject:  # the client has to wait for the pool
             harness.take_actions(partition)
             harness.deliver_messages()
             (decided,) = (
@@ -221,7 +221,7 @@ def test_client_is_refused_if_the_queue_is_full(partition: int) -> None:
             assert decided.id == id
             outcome = decided.refusal if decided.refusal is not None else outcome
         outcomes.append(outcome)
-    assert outcomes == [Accepted(0), Accepted(0), Refused("@a", "@a", 0)]
+    assert outcomes == [Accepted(0), Accepted(0), Rejected("@a", "@a", 0)]
     assert (harness.row(ids[2]), harness.entries(ids[2])) == (None, [])
     assert isinstance(harness.submit(SERVICE, ids[1], flow=flow), Existing)
     finish(harness, ids[0])

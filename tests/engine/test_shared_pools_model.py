@@ -127,7 +127,7 @@ def _state(walk: Walk, ids: list[InvocationId]) -> object:
         for batch in messages
     ]
     held = [
-        ticket and (rank(id, ticket.number), ticket.granted, ticket.may_refuse, ticket.order)
+        ticket and (rank(id, ticket.number), ticket.granted, ticket.may_reject, ticket.order)
         for id, ticket in zip(ids, tickets, strict=True)
     ]
     queued = sorted(
@@ -256,7 +256,7 @@ def _ignore(*_: object) -> None:
     pass
 
 
-_APPLY_ANSWER = lifecycle.apply_answer
+_APPLY_ANSWER = lifecycle.apply_slot_decision
 
 
 def _any_ticket(context: ApplyContext, command: AnswerPlace) -> None:
@@ -275,7 +275,7 @@ def _only_granted(context: ApplyContext, target: InvocationId, flow: Flow) -> No
 
 
 MUTANTS: dict[str, tuple[object, str, object]] = {
-    "an answer counts for its ticket only": (lifecycle, "apply_answer", _any_ticket),
+    "an answer counts for its ticket only": (lifecycle, "apply_slot_decision", _any_ticket),
     "requests without an answer are withdrawn": (
         ApplyContext,
         "leave_shared_pools",

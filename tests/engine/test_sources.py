@@ -14,11 +14,16 @@ from perdure.engine.notifications import input_entry
 from perdure.engine.sources import sample_sink
 from perdure.engine.tables.invocations import Source, SourceKind
 from perdure.engine.tables.ruleset import Subscription, subscription_key
-from perdure.engine.tables.sources import ParkedRecord, SourcePart, part_address, part_key
+from perdure.engine.tables.sources import (
+    ParkedRecord,
+    SourcePartition,
+    source_partition_address,
+    source_partition_key,
+)
 
 ID = "sub_1"
 PART = "0"
-KEY = part_key(ID, PART)
+KEY = source_partition_key(ID, PART)
 SUBSCRIPTION = Subscription(
     source="kafka://main/orders",
     sink="service://S/h",
@@ -35,7 +40,7 @@ class Subscribed(EngineHarness):
 
     def __init__(self, partition_count: int = 1) -> None:
         super().__init__(partition_count)
-        self.home = self.partition_for(part_address(ID, PART))
+        self.home = self.partition_for(source_partition_address(ID, PART))
         self.subscribe(SUBSCRIPTION)
 
     def subscribe(self, subscription: Subscription | None) -> None:
@@ -47,7 +52,7 @@ class Subscribed(EngineHarness):
             self.propose(AdoptRules(version, put, removed), partition)
 
     @property
-    def part(self) -> SourcePart | None:
+    def part(self) -> SourcePartition | None:
         return self.home.store.sources.get(KEY)
 
     def id(self, number: int) -> InvocationId:

@@ -54,7 +54,7 @@ from perdure.engine.tables.schedules import (
     Times,
     schedule_key,
 )
-from perdure.engine.tables.sources import ParkedRecord, part_partition_key
+from perdure.engine.tables.sources import ParkedRecord, partition_key_of_source
 from perdure.engine.tables.streams import (
     FREE_STREAM_COUNT,
     JSON,
@@ -208,7 +208,7 @@ class Program:
     def _source(self) -> None:
         part, parked = str(self._serial), ParkedRecord("9", "it has no key", 1, None, b"x")
         command = Ingest("sub_1", part, 1, b"", b"2", (self._call(self._id()),), (parked,))
-        self._propose(part_partition_key("sub_1", part), command)
+        self._propose(partition_key_of_source("sub_1", part), command)
 
     def _batch(self) -> None:
         key = self._name()

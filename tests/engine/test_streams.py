@@ -319,7 +319,7 @@ def test_readers_that_break_off_end_with_the_text_of_the_last_writers(seed: int)
             if sequence and chance.random() < 0.7:
                 assert extend(streams, id, writer, sequence, messages) is StreamResult.DONE
                 continue
-            options = {"attempt": attempt, "piece": piece, "tries": tries, "edition": writer}
+            options = {"attempt": attempt, "chunk": piece, "tries": tries, "edition": writer}
             options["producer"] = Producer(writer, 0, sequence)
             assert publish(streams, id, messages, **options) is StreamResult.DONE
         elif action < 0.65:
@@ -338,13 +338,13 @@ def test_step_that_goes_on_in_the_next_attempt_keeps_its_text() -> None:
     streams = Streams()
     id = streams.harness.invoke()
     producer = [Producer("w", 0, number) for number in range(3)]
-    step = {"piece": "a", "tries": 1, "edition": "w"}
+    step = {"chunk": "a", "tries": 1, "edition": "w"}
     publish(streams, id, [1], attempt=1, producer=producer[0], **step)
     publish(streams, id, [2], attempt=2, producer=producer[1], **step)
     found = publish(streams, id, [2], attempt=2, producer=producer[1], **step)
     assert found is StreamResult.DUPLICATE
     assert streams.text(format_invocation_id(id)) == b"1,2"
-    publish(streams, id, [3], attempt=2, piece="a", tries=2, edition="v")
+    publish(streams, id, [3], attempt=2, chunk="a", tries=2, edition="v")
     assert streams.text(format_invocation_id(id)) == b"3"
     late = publish(streams, id, [4], attempt=2, producer=producer[2], **step)
     assert late is StreamResult.STALE_ATTEMPT
@@ -407,7 +407,7 @@ def test_writer_extends_its_text_once_and_in_order() -> None:
     streams = Streams()
     id = streams.harness.invoke()
     name = format_invocation_id(id)
-    step = {"attempt": 1, "piece": "a", "tries": 1, "edition": "w"}
+    step = {"attempt": 1, "chunk": "a", "tries": 1, "edition": "w"}
     assert extend(streams, id, "w", 0, [1]) is StreamResult.CLOSED  # there is no stream yet
     publish(streams, id, [1], producer=Producer("w", 0, 0), **step)
     assert extend(streams, id, "w", 1, [2, 3]) is StreamResult.DONE

@@ -117,7 +117,7 @@ class Playbook:
         self.harness = DialogueHarness(slots, busy_max)
         self._commands: dict[str, Callable[[list[str], list[str]], None]] = {
             "deploy": self._deploy,
-            "processes": lambda args, _: self.harness.set_processes(args[0], int(args[1])),
+            "processes": lambda args, _: self.harness.set_workers(args[0], int(args[1])),
             "remove": lambda args, _: self.harness.remove(args[0]),
             "on-max-attempts": lambda args, _: self.harness.set_on_max_attempts(
                 OnMaxAttempts(args[0].capitalize())

@@ -12,7 +12,7 @@ from perdure.core.limits import SOURCE_BYTES_PER_BATCH
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.sources.interface import SourceBatch, SourceUnavailable
 from perdure.node.sources.postgres import (
-    PART,
+    SOURCE_PARTITION,
     Outbox,
     PostgresClient,
     RowId,
@@ -73,16 +73,16 @@ def test_rows_that_were_handed_over_are_deleted_first(database: Database, connec
     insert(connection, "1", "2")
 
     async def work(client: PostgresClient) -> None:
-        first = await client.first_position(PART)
-        outbox = await client.open(PART, first)
+        first = await client.first_position(SOURCE_PARTITION)
+        outbox = await client.open(SOURCE_PARTITION, first)
         batch = await outbox.read(10)
         assert values(batch) == [b"1", b"2"]
         outbox.close()
-        again = await client.open(PART, first)  # the batch was not applied
+        again = await client.open(SOURCE_PARTITION, first)  # the batch was not applied
         assert await again.read(10) == batch
         again.close()
         insert(connection, "3")
-        after = await client.open(PART, batch.position)
+        after = await client.open(SOURCE_PARTITION, batch.position)
         later = await after.read(10)
         assert values(later) == [b"3"]
         after.close()
@@ -94,7 +94,7 @@ def test_rows_are_deleted_when_they_are_applied(database: Database, connection: 
     insert(connection, "1", "2", "3")
 
     async def work(client: PostgresClient) -> None:
-        outbox = await client.open(PART, await client.first_position(PART))
+        outbox = await client.open(SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION))
         first, second = await outbox.read(2), await outbox.read(2)
         assert (values(first), values(second)) == ([b"1", b"2"], [b"3"])
         assert len(decode_position(second.position)) == 3
@@ -116,7 +116,7 @@ def test_end_of_reading_leaves_no_row_that_has_called(database: Database, connec
     insert(connection, "1", "2")
 
     async def work(client: PostgresClient) -> None:
-        outbox = await client.open(PART, await client.first_position(PART))
+        outbox = await client.open(SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION))
         batch = await outbox.read(1)
         outbox.on_applied(batch.position)
         outbox.close()
@@ -130,13 +130,13 @@ def test_table_that_was_made_again_loses_no_row(database: Database, connection: 
     insert(connection, "1")
 
     async def work(client: PostgresClient) -> None:
-        outbox = await client.open(PART, await client.first_position(PART))
+        outbox = await client.open(SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION))
         position = (await outbox.read(1)).position
         outbox.close()
         connection.execute("drop table perdure_outbox")
         connection.execute(table_of_document())
         insert(connection, "2")
-        again = await client.open(PART, position)
+        again = await client.open(SOURCE_PARTITION, position)
         assert values(await again.read(1)) == [b"2"]
         again.close()
 
@@ -147,7 +147,7 @@ def test_locked_rows_are_read_later(database: Database, connection: Any) -> None
     insert(connection, "1", "2")
 
     async def work(client: PostgresClient) -> None:
-        outbox = await client.open(PART, await client.first_position(PART))
+        outbox = await client.open(SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION))
         with database.connect() as other:
             with other.transaction():
                 other.execute("update perdure_outbox set input = '7' where input::text = '1'")
@@ -163,7 +163,7 @@ def test_large_rows_come_in_several_batches(database: Database, connection: Any)
     insert(connection, large, large, large)
 
     async def work(client: PostgresClient) -> None:
-        outbox = await client.open(PART, await client.first_position(PART))
+        outbox = await client.open(SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION))
         assert [len((await outbox.read(9)).records) for _ in range(3)] == [1, 1, 1]
         assert outbox.lag() is not None
         outbox.close()
@@ -173,7 +173,9 @@ def test_large_rows_come_in_several_batches(database: Database, connection: Any)
 
 def test_lost_connection_ends_reading(database: Database, connection: Any) -> None:
     async def work(client: PostgresClient) -> None:
-        outbox: Outbox = await client.open(PART, await client.first_position(PART))
+        outbox: Outbox = await client.open(
+            SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION)
+        )
         reading = asyncio.create_task(outbox.read(9))
         await asyncio.sleep(0)
         connection.execute(
@@ -207,13 +209,13 @@ def test_row_that_cant_be_read_hinders_no_other(
     insert(connection, "3")
 
     async def work(client: PostgresClient) -> None:
-        outbox = await client.open(PART, await client.first_position(PART))
+        outbox = await client.open(SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION))
         batch = await outbox.read(9)
         assert values(batch) == [b"1", b"2", b"3"]
         assert [reason in record.problem for record in batch.records] == [False, True, False]
         outbox.close()
         await client.close()
-        (await client.open(PART, batch.position)).close()  # deletes them all
+        (await client.open(SOURCE_PARTITION, batch.position)).close()  # deletes them all
         await client.close()
         assert _count(connection) == 0
 
@@ -227,7 +229,7 @@ def test_trigger_reports_new_rows(
     connection.execute(trigger_of_document())
 
     async def work(client: PostgresClient) -> None:
-        outbox = await client.open(PART, await client.first_position(PART))
+        outbox = await client.open(SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION))
         reading = asyncio.create_task(outbox.read(9))
         await until(lambda: outbox.lag() is not None)  # it has looked for rows then
         insert(connection, "1")
@@ -251,7 +253,7 @@ def test_databases_with_other_settings(database: Database, connection: Any, enco
         insert(other, '"plain"', '"caf\xe9"')
 
     async def work(client: PostgresClient) -> None:
-        outbox = await client.open(PART, await client.first_position(PART))
+        outbox = await client.open(SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION))
         batch = await outbox.read(9)
         if encoding == "LATIN1":
             assert values(batch) == [b'"plain"', '"caf\xe9"'.encode()]
@@ -268,7 +270,7 @@ def test_no_statement_is_prepared(database: Database, connection: Any) -> None:
     """PgBouncer may run each statement in another session."""
 
     async def work(client: PostgresClient) -> None:
-        outbox = await client.open(PART, await client.first_position(PART))
+        outbox = await client.open(SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION))
         for number in range(20):
             insert(connection, str(number))
             await outbox.read(1)
@@ -285,7 +287,7 @@ def test_any_table_name_is_a_name(database: Database, connection: Any) -> None:
     connection.execute(f"""insert into "{quoted}" (handler, input) values ('A/run', '1')""")
 
     async def work(client: PostgresClient) -> None:
-        outbox = await client.open(PART, await client.first_position(PART))
+        outbox = await client.open(SOURCE_PARTITION, await client.first_position(SOURCE_PARTITION))
         assert values(await outbox.read(9)) == [b"1"]
         outbox.close()
 

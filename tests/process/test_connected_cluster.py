@@ -24,7 +24,7 @@ from tests.process.tcp_balancer import TcpBalancer
 from tests.process.worker_processes import WorkersProcess
 from tests.web.proxies import ReverseProxy
 
-from perdure.core.limits import WORKER_PORTS_EACH
+from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 
 pytestmark = pytest.mark.slow
 
@@ -207,7 +207,7 @@ def test_process_behind_a_load_balancer_serves_all_partitions(tmp_path: Path) ->
 
 def test_process_serves_all_workers_behind_a_port(tmp_path: Path) -> None:
     async def scenario() -> None:
-        server = WorkersProcess(tmp_path, 2, free_ports(2 * WORKER_PORTS_EACH))
+        server = WorkersProcess(tmp_path, 2, free_ports(2 * PORTS_PER_ENGINE_PROCESS))
         process = _process(tmp_path, server.ingress_port)
         try:
             server.start()

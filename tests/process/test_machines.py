@@ -17,7 +17,7 @@ from tests.process.commands import perdure
 from tests.process.processes import EXIT_CONFIGURATION, watch
 from tests.process.test_connected_cluster import Clients, check_results
 
-from perdure.core.limits import WORKER_PORTS_EACH
+from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 
 pytestmark = [
     pytest.mark.slow,
@@ -88,7 +88,7 @@ class Machine(ClusterNode):
 
 
 def test_machines_grow_fail_and_leave_as_a_whole(tmp_path: Path) -> None:
-    bases = {number: free_ports(2 * WORKER_PORTS_EACH) for number in (1, 2, 3)}
+    bases = {number: free_ports(2 * PORTS_PER_ENGINE_PROCESS) for number in (1, 2, 3)}
     members = ", ".join(f"n{number}=127.0.0.{number}:{base}" for number, base in bases.items())
     machines = [Machine(tmp_path, number, base, members) for number, base in bases.items()]
     one, two, three = machines

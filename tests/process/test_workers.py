@@ -15,7 +15,7 @@ from tests.process.driver import RunOptions
 from tests.process.processes import EXIT_CONFIGURATION, ManagedProcess
 from tests.process.worker_processes import WorkersProcess, WorkersRun
 
-from perdure.core.limits import WORKER_PORTS_EACH
+from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 from perdure.server.workers.worker_config import MARKER
 
 _WORKERS = 2
@@ -56,7 +56,7 @@ def _is_running(process: int) -> bool:
 
 @pytest.mark.long
 def test_workers_survive_kills_under_load(tmp_path: Path) -> None:
-    server = WorkersProcess(tmp_path, _WORKERS, free_ports(_WORKERS * WORKER_PORTS_EACH))
+    server = WorkersProcess(tmp_path, _WORKERS, free_ports(_WORKERS * PORTS_PER_ENGINE_PROCESS))
 
     async def play() -> WorkersRun:
         run = WorkersRun(tmp_path, RunOptions(seed=41, kills=0, clients=3), server)

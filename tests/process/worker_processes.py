@@ -11,7 +11,7 @@ from tests.process.driver import CrashRun, RunOptions
 from tests.process.processes import ServerProcess, led_partitions, wait_listening, watch
 from tests.process.programs import CELL
 
-from perdure.core.limits import WORKER_PORTS_EACH
+from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 
 PARTITIONS = 8
 # So many connections are very unlikely to reach only one worker.
@@ -25,7 +25,7 @@ class WorkersProcess(ServerProcess):
     def __init__(self, folder: Path, count: int, base: int) -> None:
         super().__init__(folder)
         self.count = count
-        self.own_ports = [base + number * WORKER_PORTS_EACH for number in range(count)]
+        self.own_ports = [base + number * PORTS_PER_ENGINE_PROCESS for number in range(count)]
         at = self.command.index("server")
         self.command = [
             *self.command[:at],

@@ -7,7 +7,7 @@ import pytest
 
 from perdure import AesGcmCodec, TerminalError, UndecodablePayload, decode_text
 from perdure.core.limits import ERROR_TEXT_CHARACTERS_MAX, EVENT_TEXT_CHARACTERS_MAX
-from perdure.engine.endings import ending_of
+from perdure.engine.endings import outcome_of
 from perdure.sdk.runtime.payloads import payloads_for
 
 OLD, NEW = bytes(range(32)), bytes(range(1, 33))
@@ -76,7 +76,7 @@ def test_undecodable_text_is_returned_unchanged() -> None:
 def test_server_can_still_recognize_a_cancellation_that_a_caller_passes_on() -> None:
     for message in ("canceled", "cancelled", "killed"):
         failure = payloads_for(CODEC).encode_error(TerminalError(message, code=409))
-        assert ending_of(failure.code, failure.message) != "failed"
+        assert outcome_of(failure.code, failure.message) != "failed"
 
 
 @pytest.mark.parametrize("keys", ["a-bare-key", {"unset": None}])

@@ -202,7 +202,7 @@ class Leader:
         if not self.is_up or self.core.stopped is not None:
             return
         if isinstance(reply, StoreRefused):
-            self.on_event(self.core.on_refused(node, reply, self.world.now))
+            self.on_event(self.core.on_rejected(node, reply, self.world.now))
         else:
             self.on_event(self.core.on_ack(node, reply, self.world.now))
         self.send()

@@ -25,7 +25,7 @@ from perdure.node.access.register import (
     Port,
     add_key,
     remove_key,
-    set_door,
+    set_auth_mode,
 )
 from perdure.node.access.rights import make_grant
 from perdure.node.access.store import AccessStore, create_access
@@ -74,7 +74,7 @@ def _replace_key(access: Access) -> Access:
     if "new" in access.keys:
         return access
     access = add_key(remove_key(access, "old"), "new", _key(NEW))
-    return set_door(access, Port.INGRESS, Door.CLOSED)
+    return set_auth_mode(access, Port.INGRESS, Door.CLOSED)
 
 
 async def _cut_one_off(quorum: SimQuorum, dice: random.Random) -> None:

@@ -30,19 +30,19 @@ from tests.sim.simulated_node import (
 
 from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.engine.actions import Outcome
-from perdure.engine.tables.gathering import Gathering
+from perdure.engine.tables.gathering import CoalescingRow
 from perdure.engine.tables.invocations import Success
-from perdure.node.registry.gathering import GatheredCall, GatherRule
+from perdure.node.registry.gathering import CoalescedCall, CoalescingRule
 from perdure.node.runtime.leader_requests import run_of
 
-RULE = GatherRule(Gathering(wait_ms=150, count=3, takes_lists=True, by="{input:/0/0}"))
+RULE = CoalescingRule(CoalescingRow(wait_ms=150, count=3, takes_lists=True, by="{input:/0/0}"))
 
 
 @pytest.fixture(autouse=True)
 def gathering_service(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets the calls that handlers make gather, too."""
     catalogue = make_catalogue.__wrapped__()
-    catalogue.gather_rules = {"Worker/go": RULE}
+    catalogue.coalescing_rules = {"Worker/go": RULE}
     for module in (simulated_node, simulated_cluster):
         monkeypatch.setattr(module, "make_catalogue", lambda: catalogue)
 
@@ -67,11 +67,11 @@ def gather(request: Request) -> None:
     command = request.command
     if command.target.service == "Worker":
         body = json.dumps(_program_of(command)).encode()
-        call = GatheredCall(service="Worker", handler="go", input=body, headers={}, flow=None)
-        key, settings = RULE.place(call)
+        call = CoalescedCall(service="Worker", handler="go", input=body, headers={}, flow=None)
+        key, settings = RULE.assign_group(call)
         id = make_invocation_id(key, int.from_bytes(command.id[8:]))
         settings = replace(settings, repeatable_ms=DAY_MS)
-        request.command = replace(command, id=id, gather=settings)
+        request.command = replace(command, id=id, coalescing=settings)
 
 
 def check(runs: Runs, work: SimulatedNode, request: Request) -> None:

@@ -17,7 +17,7 @@ from perdure.core.errors import PerdureError
 from perdure.core.limits import SCRUB_URGENT_MS
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.tables import scrubs
-from perdure.node.runtime.scrubber import PLACES, Scrubber, schedule_scrub
+from perdure.node.runtime.scrubber import SCRUB_TARGETS, Scrubber, schedule_scrub
 
 
 def start_scrubber(harness: SchedulerHarness) -> Scrubber:
@@ -27,7 +27,7 @@ def start_scrubber(harness: SchedulerHarness) -> Scrubber:
 
 
 def pending(scrubber: Scrubber) -> set[str]:
-    return {place for place in PLACES if scrubber.pending(place)}
+    return {place for place in SCRUB_TARGETS if scrubber.pending(place)}
 
 
 def test_tasks_run_only_while_a_scrub_is_due() -> None:
@@ -41,7 +41,7 @@ def test_tasks_run_only_while_a_scrub_is_due() -> None:
         assert not tasks()
         await schedule_scrub(harness.life.host.gateway, 60_000)
         await asyncio.sleep(50)
-        assert (tasks(), pending(scrubber)) == ([], {*PLACES})
+        assert (tasks(), pending(scrubber)) == ([], {*SCRUB_TARGETS})
         await asyncio.sleep(20)
         assert (tasks(), pending(scrubber)) == ([], set())
 
@@ -51,11 +51,11 @@ def test_tasks_run_only_while_a_scrub_is_due() -> None:
 def test_progress_beyond_the_tables_is_forgotten() -> None:
     async def body(harness: SchedulerHarness) -> None:
         await harness.open()
-        progress = {place: dict.fromkeys(range(PARTITIONS), 1_000_000) for place in PLACES}
+        progress = {place: dict.fromkeys(range(PARTITIONS), 1_000_000) for place in SCRUB_TARGETS}
         harness.life.host.disk_space.ports.disk.replace("SCRUBBED", msgspec.json.encode(progress))
         scrubber = start_scrubber(harness)
         await schedule_scrub(harness.life.host.gateway, 60_000)
-        assert pending(scrubber) == {*PLACES}
+        assert pending(scrubber) == {*SCRUB_TARGETS}
         await scrubber.aclose()
 
     play(body)

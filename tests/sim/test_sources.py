@@ -25,7 +25,7 @@ from perdure.engine.tables.ruleset import (
     connection_key,
     subscription_key,
 )
-from perdure.engine.tables.sources import part_key, part_partition_key
+from perdure.engine.tables.sources import partition_key_of_source, source_partition_key
 from perdure.node.sources import calls
 
 ID = "sub_1"
@@ -79,7 +79,7 @@ class Orders:
         return found
 
     def is_read(self, store: PartitionStore, part: int) -> bool:
-        row = store.sources.get(part_key(ID, str(part)))
+        row = store.sources.get(source_partition_key(ID, str(part)))
         count = len(self.broker.topics["orders"].parts[part])
         return row is not None and row.position == b"1/%d" % count
 
@@ -146,7 +146,7 @@ def test_leaders_die_while_they_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """Three nodes. The one that reads a part is killed, again and again."""
     dice = random.Random(1)
     monkeypatch.setattr(calls, "source_record_uuid", partial(_random_uuid, dice))
-    home = partition_of(part_partition_key(ID, "0"), PARTITIONS)
+    home = partition_of(partition_key_of_source(ID, "0"), PARTITIONS)
 
     async def main(loop: SimLoop) -> None:
         cluster = SimulatedCluster(loop, 1)

@@ -111,12 +111,12 @@ class TalkingCluster(SimulatedCluster):
     def on_opened(self, life: ClusterLife) -> None:
         self.access[life] = _open_access(life.host, StreamsConfig(), life.fabric)
 
-    def ask(self, life: ClusterLife, request: Read | Write, respond: Respond) -> None:
+    def submit(self, life: ClusterLife, request: Read | Write, respond: Respond) -> None:
         """Sends a request to a node, or to none if it dies first."""
 
         def send() -> None:
             try:
-                self.access[life].ask(request, respond)
+                self.access[life].submit(request, respond)
             except PerdureError as error:
                 respond(error)
 
@@ -125,7 +125,7 @@ class TalkingCluster(SimulatedCluster):
     def find(self, name: str) -> Any:
         """Returns the way to a node for writers, or None if it is down."""
         life = next((each for each in self.lives() if each.machine.name == name), None)
-        return partial(self.ask, life) if life is not None else None
+        return partial(self.submit, life) if life is not None else None
 
     async def fail(self) -> None:
         """Kills the service or the stream's leader a few times."""
@@ -180,7 +180,7 @@ class Reader:
         size, wait_ms = self._dice.choice((20, 200, 100_000)), self._dice.choice((0, 500, 5_000))
         request = Read(self._cluster.stream, self._at, size, wait_ms, self._rewinds)
         answered: asyncio.Future[Answer | PerdureError] = self._cluster.loop.create_future()
-        self._cluster.ask(life, request, partial(_resolve, answered))
+        self._cluster.submit(life, request, partial(_resolve, answered))
         try:
             async with asyncio.timeout(self._dice.choice((0.01, 0.3, 6.0))):
                 answer = await answered

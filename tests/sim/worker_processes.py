@@ -21,7 +21,7 @@ from tests.sim.worker_history import CONCURRENCY, History
 from tests.sim.worker_program import WORKER, make_app
 
 from perdure.core.limits import DELIVERY_MS_MAX, FENCE_FRESH_MS
-from perdure.node.connected.processes import ConnectedProcesses, Process
+from perdure.node.connected.processes import ConnectedWorkers, WorkerInfo
 from perdure.node.connected.workers import Workers
 from perdure.node.invoker.service_clients import ServiceCaller
 from perdure.node.registry.catalogue import Catalogue, locate
@@ -47,17 +47,17 @@ class NodeSide:
             limits = ClientLimits(pause_ms_max=FENCE_FRESH_MS, delivery_ms_max=DELIVERY_MS_MAX)
         codec = partial(make_client_codec, "auto")
         self._client = HttpClient(codec, SimEntropy(dice), limits=limits, clock=life.clock)
-        self._client.on_processes = lambda origin, found: life.host.on_processes(
+        self._client.on_workers_changed = lambda origin, found: life.host.on_workers_changed(
             origin.host, found.count
         )
         [self.deployment] = catalogue.registry.deployments.values()
         self.caller = ServiceCaller(self._client, cast(Any, None), cast(Any, None))
         number = self.nodes.index(self.name) + 1
         self.workers = Workers(self._client, lambda: catalogue, life.clock, number)
-        self._processes = ConnectedProcesses(self._client, list, self.workers.on_connected)
+        self._processes = ConnectedWorkers(self._client, list, self.workers.on_connected)
         self.workers.processes = self._processes
 
-    def take(self, process: Process, transport: asyncio.Transport) -> None:
+    def take(self, process: WorkerInfo, transport: asyncio.Transport) -> None:
         origin, _, _ = locate(self.deployment.uri, self.deployment.http_version)
         self.life.context.copy().run(self._processes.take, process, origin, transport, None)
 
@@ -127,7 +127,7 @@ class SimWorker:
                 await asyncio.sleep(_SYN_RETRY_S)
         if (node := self._nodes().get(name)) is None:
             raise ConnectionRefusedError("the node is down")
-        process = Process(
+        process = WorkerInfo(
             id=self.name,
             machine=self.name,
             pid=1,

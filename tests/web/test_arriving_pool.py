@@ -43,7 +43,7 @@ def test_processes_of_other_nodes_are_used_while_there_are_no_others() -> None:
         reserve = Process(Arrival("three", is_relayed=True, is_reserve=True))
         async with http_client() as client:
             seen = list[ConnectedNow]()
-            client.on_processes = lambda origin, now: seen.append(now)
+            client.on_workers_changed = lambda origin, now: seen.append(now)
             for process in (reserve, one, two):
                 await process.connect(client)
             assert seen == [ConnectedNow(1, is_reserve=True), ConnectedNow(1), ConnectedNow(2)]

@@ -6,7 +6,7 @@ import pytest
 from tests.web.codec_pair import CODECS, VERSIONS
 from tests.web.loopback import Echo, http_client, origin_at, run, send_request, serving, until
 
-from perdure.core.limits import REFUSED_PER_CONNECTION_MAX
+from perdure.core.limits import REJECTED_PER_CONNECTION_MAX
 from perdure.web.server import ServerLimits
 
 over_server_codecs = pytest.mark.parametrize("codec", CODECS)
@@ -45,10 +45,10 @@ def test_client_with_wrong_credentials_has_to_connect_again(codec: str, version:
     async def work() -> None:
         app = Echo(is_deferred=True)
         async with serving(app, codec) as (server, port), http_client() as client:
-            for count in range(1, REFUSED_PER_CONNECTION_MAX + 2):
+            for count in range(1, REJECTED_PER_CONNECTION_MAX + 2):
                 asked = send_request(client, origin_at(port, version))
                 await until(lambda count=count: len(app.exchanges) == count)
-                is_same = count <= REFUSED_PER_CONNECTION_MAX
+                is_same = count <= REJECTED_PER_CONNECTION_MAX
                 assert server.statistics().accepted == (1 if is_same else 2)
                 app.exchanges[-1].respond(401, [])
                 await asked.done.wait()

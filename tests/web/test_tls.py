@@ -78,7 +78,7 @@ def test_tls_negotiates_the_version(
 def _server_tls(files: TlsFiles, refuse: Refuse | None = None) -> ServerTls:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(files.certificate, files.key)
-    return ServerTls(lambda: context, refuse_plain=refuse)
+    return ServerTls(lambda: context, reject_plain=refuse)
 
 
 def test_one_port_serves_clients_with_and_without_tls(files: TlsFiles) -> None:

@@ -122,8 +122,8 @@ def _sections() -> Iterator[str]:
         yield "| --- | --- | --- | --- |"
         for route in ROUTES:
             if route.group == group and route.only is None:
-                right = _ENTRIES.get(route.right, route.right)
-                yield f"| {_request(route)} | {right} | {_summary(route)} | {_responses(route)} |"
+                access = _ENTRIES.get(route.permission, route.permission)
+                yield f"| {_request(route)} | {access} | {_summary(route)} | {_responses(route)} |"
         yield ""
         if notes:
             yield f"{notes}\n"

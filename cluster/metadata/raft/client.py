@@ -36,7 +36,7 @@ from perdure.cluster.metadata.raft.member_api import (
     Write,
 )
 from perdure.cluster.metadata.raft.state_machine import (
-    CommandRefused,
+    CommandRejected,
     Conflicting,
     Expired,
     Outcome,
@@ -46,9 +46,9 @@ from perdure.cluster.metadata.raft.state_machine import (
 from perdure.cluster.metadata.register_store import (
     CasOutcome,
     Conflict,
-    Hints,
     Unknown,
     Versioned,
+    Watchers,
     check_size,
 )
 from perdure.cluster.protocol.membership import NodeMeta
@@ -106,7 +106,7 @@ class RaftMetadata:
         self._number = 0
         self._since = 0
         self._last_failure = ""  # of a connection, for error messages
-        self._hints = Hints()
+        self._watchers = Watchers()
         self._watcher: asyncio.Task[None] | None = None
         self.on_redirect: Callable[[bytes], None] = lambda register: None
         # Set on nodes: raises MembershipRefused if these nodes could not form a quorum.
@@ -155,15 +155,15 @@ class RaftMetadata:
                 return Versioned(version, value)
             case Conflicting(version):
                 return Conflict(version)
-            case CommandRefused(reason):
+            case CommandRejected(reason):
                 raise MetadataTooLarge(f"metadata key {key} was not written: {reason}")
             case _:
                 return Unknown()
 
-    def watch(self, prefix: str, hint: Callable[[str], None]) -> Callable[[], None]:
+    def watch(self, prefix: str, on_change: Callable[[str], None]) -> Callable[[], None]:
         if self._watcher is None:
             self._watch()
-        return self._hints.add(prefix, hint)
+        return self._watchers.add(prefix, on_change)
 
     # --- For operators ----------------------------------------------------------------------------
 
@@ -191,7 +191,7 @@ class RaftMetadata:
         match outcome:
             case Written():
                 return
-            case CommandRefused(reason):
+            case CommandRejected(reason):
                 raise MetadataNotEmpty(f"the registers were not imported: {reason}")
             case _:
                 raise MetadataUnavailable(
@@ -296,15 +296,17 @@ class RaftMetadata:
         """
         timeout_ms = getattr(request, "timeout_ms", METADATA_TRY_MS)
         deadline = self._clock.monotonic() + METADATA_CALL_MS / 1000
-        asked: list[MemberConnection] = []
+        queried: list[MemberConnection] = []
         pending: dict[MemberConnection, asyncio.Task[MemberResponse | None]] = {}
         try:
             while (remaining_s := deadline - self._clock.monotonic()) > 0:
                 idle = [each for each in self._by_preference() if each not in pending]
                 if idle:
-                    asked.append(connection := min(idle, key=asked.count))
+                    queried.append(connection := min(idle, key=queried.count))
                     try_s = min(remaining_s, (timeout_ms + _RESPONSE_SLACK_MS) / 1000)
-                    pending[connection] = asyncio.create_task(self._ask(connection, request, try_s))
+                    pending[connection] = asyncio.create_task(
+                        self._request_from_member(connection, request, try_s)
+                    )
                     if isinstance(request, Write | ImportRegisters):
                         request = replace(request, is_first=False)
                 await asyncio.wait(
@@ -324,7 +326,7 @@ class RaftMetadata:
             for task in pending.values():
                 task.cancel()
 
-    async def _ask(
+    async def _request_from_member(
         self, connection: MemberConnection, request: MemberRequest, timeout_s: float
     ) -> MemberResponse | None:
         """Returns the result of one member, or None if it has none."""
@@ -366,4 +368,4 @@ class RaftMetadata:
                 continue
             boot, position = response.boot, response.position
             for key in response.keys:
-                self._hints.notify(key)
+                self._watchers.notify(key)

@@ -37,7 +37,7 @@ from perdure.cluster.metadata.raft.state_machine import (
     Barrier,
     Cas,
     Command,
-    CommandRefused,
+    CommandRejected,
     Import,
     Moved,
     Stop,
@@ -122,8 +122,8 @@ class MemberService:
                 return await self._read(request)
             case Write(client, number, _, is_first, key, expected, value, timeout_ms):
                 if is_first and state.bytes_held + len(value) > METADATA_BYTES_MAX:
-                    refused = CommandRefused("the metadata has reached its size limit")
-                    return Done(state.applied_count, Applied(client, number, refused))
+                    rejected = CommandRejected("the metadata has reached its size limit")
+                    return Done(state.applied_count, Applied(client, number, rejected))
                 cas = Cas(client, number, self._since(request), key, expected, value)
                 return await self._write(cas, timeout_ms)
             case ImportRegisters(client, number, _, _, registers, timeout_ms):

@@ -96,7 +96,7 @@ class PeerConnection:
         self._received_count = 0
         self._hello_due = 0.0
         self._last_frame_at = 0.0
-        self._is_refused = False
+        self._is_rejected = False
         self.is_connected = False
 
     def tick(self, now: float) -> None:
@@ -138,13 +138,13 @@ class PeerConnection:
 
     def _on_hello(self, now: float, hello: Hello) -> None:
         if not self._is_known(hello):
-            if not self._is_refused:
+            if not self._is_rejected:
                 log.error("metadata.peer.refused", peer=self._peer, storage=hello.storage)
-            self._is_refused = True
+            self._is_rejected = True
             if self.is_connected:
                 self.reset()
             return
-        self._is_refused = False
+        self._is_rejected = False
         is_new = hello.mine != self._theirs
         if is_new:
             if self.is_connected:

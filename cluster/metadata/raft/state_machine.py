@@ -79,7 +79,7 @@ class Expired(msgspec.Struct, frozen=True, tag=4, array_like=True):
     """The request is so old that its outcome was deleted. It may have been executed."""
 
 
-class CommandRefused(msgspec.Struct, frozen=True, tag=5, array_like=True):
+class CommandRejected(msgspec.Struct, frozen=True, tag=5, array_like=True):
     """The command is invalid, or not possible in the current state."""
 
     reason: str
@@ -89,7 +89,7 @@ class Moved(msgspec.Struct, frozen=True, tag=6, array_like=True):
     """The map had been stopped before this request. The next quorum may execute it."""
 
 
-Outcome = Written | Conflicting | Passed | Expired | CommandRefused | Moved
+Outcome = Written | Conflicting | Passed | Expired | CommandRejected | Moved
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True):
@@ -146,7 +146,7 @@ class RegisterMap:
                 self._respond_when_stopped(command) if self.is_stopped else self._execute(command)
             )
         except Exception as error:  # bulkhead: an exception would stop all members
-            return Applied(0, 0, CommandRefused(type(error).__name__))
+            return Applied(0, 0, CommandRejected(type(error).__name__))
 
     def encode(self) -> bytes:
         """Encodes the whole state. Equal states give equal bytes."""
@@ -235,11 +235,11 @@ class RegisterMap:
     def _import(self, command: Import) -> Outcome:
         # The reasons are part of the replicated state: members of all versions must agree on them.
         if self.registers:
-            return CommandRefused("only an empty map takes an import")
+            return CommandRejected("only an empty map takes an import")
         if len({key for key, _, _ in command.registers}) != len(command.registers):
-            return CommandRefused("a key is imported twice")
+            return CommandRejected("a key is imported twice")
         if any(version < 1 for _, version, _ in command.registers):
-            return CommandRefused("versions start at 1")
+            return CommandRejected("versions start at 1")
         self.registers.update(_registers(command.registers))
         self.bytes_held = _bytes_of(self.registers)
         self._changed.update(self.registers)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from tests.admin.api.running_node import RunningNode, wait_for
 
-from perdure.admin.api.in_flight import follow
+from perdure.admin.api.in_flight import poll_forever
 from perdure.admin.api.json_types import format_time
 from perdure.admin.api.totals_history import MINUTE_MS, InFlightPoint, TotalsHistory
 from perdure.core.clock import SystemClock
@@ -43,7 +43,7 @@ def counted(*, has_leader: bool) -> list[InFlightPoint]:
             gateway=SimpleNamespace(partition_count=2),
             forwarder=SimpleNamespace(is_local=lambda _: False, get_part=get_part),
         )
-        following = asyncio.create_task(follow(context))
+        following = asyncio.create_task(poll_forever(context))
         for _ in range(10):
             await asyncio.sleep(0)
         following.cancel()

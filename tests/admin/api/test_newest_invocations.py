@@ -9,12 +9,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from perdure.admin.api.newest_invocations import (
-    START_PLACE,
+    START_SORT_KEY,
     Run,
-    place_of,
-    place_of_time,
-    places_in_all,
     read_newest,
+    sort_key_of,
+    sort_key_of_time,
+    sort_keys_in_all,
 )
 from perdure.core.ids import format_invocation_id, make_invocation_id
 
@@ -26,7 +26,7 @@ class Partitions:
 
     def __init__(self, places: list[list[int]], run_max: int) -> None:
         self.places = [
-            sorted({place_of_time(time) + bytes((number,)) for time in times}, reverse=True)
+            sorted({sort_key_of_time(time) + bytes((number,)) for time in times}, reverse=True)
             for number, times in enumerate(places)
         ]
         self.run_max = run_max
@@ -44,7 +44,7 @@ class Partitions:
 def test_pages_have_all_places_in_order(places: list[list[int]], limit: int, run_max: int) -> None:
     partitions = Partitions(places, run_max)
     found: list[bytes] = []
-    before: bytes | None = START_PLACE
+    before: bytes | None = START_SORT_KEY
     while before is not None:
         page = asyncio.run(read_newest(partitions.read, range(len(places)), before, limit))
         assert page is not None and len(page.rows) <= limit
@@ -58,15 +58,15 @@ def test_partition_without_order_ends_search() -> None:
     async def read(partition: int, before: bytes, count: int) -> Run | None:
         return None if partition else Run([], None)
 
-    assert asyncio.run(read_newest(read, range(2), START_PLACE, 5)) is None
+    assert asyncio.run(read_newest(read, range(2), START_SORT_KEY, 5)) is None
 
 
 @pytest.mark.parametrize("time", ["1970-01-01T00:00:01.002Z", "1970-01-01T02:00:01.002+02:00"])
 def test_place_follows_from_fields(time: str) -> None:
     invocation = make_invocation_id(5, 7)
-    place = place_of(time, format_invocation_id(invocation))
+    place = sort_key_of(time, format_invocation_id(invocation))
     assert place == (1002).to_bytes(8) + invocation
-    assert place_of_time(1002) < place < place_of_time(1003)
+    assert sort_key_of_time(1002) < place < sort_key_of_time(1003)
 
 
 @pytest.mark.parametrize("steps", [(2, 3), (1, 500), (500, 1), (1, 7, 11), (5,)])
@@ -76,7 +76,7 @@ def test_intersection_reads_no_more_than_the_smallest_index(steps: tuple[int, ..
     def read(places: list[bytes], before: bytes) -> Iterator[bytes]:
         return (place for place in places if place < before)
 
-    found = list(places_in_all([partial(read, each) for each in indexes], b"\xff\xff"))
+    found = list(sort_keys_in_all([partial(read, each) for each in indexes], b"\xff\xff"))
     assert found == sorted(set(found), reverse=True)
     assert set(indexes[0]).intersection(*indexes) <= set(found)
     assert len(found) <= min(map(len, indexes))

@@ -55,13 +55,13 @@ def request(method: str = "GET", body: object = None, **query: str) -> Request:
 def node(answer: Callable[[ForwardRequest], Document]) -> Any:
     """Returns a context in which other nodes lead all partitions."""
 
-    async def ask(request: ForwardRequest, *, is_patient: bool = False) -> Document:
+    async def ask(request: ForwardRequest, *, wait_for_leader: bool = False) -> Document:
         return answer(request)
 
     async def get_part(partition: int, path: str, query: Any, **_: object) -> Any:
         return answer(ForwardRequest(partition, "GET", path, None, None, b""))
 
-    forwarder = SimpleNamespace(is_local=lambda _: False, get_part=get_part, ask=ask)
+    forwarder = SimpleNamespace(is_local=lambda _: False, get_part=get_part, query_leader=ask)
     gateway = SimpleNamespace(partition_count=COUNT)
     return SimpleNamespace(gateway=gateway, forwarder=forwarder, clock=SystemClock())
 
@@ -162,7 +162,7 @@ def test_chain_goes_through_other_nodes() -> None:
         return document
 
     reader: Any = None  # nothing is read here
-    chain = asyncio.run(explanation._follow(node(answer), reader, link(ids[0], ids[1])))
+    chain = asyncio.run(explanation._walk_chain(node(answer), reader, link(ids[0], ids[1])))
     assert [each.id for each in chain.links] == ids
     assert "no leader" in str(chain.links[2].unknown)
 

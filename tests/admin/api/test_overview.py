@@ -104,7 +104,7 @@ def test_invocations_whose_rows_are_not_read_are_counted(
     whole = scheduled(read())
     assert sum(each["count"] for each in whole) >= len(sent)
     monkeypatch.setattr(overview, "OVERVIEW_ROWS_MAX", 1)
-    monkeypatch.setattr(overview, "INSPECTION_ROWS_PER_TURN", 2)
+    monkeypatch.setattr(overview, "INSPECTION_ROWS_PER_ITERATION", 2)
     parts = read()
     assert scheduled(parts) == whole
     assert not all(part["is_complete"] for part in parts)

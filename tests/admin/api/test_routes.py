@@ -18,11 +18,11 @@ from perdure.node.access.rights import Right
 PAGES = Path(__file__).resolve().parents[3] / "admin/ui/static"
 ROUTER = Router(
     [
-        Route("GET", "/things", "list", right=Right.LOOK),
-        Route("GET", "/things/{name}", "get", right=Right.LOOK),
-        Route("PATCH", "/things/{name}", "patch", right=Right.LOOK),
-        Route("GET", "/things/{name}/parts/{key}", "part", right=Right.LOOK),
-        Route("POST", "/things/remove", "remove", right=Right.LOOK),
+        Route("GET", "/things", "list", permission=Right.LOOK),
+        Route("GET", "/things/{name}", "get", permission=Right.LOOK),
+        Route("PATCH", "/things/{name}", "patch", permission=Right.LOOK),
+        Route("GET", "/things/{name}/parts/{key}", "part", permission=Right.LOOK),
+        Route("POST", "/things/remove", "remove", permission=Right.LOOK),
     ]
 )
 

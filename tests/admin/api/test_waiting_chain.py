@@ -4,7 +4,7 @@ import pytest
 from msgspec import UNSET
 
 from perdure.admin.api.awaited import Awaited
-from perdure.admin.api.waiting_chain import LINKS_MAX, Chain, Link, describe, follow_here
+from perdure.admin.api.waiting_chain import LINKS_MAX, Chain, Link, describe, search_locally
 from perdure.admin.api.why import Reason
 
 
@@ -24,7 +24,7 @@ def link(id: str, *waits_for: str, is_all: bool = False, status: str = "suspende
 
 def follow_all(*links: Link) -> Chain:
     """Follows the first of some invocations."""
-    return follow_here(links[0], {each.id: each for each in links}.get)
+    return search_locally(links[0], {each.id: each for each in links}.get)
 
 
 @pytest.mark.parametrize(

@@ -13,8 +13,8 @@ from tests.sim.loop import SimLoop, run
 
 from perdure.admin.api.watch import events
 from perdure.core.ids import format_invocation_id, make_invocation_id
-from perdure.core.limits import HINTS_PENDING_MAX, HISTORY_HANDLERS_MAX, WATCH_STREAMS_MAX
-from perdure.node.partition.hints import RESET, Hints, PageHints, Topic
+from perdure.core.limits import HISTORY_HANDLERS_MAX, NOTIFICATIONS_PENDING_MAX, WATCH_STREAMS_MAX
+from perdure.node.partition.hints import RESET, ChangeFeed, PageSubscription, Topic
 from perdure.node.partition.invocation_history import (
     COARSE_MS,
     OTHERS,
@@ -75,14 +75,14 @@ def test_number_of_streams_is_limited(server: RunningNode) -> None:
     assert server.admin("GET", "/version").status == 200
     for stream in streams:
         stream.close()
-    wait_for(lambda: len(server.node.components.activity.hints), lambda count: not count)
+    wait_for(lambda: len(server.node.components.activity.change_feed), lambda count: not count)
 
 
 def test_hints_are_gathered() -> None:
     woken: list[Topic] = []
-    hints, one = Hints(), Topic("service", "Cart")
-    slow = PageHints([one, *(Topic("job", str(number)) for number in range(2000))], str)
-    quick = PageHints([one], woken.append)
+    hints, one = ChangeFeed(), Topic("service", "Cart")
+    slow = PageSubscription([one, *(Topic("job", str(number)) for number in range(2000))], str)
+    quick = PageSubscription([one], woken.append)
     hints.subscribe(slow)
     hints.subscribe(quick)
     for _ in range(3):
@@ -95,15 +95,15 @@ def test_hints_are_gathered() -> None:
     hints.unsubscribe(quick)
     hints.add(one)
     assert hints.take(quick) == [] and hints.take(slow) == [one]
-    assert HINTS_PENDING_MAX < 2000
+    assert NOTIFICATIONS_PENDING_MAX < 2000
 
 
 def test_only_the_first_change_between_two_looks_is_news() -> None:
     id = make_invocation_id(1, 2)
     invocation, overview = Topic("invocation", format_invocation_id(id)), Topic("overview")
-    pages = [PageHints([invocation, overview, Topic("invocation", "x")], str)]
-    pages.append(PageHints([overview], str))
-    hints = Hints()
+    pages = [PageSubscription([invocation, overview, Topic("invocation", "x")], str)]
+    pages.append(PageSubscription([overview], str))
+    hints = ChangeFeed()
     for page in pages:
         hints.subscribe(page)
     for _ in range(3):
@@ -120,8 +120,8 @@ def test_only_the_first_change_between_two_looks_is_news() -> None:
 
 
 def test_records_are_examined_only_while_a_change_is_news() -> None:
-    hints, found = Hints(), list[bool]()
-    page = PageHints([Topic("overview"), Topic("cluster")], str)
+    hints, found = ChangeFeed(), list[bool]()
+    page = PageSubscription([Topic("overview"), Topic("cluster")], str)
     for step in (
         lambda: None,
         lambda: hints.subscribe(page),
@@ -135,7 +135,7 @@ def test_records_are_examined_only_while_a_change_is_news() -> None:
 
 
 def test_pauses_grow_while_totals_change_all_the_time() -> None:
-    overview, registry, hints = Topic("overview"), Topic("registry"), Hints()
+    overview, registry, hints = Topic("overview"), Topic("registry"), ChangeFeed()
 
     async def end_invocations() -> None:
         while True:

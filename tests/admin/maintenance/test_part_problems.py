@@ -21,7 +21,7 @@ from perdure.core.clock import SystemClock
 from perdure.core.ids import parse_invocation_id
 from perdure.core.limits import LONG_JOURNAL_ENTRIES, SLOW_QUEUE_MS
 from perdure.node.config.model import Config
-from perdure.node.connected.processes import Process
+from perdure.node.connected.processes import WorkerInfo
 from perdure.proto.worker_slots import WorkerStatus
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -163,7 +163,9 @@ def break_stream_workers(node: RunningNode, port: int) -> str:
 
 
 def break_workers(node: RunningNode, port: int) -> str:
-    process = Process(id="w", machine="media-1", pid=4711, deployment="dp", caller="", since_ms=1)
+    process = WorkerInfo(
+        id="w", machine="media-1", pid=4711, deployment="dp", caller="", since_ms=1
+    )
 
     async def connect() -> None:
         processes = node.node.programs.processes
@@ -189,7 +191,7 @@ def break_crash_loops(node: RunningNode, port: int) -> str:
 
 def report_status(node: RunningNode, status: WorkerStatus) -> None:
     """Stands in for a worker. tests/sdk/test_worker_problems.py has real ones."""
-    process = Process(id="s", machine="media-2", pid=42, deployment="dp", caller="", since_ms=1)
+    process = WorkerInfo(id="s", machine="media-2", pid=42, deployment="dp", caller="", since_ms=1)
     administration: Any = node.node.administration
     watch = administration._node.workers
     known = watch.statuses()

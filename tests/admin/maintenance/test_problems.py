@@ -11,7 +11,7 @@ from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, disk, node, part
 
 from perdure.admin.maintenance.certificates import CertificateExpiry, CertificateFault
 from perdure.admin.maintenance.cluster_status import ClusterStatus, MaintenanceResults, NodeStatus
-from perdure.admin.maintenance.handler_problems import HandlerFindings, Misfit
+from perdure.admin.maintenance.handler_problems import HandlerFindings, Incompatibility
 from perdure.admin.maintenance.log_maintenance import Verification
 from perdure.admin.maintenance.metadata_inspection import MetadataStatus
 from perdure.admin.maintenance.problem_types import Severity
@@ -31,7 +31,7 @@ from perdure.cluster.protocol.membership import (
 from perdure.cluster.protocol.segment_chain import SegmentMeta
 from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.table_digests import TablesComparison
-from perdure.cluster.transport.interface import Refusal
+from perdure.cluster.transport.interface import Rejection
 from perdure.core.limits import CHAIN_SEGMENTS_WARNING
 
 UNUSABLE = CertificateFault("tls.certificate-file", "tls.key holds no private key")
@@ -137,7 +137,7 @@ def test_healthy_cluster_has_no_problems() -> None:
         (cluster(pin_conflicts=3), 0, "a second writer of a log segment, 3 times"),
         (cluster(conflicts=2), 0, "second process is running as node-1"),
         (
-            cluster(refusals=(Refusal("h9:5122", TWO, "FAB0004", "no such secret", 7),)),
+            cluster(refusals=(Rejection("h9:5122", TWO, "FAB0004", "no such secret", 7),)),
             1,
             "node-1 and node-2 reject each other's connections, 7 times so far: no such secret",
         ),
@@ -157,7 +157,7 @@ def test_healthy_cluster_has_no_problems() -> None:
             "cluster.tls-certificate-file /tls/node.pem of node-1 expires in 13 days",
         ),
         (
-            cluster(refusals=(Refusal("h9:40000", None, "FAB0003", "another cluster", 1),)),
+            cluster(refusals=(Rejection("h9:40000", None, "FAB0003", "another cluster", 1),)),
             1,
             "node-1 and h9:40000 reject each other's connections",
         ),
@@ -239,7 +239,9 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(
                 findings=MaintenanceResults(
-                    handlers=HandlerFindings(misfits=(Misfit("Shop/buy", "now timer", "inv_1", 3),))
+                    handlers=HandlerFindings(
+                        incompatibilities=(Incompatibility("Shop/buy", "now timer", "inv_1", 3),)
+                    )
                 )
             ),
             1,

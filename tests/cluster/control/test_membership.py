@@ -290,7 +290,7 @@ def test_many_hints_cause_one_full_read() -> None:
         await changed.wait()  # all registers are read: from now on it waits for hints
         store.values |= {f"p/{partition}": Versioned(1, value) for partition in range(1, 1_000)}
         for partition in range(1, 1_000):
-            follower.hint_partition(partition)
+            follower.notify_partition_changed(partition)
         async with asyncio.timeout(0.1):
             while len(changes) < 1_000:
                 changed.clear()

@@ -12,7 +12,7 @@ from perdure.cluster.transport.fabric import Fabric
 from perdure.core.errors import LogDamaged, LogTrimmed
 from perdure.core.limits import (
     DEFERRED_BYTES_MAX,
-    READER_GATHER_MS,
+    READER_BATCH_MS,
     RECOVERY_REQUEST_MS,
     REPLICA_BACKLOG_MS_MAX,
     REPLICATION_ROUND_MS,
@@ -50,7 +50,7 @@ def test_followers_get_records_soon_after_commit(
     """With 0, deferred replicas get records at once, and learn of their commit later."""
     monkeypatch.setattr("perdure.cluster.protocol.sequencer.DEFERRED_BYTES_MAX", deferred_bytes)
 
-    limit_ms = REPLICATION_ROUND_MS + REPLICATION_TICK_MS + 2 * READER_GATHER_MS
+    limit_ms = REPLICATION_ROUND_MS + REPLICATION_TICK_MS + 2 * READER_BATCH_MS
 
     async def body(world: SimulatedNodes) -> None:
         one = world.nodes[0].running

@@ -49,9 +49,9 @@ class Partition:
             self.stopped.append,
         )
 
-    def append(self, name: str, payload: bytes = b"x", *, waits_for_room: bool = False) -> None:
+    def append(self, name: str, payload: bytes = b"x", *, wait_for_capacity: bool = False) -> None:
         proposal = Proposal(kind=1, payload=payload, created_at_ms=0)
-        self.log.append(proposal, name, waits_for_room=waits_for_room)
+        self.log.append(proposal, name, wait_for_capacity=wait_for_capacity)
 
     @property
     def committed(self) -> list[tuple[int, str]]:
@@ -217,7 +217,7 @@ def test_full_disk_rejects_append_unless_it_may_wait() -> None:
         harness.housekeeping.run_all()
         with pytest.raises(DiskFull):
             partition.append("refused")
-        partition.append("vital", waits_for_room=True)
+        partition.append("vital", wait_for_capacity=True)
         await run_loop()
         harness.disk.capacity = 1 << 40
         harness.writer.ensure_spare()

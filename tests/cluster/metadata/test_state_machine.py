@@ -12,7 +12,7 @@ from perdure.cluster.metadata.raft.state_machine import (
     Applied,
     Barrier,
     Cas,
-    CommandRefused,
+    CommandRejected,
     Conflicting,
     Expired,
     Import,
@@ -71,7 +71,7 @@ def test_invalid_entries_are_refused_and_change_nothing(blobs: list[bytes]) -> N
     for blob in [*blobs, msgspec.msgpack.encode([1, 2]), msgspec.msgpack.encode({"a": 1})]:
         outcome = one.apply(blob)
         assert outcome == two.apply(blob)
-        assert isinstance(outcome.outcome, CommandRefused | Passed)
+        assert isinstance(outcome.outcome, CommandRejected | Passed)
     assert one.registers == {}
     assert one.encode() == two.encode()
 
@@ -110,11 +110,13 @@ def test_import_keeps_versions_and_needs_an_empty_map() -> None:
     assert state.apply(encode_command(Import(1, 1, 0, rows))).outcome == Written(2)
     assert state.registers == {"a": Versioned(7, b"x"), "b": Versioned(1, b"yy")}
     assert state.bytes_held == 5
-    assert isinstance(state.apply(encode_command(Import(1, 2, 0, rows))).outcome, CommandRefused)
+    assert isinstance(state.apply(encode_command(Import(1, 2, 0, rows))).outcome, CommandRejected)
     assert state.apply(encode_command(Import(1, 1, 0, rows))).outcome == Written(2)
     for bad in ([("a", 1, b""), ("a", 2, b"")], [("a", 0, b"")]):
         empty = RegisterMap()
-        assert isinstance(empty.apply(encode_command(Import(1, 3, 0, bad))).outcome, CommandRefused)
+        assert isinstance(
+            empty.apply(encode_command(Import(1, 3, 0, bad))).outcome, CommandRejected
+        )
         assert empty.registers == {}
 
 
@@ -147,7 +149,7 @@ def test_stopped_map_answers_only_earlier_requests() -> None:
     assert state.apply(encode_command(Barrier(1, 4))) == Applied(1, 4, Moved())
     assert state.apply(encode_command(Import(1, 5, 0, []))) == Applied(1, 5, Moved())
     assert state.apply(_stop(9, 7)) == Applied(2, 9, Passed())
-    assert isinstance(state.apply(b"nonsense").outcome, CommandRefused)
+    assert isinstance(state.apply(b"nonsense").outcome, CommandRejected)
     assert state.encode() == known
     loaded = RegisterMap()
     loaded.load(known)

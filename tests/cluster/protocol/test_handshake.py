@@ -13,7 +13,7 @@ from perdure.cluster.protocol.handshake import (
     Failed,
     Handshake,
     Purpose,
-    RefusedByPeer,
+    RejectedByPeer,
 )
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import GUEST, FrameDecoder, Peer, encode
@@ -95,20 +95,20 @@ def test_node_of_another_cluster_is_rejected(
     cluster: ClusterIdentity, kind: type[PerdureError]
 ) -> None:
     for dialler, listener in ((cluster, CLUSTER), (CLUSTER, cluster)):
-        with pytest.raises(RefusedByPeer) as caught:
+        with pytest.raises(RejectedByPeer) as caught:
             perform_handshake(NodeSide(A, cluster=dialler), NodeSide(B, cluster=listener))
         assert type(caught.value.error) is kind
 
 
 def test_wrong_secret_is_rejected() -> None:
     wrong = replace(CLUSTER, secret=Secret(b"some other secret"))
-    with pytest.raises(RefusedByPeer) as caught:
+    with pytest.raises(RejectedByPeer) as caught:
         perform_handshake(NodeSide(A, cluster=wrong), NodeSide(B))
     assert type(caught.value.error) is NotAuthenticated
 
 
 def test_unexpected_node_is_rejected() -> None:
-    with pytest.raises(RefusedByPeer, match="FAB0005"):
+    with pytest.raises(RejectedByPeer, match="FAB0005"):
         perform_handshake(NodeSide(A), NodeSide(B), expected=NodeId(3))
 
 

@@ -75,7 +75,7 @@ def test_recovery_waits_for_seal_quorum_of_members() -> None:
     core.on_sealed(_sealed(MEMBERS[4], 0, {}))
     core.on_sealed(_sealed(Member(NodeId(2), b"another disk"), 0, {}))
     assert core.step() == Seal(MEMBERS[1:3])
-    assert core.unanswered == MEMBERS[1:3]
+    assert core.awaited_members == MEMBERS[1:3]
     core.on_sealed(_sealed(MEMBERS[1], 0, {}))
     assert core.step() == Recovered(0)
     core.on_sealed(_sealed(MEMBERS[2], 9, {}))

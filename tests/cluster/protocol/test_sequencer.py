@@ -94,22 +94,22 @@ def test_ack_commits_and_next_batch_carries_committed_tail() -> None:
 def test_window_limits_records() -> None:
     core = SequencerCore(_params())
     for _ in range(WINDOW_RECORDS_MAX):
-        assert core.has_room()
+        assert core.has_capacity()
         core.propose(_proposal(b""))
-    assert not core.has_room()
+    assert not core.has_capacity()
     core.flush()
     core.on_ack(NodeId(1), _ack(1))
-    assert core.has_room()
+    assert core.has_capacity()
 
 
 def test_window_limits_bytes_but_accepts_one_large_record() -> None:
     core = SequencerCore(_params())
-    assert core.has_room()
+    assert core.has_capacity()
     core.propose(_proposal(b"x" * (WINDOW_BYTES_MAX + 1)))
-    assert not core.has_room()
+    assert not core.has_capacity()
     core.flush()
     core.on_ack(NodeId(1), _ack(1))
-    assert core.has_room()
+    assert core.has_capacity()
     assert core.window_bytes == 0
 
 
@@ -121,7 +121,7 @@ def test_ack_beyond_next_offset_is_rejected() -> None:
 
 def test_refusal_stops_sequencer() -> None:
     core = SequencerCore(_params())
-    assert core.on_refused(NodeId(1), StoreRefused(2, 5, "sealed", 0)) == Stopped("sealed")
+    assert core.on_rejected(NodeId(1), StoreRefused(2, 5, "sealed", 0)) == Stopped("sealed")
     with pytest.raises(InvariantViolation, match="a stopped sequencer"):
         core.propose(_proposal())
 
@@ -234,7 +234,7 @@ def test_deferred_replica_replaces_lost_one() -> None:
     assert _sends(core, to_deferred=False) == [(3, 0, 1, 0)]
     core.on_hello(Member(TWO, b""), True, _state(1), 0, 0.0)
     assert _sent_at_once(core) == [TWO]
-    assert isinstance(core.on_refused(TWO, StoreRefused(2, 5, "stale_epoch", 8)), ReplicaSealed)
+    assert isinstance(core.on_rejected(TWO, StoreRefused(2, 5, "stale_epoch", 8)), ReplicaSealed)
     assert _sent_at_once(core) == [THREE]
 
 
@@ -311,12 +311,12 @@ def test_gap_is_resent_once() -> None:
         _append(core)
     _sends(core)
     for _ in range(2):
-        assert core.on_refused(TWO, StoreRefused(2, 5, "gap", 1), 0.0) is None
+        assert core.on_rejected(TWO, StoreRefused(2, 5, "gap", 1), 0.0) is None
     assert [send for send in _sends(core) if send[0] == 2] == [(2, 1, 2, 0)]
-    core.on_refused(TWO, StoreRefused(2, 5, "gap", 1), 0.0)
+    core.on_rejected(TWO, StoreRefused(2, 5, "gap", 1), 0.0)
     assert _sends(core) == []
     core.on_ack(TWO, _ack(3))
-    core.on_refused(TWO, StoreRefused(2, 5, "gap", 1), 0.0)  # a delayed refusal
+    core.on_rejected(TWO, StoreRefused(2, 5, "gap", 1), 0.0)  # a delayed refusal
     assert _sends(core) == []
 
 
@@ -396,15 +396,15 @@ def test_backlog_of_dead_replica_costs_no_time() -> None:
 
 def test_seal_quorum_stops_sequencer() -> None:
     core = _sequencer_with_three_replicas()
-    assert core.on_refused(TWO, StoreRefused(2, 5, "stale_epoch", 8)) == ReplicaSealed(
+    assert core.on_rejected(TWO, StoreRefused(2, 5, "stale_epoch", 8)) == ReplicaSealed(
         TWO, "stale_epoch"
     )
-    assert core.on_refused(TWO, StoreRefused(2, 5, "sealed", 0)) is None
+    assert core.on_rejected(TWO, StoreRefused(2, 5, "sealed", 0)) is None
     _append(core)
     assert _sends(core) == [(3, 0, 1, 0)]
     core.on_ack(NodeId(1), _ack(1))
     assert core.on_ack(THREE, _ack(1)) == Committed(101)
-    assert core.on_refused(THREE, StoreRefused(2, 5, "sealed", 1)) == Stopped("sealed")
+    assert core.on_rejected(THREE, StoreRefused(2, 5, "sealed", 1)) == Stopped("sealed")
 
 
 def test_hello_reports_seal() -> None:

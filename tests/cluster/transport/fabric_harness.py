@@ -87,7 +87,7 @@ class StreamListener:
     ) -> None:
         raise AssertionError("no test makes single calls here")
 
-    def refuse(self, address: str, error: PerdureError) -> None:
+    def reject(self, address: str, error: PerdureError) -> None:
         self.refused.append(error)
 
 

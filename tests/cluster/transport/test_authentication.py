@@ -52,7 +52,7 @@ from perdure.core.errors import (
     Unreachable,
 )
 from perdure.core.invariant import InvariantViolation
-from perdure.core.limits import FABRIC_REFUSED_ACTIVE_MS, FABRIC_REFUSED_LOG_INTERVAL_MS
+from perdure.core.limits import FABRIC_REJECTED_ACTIVE_MS, FABRIC_REJECTED_LOG_INTERVAL_MS
 
 TWO = NodeId(2)
 SECRET = b"known to all of them"
@@ -238,7 +238,7 @@ def test_repeated_refusals_are_logged_at_intervals(
         two = await harness.start(peer(2), secret=b"some other secret")
         harness.connect(one, two)
         with caplog.at_level("WARNING", logger="perdure"):
-            await asyncio.sleep(2.5 * FABRIC_REFUSED_LOG_INTERVAL_MS / 1000)
+            await asyncio.sleep(2.5 * FABRIC_REJECTED_LOG_INTERVAL_MS / 1000)
         logged = [r for r in caplog.records if r.getMessage() == "fabric.hello.refused"]
         assert len(logged) == 2 * 3  # by both nodes: at once, and after one and two intervals
         assert all("doesn't know this node's cluster secret" in str(vars(r)) for r in logged)
@@ -247,7 +247,7 @@ def test_repeated_refusals_are_logged_at_intervals(
         assert seen.times > 60  # counted without a break
         one.fabric.set_directory({NodeId(1): one.peer_address})
         two.fabric.set_directory({TWO: two.peer_address})
-        await asyncio.sleep(FABRIC_REFUSED_ACTIVE_MS / 1000 + 3)
+        await asyncio.sleep(FABRIC_REJECTED_ACTIVE_MS / 1000 + 3)
         assert one.fabric.statistics().refusals == ()
 
     on_sim(check)

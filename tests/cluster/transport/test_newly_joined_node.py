@@ -8,7 +8,7 @@ from tests.cluster.transport.fabric_harness import FabricHarness, on_sim, peer
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.transport.interface import PeerAddress
 from perdure.core.errors import NotAuthenticated
-from perdure.core.limits import FABRIC_HANG_UP_GRACE_MS, FABRIC_REFUSED_ACTIVE_MS
+from perdure.core.limits import FABRIC_HANG_UP_GRACE_MS, FABRIC_REJECTED_ACTIVE_MS
 
 TWO = NodeId(2)
 
@@ -28,7 +28,7 @@ def test_refusals_of_a_new_member_are_logged_only_if_they_last(
         logged = [record.getMessage() for record in caplog.records]
         assert sorted(logged) == ["fabric.hello.refused", "fabric.peer.refused"]
         two.fabric.set_directory({TWO: two.peer_address})
-        await asyncio.sleep(FABRIC_REFUSED_ACTIVE_MS / 1000 + 3)
+        await asyncio.sleep(FABRIC_REJECTED_ACTIVE_MS / 1000 + 3)
         two.fabric.set_directory({NodeId(1): one.peer_address, TWO: two.peer_address})
         with caplog.at_level("WARNING", logger="perdure"):
             await asyncio.sleep(4)
@@ -60,13 +60,13 @@ def test_node_that_hangs_up_while_it_starts_is_no_refusal() -> None:
         fabric = (await harness.start(peer(1))).fabric
         hung_up = NotAuthenticated("TLS failed (the client closed the connection): check secrets")
         for _ in range(FABRIC_HANG_UP_GRACE_MS // 2000):
-            fabric.refuse("10.0.0.2:999", hung_up)
+            fabric.reject("10.0.0.2:999", hung_up)
             assert fabric.statistics().refusals == ()
             await asyncio.sleep(2)
-        fabric.refuse("10.0.0.2:999", hung_up)
+        fabric.reject("10.0.0.2:999", hung_up)
         (lasting,) = fabric.statistics().refusals
         assert lasting.times == FABRIC_HANG_UP_GRACE_MS // 2000 + 1
-        fabric.refuse("10.0.0.3:999", NotAuthenticated("TLS failed (TLSV1_ALERT_UNKNOWN_CA)"))
+        fabric.reject("10.0.0.3:999", NotAuthenticated("TLS failed (TLSV1_ALERT_UNKNOWN_CA)"))
         assert len(fabric.statistics().refusals) == 2
 
     on_sim(check)

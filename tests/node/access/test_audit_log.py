@@ -82,11 +82,11 @@ def test_refusals_and_reads_are_gathered(tmp_path: Path) -> None:
         clock = Clock()
         audit = await opened(tmp_path, clock)
         for _ in range(5):
-            audit.refuse(audited("AUTH0002", ""), 401)
+            audit.reject(audited("AUTH0002", ""), 401)
             audit.read(audited("Counter"))
-        audit.refuse(audited("AUTH0003"), 403)
+        audit.reject(audited("AUTH0003"), 403)
         clock.later_ms = 60_000
-        audit._write_gathered()
+        audit._write_aggregated()
         await audit.aclose()
 
     asyncio.run(ask())
@@ -104,7 +104,7 @@ def test_refusals_and_reads_are_gathered(tmp_path: Path) -> None:
 def test_lines_that_are_cut_off_after_a_crash_are_missed(tmp_path: Path) -> None:
     async def crash() -> None:
         audit = await opened(tmp_path)
-        following = asyncio.create_task(audit.follow())
+        following = asyncio.create_task(audit.run())
         for number in (1, 2):
             await audit.begin(audited())
             async with asyncio.timeout(20):
@@ -150,7 +150,7 @@ def test_end_is_published_when_the_disk_has_room_again(
     async def fill() -> None:
         disk = FullDisk(tmp_path)
         audit = await opened(tmp_path, disk=disk)
-        following = asyncio.create_task(audit.follow())
+        following = asyncio.create_task(audit.run())
         await audit.begin(audited())
         await until(lambda: disk.refusals > 0)
         disk.is_full = False
@@ -167,11 +167,11 @@ def test_problem_ends_without_another_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(audit_log, "AUDIT_PUBLISH_MS", 1)
-    monkeypatch.setattr(audit_log, "AUDIT_GATHER_MS", 1)
+    monkeypatch.setattr(audit_log, "AUDIT_AGGREGATION_MS", 1)
 
     async def block() -> None:
         audit = await opened(tmp_path)
-        following = asyncio.create_task(audit.follow())
+        following = asyncio.create_task(audit.run())
         (tmp_path / "audit").touch()  # a file, where the folder belongs
         with pytest.raises(AuditUnwritable):
             await audit.begin(audited())
@@ -213,7 +213,7 @@ def test_head_is_published_once_file_descriptors_are_available(
     async def publish() -> None:
         disk = OsDisk(tmp_path)
         audit = await opened(tmp_path, disk=disk)
-        following = asyncio.create_task(audit.follow())
+        following = asyncio.create_task(audit.run())
         with monkeypatch.context() as patch:
             patch.setattr(disk, "replace", refuse)
             await audit.begin(audited())
@@ -223,6 +223,6 @@ def test_head_is_published_once_file_descriptors_are_available(
         following.cancel()
         await audit.aclose()
 
-    monkeypatch.setattr(audit_log, "AUDIT_GATHER_MS", 1)
+    monkeypatch.setattr(audit_log, "AUDIT_AGGREGATION_MS", 1)
     monkeypatch.setattr(audit_log, "AUDIT_PUBLISH_MS", 1)
     asyncio.run(publish())

@@ -9,13 +9,13 @@ from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.gate import Gate, compile_access
 from perdure.node.access.keys import digest_of, make_key
 from perdure.node.access.register import (
-    BEFORE_DOORS,
+    LEGACY_ACCESS,
     Access,
     ApiKey,
     Door,
     KeyDigest,
     Port,
-    set_door,
+    set_auth_mode,
 )
 from perdure.node.access.rights import make_grant
 from perdure.node.access.sessions import Sessions, read, renew
@@ -76,11 +76,11 @@ def _gate(
         (Port.INGRESS, Door.AUTO, Access(), False, False),
         (Port.ADMIN, Door.AUTO, Access(), True, False),
         (Port.ADMIN, Door.AUTO, Access(), False, True),
-        (Port.ADMIN, Door.AUTO, BEFORE_DOORS, False, False),
-        (Port.INGRESS, Door.AUTO, BEFORE_DOORS, False, False),
-        (Port.ADMIN, Door.AUTO, set_door(Access(), Port.ADMIN, Door.CLOSED), True, True),
-        (Port.ADMIN, Door.AUTO, set_door(Access(), Port.ADMIN, Door.OPEN), False, False),
-        (Port.ADMIN, Door.OPEN, set_door(Access(), Port.ADMIN, Door.CLOSED), False, False),
+        (Port.ADMIN, Door.AUTO, LEGACY_ACCESS, False, False),
+        (Port.INGRESS, Door.AUTO, LEGACY_ACCESS, False, False),
+        (Port.ADMIN, Door.AUTO, set_auth_mode(Access(), Port.ADMIN, Door.CLOSED), True, True),
+        (Port.ADMIN, Door.AUTO, set_auth_mode(Access(), Port.ADMIN, Door.OPEN), False, False),
+        (Port.ADMIN, Door.OPEN, set_auth_mode(Access(), Port.ADMIN, Door.CLOSED), False, False),
         (Port.INGRESS, Door.CLOSED, Access(), True, True),
     ],
 )
@@ -98,7 +98,7 @@ def test_doors(
 
 def test_port_is_exposed_unless_a_setting_or_its_address_says_otherwise() -> None:
     assert _gate().is_exposed
-    assert _gate(Port.ADMIN, access=BEFORE_DOORS).is_exposed
+    assert _gate(Port.ADMIN, access=LEGACY_ACCESS).is_exposed
     assert not _gate(Port.ADMIN).is_exposed  # it is closed
     assert not _gate(is_local=True).is_exposed
     assert not _gate(setting=Door.OPEN).is_exposed
@@ -117,7 +117,7 @@ def test_port_is_exposed_unless_a_setting_or_its_address_says_otherwise() -> Non
 def test_keys_are_found_where_clients_put_them(door: Door, header: tuple[bytes, str]) -> None:
     caller = identify(_gate(setting=door), [(header[0], header[1].encode())])
     assert caller.name == "key/shop"
-    assert caller.rights == {"call", "complete"}
+    assert caller.permissions == {"call", "complete"}
 
 
 @pytest.mark.parametrize("door", [Door.OPEN, Door.CLOSED])

@@ -30,7 +30,7 @@ async def guarded(clock: Clock) -> AsyncGenerator[tuple[Issuers, OidcIssuer, int
         try:
             gate.admit(exchange)
         except PerdureError as error:
-            exchange.refuse(error.http_status, "refused")
+            exchange.reject(error.http_status, "refused")
 
     def on_head(exchange: Exchange) -> None:
         if not gate.hold(exchange, admit):

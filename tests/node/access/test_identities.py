@@ -58,7 +58,7 @@ def admit(
 ) -> Exchange:
     """Returns a request after it has passed the gate."""
     proxy = ApiKey(
-        digests=KEYS["shop"].digests, grant=make_grant(rights=["speak"]), made_by="anonymous"
+        digests=KEYS["shop"].digests, grant=make_grant(permissions=["speak"]), made_by="anonymous"
     )
     access = parse_access(FILE, "access.toml")
     identities = IdentityRules(Issuers(FixedClock(), SystemEntropy()))

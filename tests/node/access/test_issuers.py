@@ -54,7 +54,7 @@ async def followed(
     rules = read_rules([RuleText(when={"groups": "shop"}, role="caller")])
     issuer = Issuer(url=server.url, audience=AUDIENCE, rules=rules)
     issuers.replace({"corp": replace(issuer, **changes)})
-    task = asyncio.create_task(issuers.follow())
+    task = asyncio.create_task(issuers.run())
     try:
         yield issuers, server
     finally:

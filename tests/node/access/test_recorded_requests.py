@@ -53,7 +53,7 @@ def test_every_changing_route_is_a_change() -> None:
         "decode_payload",
     }
     for name, route in by_id.items():
-        if route.method != "GET" and route.right in set(Right):
+        if route.method != "GET" and route.permission in set(Right):
             assert is_change(route) != (name.removesuffix("_of_handler") in reading), name
         else:
             assert not is_change(route), name

@@ -16,7 +16,7 @@ from perdure.node.access.register import (
     expiring_keys,
     remove_key,
     roll_key,
-    set_door,
+    set_auth_mode,
 )
 from perdure.node.access.rights import make_grant
 
@@ -84,8 +84,11 @@ def test_rolling_without_overlap_ends_all_former_secrets() -> None:
 
 
 def test_doors_are_set_one_by_one() -> None:
-    closed = set_door(SHOP, Port.ADMIN, Door.CLOSED)
-    assert (closed.door(Port.ADMIN), closed.door(Port.INGRESS)) == (Door.CLOSED, Door.AUTO)
+    closed = set_auth_mode(SHOP, Port.ADMIN, Door.CLOSED)
+    assert (closed.auth_mode(Port.ADMIN), closed.auth_mode(Port.INGRESS)) == (
+        Door.CLOSED,
+        Door.AUTO,
+    )
     assert closed.keys == SHOP.keys
 
 

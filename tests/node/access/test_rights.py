@@ -7,8 +7,8 @@ import pytest
 
 from perdure.core.errors import RightMissing
 from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.gate import check_right
-from perdure.node.access.rights import RIGHTS, Right, Role, make_grant
+from perdure.node.access.gate import check_permission
+from perdure.node.access.rights import ROLE_PERMISSIONS, Right, Role, make_grant
 
 # The table of docs/security.md: c for call and so on, in the order of the rights.
 TABLE = {
@@ -23,11 +23,11 @@ TABLE = {
 
 
 def test_roles_have_the_rights_of_the_table() -> None:
-    assert {role: set(rights.split()) for role, rights in TABLE.items()} == RIGHTS
+    assert {role: set(rights.split()) for role, rights in TABLE.items()} == ROLE_PERMISSIONS
 
 
 def test_anonymous_callers_of_open_ports_may_do_all_but_speak_for_others() -> None:
-    assert ANONYMOUS.rights == frozenset(Right) - {Right.SPEAK}
+    assert ANONYMOUS.permissions == frozenset(Right) - {Right.SPEAK}
 
 
 def test_grants_with_limits_reach_only_what_they_name() -> None:
@@ -51,10 +51,10 @@ def test_grants_with_keys_reach_no_service_without_keys() -> None:
 
 def test_limited_grants_give_no_right_over_the_whole_cluster() -> None:
     caller = Caller("key/ops", [make_grant("admin", services=["Shop"])])
-    assert caller.rights == RIGHTS[Role.ADMIN] - {Right.RUN, Right.OWN}
+    assert caller.permissions == ROLE_PERMISSIONS[Role.ADMIN] - {Right.RUN, Right.OWN}
     assert not caller.may(Right.OWN, "Shop")
     with pytest.raises(ValueError, match="own, run"):
-        make_grant(rights=["run", "own", "look"], services=["Shop"])
+        make_grant(permissions=["run", "own", "look"], services=["Shop"])
 
 
 def test_grants_add_up() -> None:
@@ -66,7 +66,7 @@ def test_grants_add_up() -> None:
 
 def test_words_are_read_as_people_write_them() -> None:
     assert make_grant(" Admin ") == make_grant("admin")
-    assert make_grant(rights=["LOOK", "look"]).rights == (Right.LOOK,)
+    assert make_grant(permissions=["LOOK", "look"]).rights == (Right.LOOK,)
     assert make_grant("viewer", services=[" Shop "]).services == ("Shop",)
 
 
@@ -74,7 +74,7 @@ def test_words_are_read_as_people_write_them() -> None:
     ("given", "named"),
     [
         ({"role": "root"}, "admin"),
-        ({"rights": ["write"]}, "deploy"),
+        ({"permissions": ["write"]}, "deploy"),
         ({}, "viewer"),
         ({"role": "viewer", "services": [""]}, "services"),
         ({"role": "viewer", "services": ["a*b"]}, "end"),
@@ -99,6 +99,6 @@ def test_patterns_agree_with_shell_patterns() -> None:
 def test_refusals_name_the_right_and_the_roles_that_have_it() -> None:
     caller = Caller("key/shop", [make_grant("caller", services=["Shop"])])
     with pytest.raises(RightMissing, match=r"'act': .* operator, admin"):
-        check_right(caller, Right.ACT, "Shop")
+        check_permission(caller, Right.ACT, "Shop")
     with pytest.raises(RightMissing, match="not for Other/ada/pay"):
-        check_right(caller, Right.CALL, "Other", "pay", "ada")
+        check_permission(caller, Right.CALL, "Other", "pay", "ada")

@@ -15,7 +15,7 @@ def granted(when: dict[str, Any], claims: dict[str, Any]) -> bool:
         (grant,) = find_grants(rules, claims, "oidc/corp/alice")
     except NoRuleFits:
         return False
-    return Right.LOOK in grant.all_rights()
+    return Right.LOOK in grant.all_permissions()
 
 
 @pytest.mark.parametrize(

@@ -15,19 +15,19 @@ from perdure.node.access.access_file import AccessFile, parse_access
 from perdure.node.access.file_digests import FileDigests
 from perdure.node.access.keys import digest_of, format_digest, make_key
 from perdure.node.access.register import (
-    BEFORE_DOORS,
+    LEGACY_ACCESS,
     Access,
     ApiKey,
     Door,
     KeyDigest,
     Port,
     add_key,
-    set_door,
+    set_auth_mode,
 )
 from perdure.node.access.rights import make_grant
 from perdure.node.access.store import AccessStore, create_access
 from perdure.node.config.model import AuthConfig, Config, IngressConfig
-from perdure.node.runtime.door_setup import make_doors
+from perdure.node.runtime.door_setup import make_authenticators
 from perdure.storage.disk import OsDisk
 
 DEADLINE_SECONDS = 20.0
@@ -59,9 +59,9 @@ def test_a_cluster_of_an_earlier_release_keeps_its_ports(tmp_path: Path) -> None
         metadata = FileMetadata(OsDisk(tmp_path))
         store = AccessStore(metadata)
         await store.load()
-        assert store.table.access == BEFORE_DOORS
+        assert store.table.access == LEGACY_ACCESS
         changed = await store.change(lambda known: add_key(known, "ci", _key(ONE)))
-        assert changed.door(Port.ADMIN) is Door.OPEN  # also once it has a register
+        assert changed.auth_mode(Port.ADMIN) is Door.OPEN  # also once it has a register
         await create_access(metadata)
         await store.load()
         assert store.register == changed
@@ -109,8 +109,8 @@ def test_the_access_file_wins_and_is_read_again(tmp_path: Path) -> None:
         store = AccessStore(FileMetadata(OsDisk(tmp_path / "data")), AccessFile(path))
         await store.load()
         await store.change(lambda known: add_key(known, "ci", _key(TWO)))
-        await store.change(lambda known: set_door(known, Port.INGRESS, Door.OPEN))
-        assert store.table.access.door(Port.INGRESS) is Door.CLOSED
+        await store.change(lambda known: set_auth_mode(known, Port.INGRESS, Door.OPEN))
+        assert store.table.access.auth_mode(Port.INGRESS) is Door.CLOSED
         assert set(store.table.by_digest) == {ONE}
         with pytest.raises(Conflict, match=r"access\.toml"):
             store.check_changeable("ci")
@@ -217,7 +217,9 @@ def test_entries_that_settings_override_draw_a_warning(tmp_path: Path, events: l
 
     async def work() -> None:
         metadata = FileMetadata(OsDisk(tmp_path))
-        await make_doors(config, metadata, SystemClock(), SystemEntropy(), _discard).store.load()
+        await make_authenticators(
+            config, metadata, SystemClock(), SystemEntropy(), _discard
+        ).store.load()
 
     asyncio.run(work())
     assert events == ["access.file.ignored"] * 2

@@ -40,7 +40,7 @@ def test_input_names_the_pool() -> None:
     values = TemplateValues(input=b'"@openai"', headers={"x-perdure-urgency": "1"})
     flow = TakenPool().enter(None, values)
     assert flow is not None
-    assert (flow.pools, flow.urgency) == (("@openai",), 1)
+    assert (flow.pools, flow.priority) == (("@openai",), 1)
 
 
 @pytest.mark.parametrize("content", [b"", b"3", b'"acme"', b'"@a//b"', b'"@a/b/c/d"', b'"@"'])

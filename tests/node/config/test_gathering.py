@@ -3,7 +3,7 @@
 import pytest
 
 from perdure.core.errors import BadRequest
-from perdure.engine.tables.gathering import Gathering
+from perdure.engine.tables.gathering import CoalescingRow
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.config.gathering import (
     GatherSettings,
@@ -44,17 +44,17 @@ def service(*args: object) -> Service:
 @pytest.mark.parametrize(
     ("settings", "stored"),
     [
-        (GatherSettings(quiet="5s", at_most="1m"), Gathering(quiet_ms=5_000, wait_ms=60_000)),
-        (GatherSettings(quiet="1s"), Gathering(quiet_ms=1_000, wait_ms=3_600_000)),
-        (GatherSettings(within="2s"), Gathering(wait_ms=2_000, count=1_000)),
+        (GatherSettings(quiet="5s", at_most="1m"), CoalescingRow(quiet_ms=5_000, wait_ms=60_000)),
+        (GatherSettings(quiet="1s"), CoalescingRow(quiet_ms=1_000, wait_ms=3_600_000)),
+        (GatherSettings(within="2s"), CoalescingRow(wait_ms=2_000, count=1_000)),
         (
             GatherSettings(within="2s", count=9, lists=True, by="{key}"),
-            Gathering(wait_ms=2_000, count=9, takes_lists=True, by="{key}"),
+            CoalescingRow(wait_ms=2_000, count=9, takes_lists=True, by="{key}"),
         ),
-        (GatherSettings(off=True), Gathering()),
+        (GatherSettings(off=True), CoalescingRow()),
     ],
 )
-def test_settings_are_stored_and_shown(settings: GatherSettings, stored: Gathering) -> None:
+def test_settings_are_stored_and_shown(settings: GatherSettings, stored: CoalescingRow) -> None:
     assert read_settings(settings) == stored
     assert read_settings(show_settings(stored)) == stored
 
@@ -85,8 +85,8 @@ def test_impossible_settings_are_refused(settings: dict[str, object], reason: st
 
 def test_code_declares_settings() -> None:
     assert declared_settings(handler({"other": "x"})) is None
-    assert declared_settings(handler(QUIET)) == Gathering(quiet_ms=5_000, wait_ms=60_000)
-    assert declared_settings(handler(BATCH)) == Gathering(wait_ms=2_000, count=100)
+    assert declared_settings(handler(QUIET)) == CoalescingRow(quiet_ms=5_000, wait_ms=60_000)
+    assert declared_settings(handler(BATCH)) == CoalescingRow(wait_ms=2_000, count=100)
     for metadata in ({"perdure.gather.wait": "1s"}, {**BATCH, "perdure.gather.count": "many"}):
         with pytest.raises(BadRequest, match=r"perdure\.gather\.\*"):
             declared_settings(handler(metadata))
@@ -119,14 +119,14 @@ def test_operators_settings_go_over_those_of_the_code() -> None:
     )
     registry = Registry({"dp_1": deployment}, {"A": "dp_1"})
 
-    def effect(**gatherings: Gathering) -> dict[str, Gathering]:
+    def effect(**gatherings: CoalescingRow) -> dict[str, CoalescingRow]:
         ruleset = Ruleset(
             gatherings={name.replace("_", "/"): row for name, row in gatherings.items()}
         )
         rules = rules_in_effect(registry, ruleset)
         return {path: rule.settings for path, rule in rules.items()}
 
-    batch = Gathering(wait_ms=9, count=3)
-    assert effect() == {"A/run": Gathering(quiet_ms=5_000, wait_ms=60_000)}
+    batch = CoalescingRow(wait_ms=9, count=3)
+    assert effect() == {"A/run": CoalescingRow(quiet_ms=5_000, wait_ms=60_000)}
     assert effect(A_run=batch) == {"A/run": batch}
-    assert effect(A_run=Gathering(), B_run=batch) == {}
+    assert effect(A_run=CoalescingRow(), B_run=batch) == {}

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from perdure.core.clock import SystemClock
 from perdure.node.connected import workers as workers_module
-from perdure.node.connected.processes import Process
+from perdure.node.connected.processes import WorkerInfo
 from perdure.node.connected.workers import Workers
 
 
@@ -35,9 +35,10 @@ def test_new_leader_waits_for_a_worker_that_has_just_lost_its_connection(
         workers, is_over = Workers(Mock(), Mock(), SystemClock(), 1), asyncio.Event()
         workers.processes = processes = Mock()
         processes.all.return_value, processes.departed.return_value = [Mock()], ["lost"]
-        processes.find.return_value, processes.has_room.return_value = None, False
+        processes.find.return_value, processes.has_capacity.return_value = None, False
         processes.has_said_goodbye.return_value = has_said_goodbye
-        monkeypatch.setattr(workers, "_ask", AsyncMock())  # the other worker answers immediately
+        # the other worker answers immediately
+        monkeypatch.setattr(workers, "_request_claims", AsyncMock())
         monkeypatch.setattr(workers_module, "CLAIMS_WAIT_MS", 0)
         workers.on_listening()
         monkeypatch.setattr(workers_module, "CLAIMS_WAIT_MS", 600_000)
@@ -62,7 +63,7 @@ def test_new_leader_does_not_wait_for_the_supervised_workers_of_a_dead_node(
     waits: bool,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    own = Process(id="own", machine="m", pid=1, deployment="d", caller="", since_ms=0)
+    own = WorkerInfo(id="own", machine="m", pid=1, deployment="d", caller="", since_ms=0)
     silent = replace(own, id="silent", is_relayed=True, is_reserve=is_supervised, relay_node=2)
 
     async def ask(id: str, _: object) -> None:
@@ -74,9 +75,9 @@ def test_new_leader_does_not_wait_for_the_supervised_workers_of_a_dead_node(
         workers.processes = processes = Mock(find={"own": own, "silent": silent}.get)
         processes.all.return_value = [own, silent] if is_connected else [own]
         processes.departed.return_value = [] if is_connected else ["silent"]
-        processes.has_room.return_value = processes.has_said_goodbye.return_value = False
+        processes.has_capacity.return_value = processes.has_said_goodbye.return_value = False
         workers.is_node_dead = lambda node: is_dead and node == 2
-        monkeypatch.setattr(workers, "_ask", ask)
+        monkeypatch.setattr(workers, "_request_claims", ask)
         monkeypatch.setattr(workers_module, "CLAIMS_WAIT_MS", 0)
         workers.on_listening()
         monkeypatch.setattr(workers_module, "CLAIMS_WAIT_MS", 600_000)

@@ -7,7 +7,7 @@ from tests.web.loopback import run, until
 
 from perdure.core.limits import CONNECTED_RETURN_MS
 from perdure.engine.tables.invocations import Worker
-from perdure.node.connected.processes import ConnectedProcesses, Process
+from perdure.node.connected.processes import ConnectedWorkers, WorkerInfo
 from perdure.node.connected.workers import Workers
 from perdure.node.invoker.interfaces import WorkerState
 
@@ -16,10 +16,10 @@ def connect(clock: Mock) -> tuple[Workers, Mock]:
     """Returns workers with one on the host "one", and its only connection, which is full."""
     client, connection = Mock(), Mock(is_closed=False, is_draining=False)
     client.take.return_value = connection
-    connection.has_room.return_value = connection.is_retired.return_value = False
+    connection.has_capacity.return_value = connection.is_retired.return_value = False
     workers = Workers(client, Mock(), clock, 1)
-    workers.processes = ConnectedProcesses(client, list, lambda _: None)
-    process = Process(id="p", machine="one", pid=7, deployment="dp", caller="", since_ms=1)
+    workers.processes = ConnectedWorkers(client, list, lambda _: None)
+    process = WorkerInfo(id="p", machine="one", pid=7, deployment="dp", caller="", since_ms=1)
     workers.processes.take(process, Mock(), Mock(), None)
     return workers, connection
 
@@ -30,7 +30,7 @@ def test_sticky_invocation_continues_without_a_new_connection() -> None:
         assert workers.deployments_on("one") == set()
         workers.wait_for_host("absent", lambda: started.append("absent"))
         workers.wait_for_host("one", lambda: started.append("one"))
-        connection.has_room.return_value = True
+        connection.has_capacity.return_value = True
         await until(lambda: bool(started))
         await asyncio.sleep(0)
         assert started == ["one"]
@@ -43,8 +43,8 @@ def test_owner_gets_a_new_grace_period_each_time() -> None:
     workers, connection = connect(clock)
     clock.monotonic.return_value = 0
     assert workers.state_of(owner, CONNECTED_RETURN_MS) is WorkerState.ABSENT
-    connection.has_room.return_value = True
+    connection.has_capacity.return_value = True
     assert workers.state_of(owner, CONNECTED_RETURN_MS) is WorkerState.PRESENT
     clock.monotonic.return_value = 3600
-    connection.has_room.return_value = False
+    connection.has_capacity.return_value = False
     assert workers.state_of(owner, CONNECTED_RETURN_MS) is WorkerState.ABSENT

@@ -18,24 +18,24 @@ from perdure.cluster.protocol.membership import NodeRole
 from perdure.core.clock import SystemClock
 from perdure.core.errors import DeploymentNotFound, Unreachable
 from perdure.node.connected.other_nodes import OtherNodes
-from perdure.node.connected.processes import Process
+from perdure.node.connected.processes import WorkerInfo
 
 ONE, TWO = NodeId(1), NodeId(2)
-PROCESS = Process(id="p", machine="m", pid=7, deployment="dp", caller="key/shop", since_ms=1)
+PROCESS = WorkerInfo(id="p", machine="m", pid=7, deployment="dp", caller="key/shop", since_ms=1)
 
 
 class Node:
     """A node that notes the processes that others offer to it."""
 
     def __init__(self, member: Member) -> None:
-        self.taken: list[tuple[Process, bool]] = []
+        self.taken: list[tuple[WorkerInfo, bool]] = []
         self.transports: list[asyncio.Transport] = []
         self.knows_program = True
         worker = SimpleNamespace(roles=(NodeRole.WORKER,), zone="a")
         membership = SimpleNamespace(nodes={ONE: worker, TWO: worker}, members=lambda: [ONE, TWO])
         self.others = OtherNodes(member.fabric, SystemClock(), lambda: membership, self._accept)
 
-    def _accept(self, process: Process, is_local: bool):
+    def _accept(self, process: WorkerInfo, is_local: bool):
         if not self.knows_program:
             raise DeploymentNotFound("not here")
         self.taken.append((process, is_local))

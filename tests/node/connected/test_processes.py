@@ -11,7 +11,7 @@ from tests.web.test_arriving_pool import ORIGIN
 from perdure.core.clock import SystemClock
 from perdure.core.errors import CredentialsRefused
 from perdure.node.connected import processes
-from perdure.node.connected.processes import ConnectedProcesses, Process
+from perdure.node.connected.processes import ConnectedWorkers, WorkerInfo
 from perdure.web.codec_selection import make_server_codec
 from perdure.web.exchange import Exchange
 from perdure.web.server import HttpServer
@@ -31,7 +31,7 @@ def test_process_is_disconnected_when_its_credentials_are_refused(
     monkeypatch: pytest.MonkeyPatch, is_relayed: bool
 ) -> None:
     monkeypatch.setattr(processes, "CONNECTED_CHECK_MS", 20)
-    process = Process(
+    process = WorkerInfo(
         id="p",
         machine="m",
         pid=7,
@@ -51,7 +51,7 @@ def test_process_is_disconnected_when_its_credentials_are_refused(
         app = Program()
         server = HttpServer(app, partial(make_server_codec, "zttp"), SystemClock())
         async with http_client() as client:
-            connected = ConnectedProcesses(client, lambda: [_NODES], lambda _: None)
+            connected = ConnectedWorkers(client, lambda: [_NODES], lambda _: None)
             here, there = await tcp_pair()
             server.serve(there.transport, b"")
             assert connected.take(process, ORIGIN, here, admit)
@@ -80,7 +80,7 @@ def test_process_is_disconnected_when_its_credentials_are_refused(
 def test_worker_is_distant_if_it_or_its_relay_is_in_another_zone(
     node_zone: str, zone: str, relay_zone: str, is_distant: bool
 ) -> None:
-    process = Process(
+    process = WorkerInfo(
         id="p",
         machine="m",
         pid=1,
@@ -90,11 +90,11 @@ def test_worker_is_distant_if_it_or_its_relay_is_in_another_zone(
         zone=zone,
         relay_zone=relay_zone,
     )
-    assert ConnectedProcesses(None, list, print, node_zone).is_distant(process) is is_distant
+    assert ConnectedWorkers(None, list, print, node_zone).is_distant(process) is is_distant
 
 
 def test_worker_without_a_zone_is_in_the_zone_of_its_node() -> None:
-    process = Process(id="p", machine="m", pid=1, deployment="d", caller="", since_ms=0)
+    process = WorkerInfo(id="p", machine="m", pid=1, deployment="d", caller="", since_ms=0)
     assert process.effective_zone("a") == "a"
     assert replace(process, is_relayed=True, relay_zone="b").effective_zone("a") == "b"
     assert replace(process, zone="c").effective_zone("a") == "c"

@@ -47,7 +47,7 @@ class Leaders:
         self.following.append(take)
         return lambda: self.following.remove(take)
 
-    def ask(self, request, respond):
+    def submit(self, request, respond):
         self.is_here = True  # since a moment ago, so the answer comes at once
         respond(self.text_after(request))
         return lambda: None

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from perdure.core.errors import WebhookRefused
-from perdure.core.limits import WEBHOOK_REFUSAL_SHOWN_MS
+from perdure.core.limits import WEBHOOK_REJECTION_SHOWN_MS
 from perdure.engine.tables.ruleset import Webhook
 from perdure.node.ingress.webhooks import WebhookReceiver
 
@@ -27,7 +27,7 @@ def test_refusal_is_reported_for_a_day(monkeypatch: pytest.MonkeyPatch) -> None:
     unsigned: Any = SimpleNamespace(target="/perdure/webhooks/shop", headers=[], body=b"{}")
     with pytest.raises(WebhookRefused):
         receiver.receive(unsigned, nothing)
-    clock.now += WEBHOOK_REFUSAL_SHOWN_MS - 1
+    clock.now += WEBHOOK_REJECTION_SHOWN_MS - 1
     assert receiver.failing().keys() == {"shop"}
     clock.now += 1
     assert receiver.failing() == {}

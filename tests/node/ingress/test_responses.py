@@ -68,7 +68,7 @@ def test_failure_with_all_fields() -> None:
 
 
 def test_refusal() -> None:
-    response = responses.refusal(NotReady("not yet"))
+    response = responses.rejection(NotReady("not yet"))
     assert response.status == 470
     assert json.loads(response.body) == {
         "code": 470,
@@ -78,7 +78,7 @@ def test_refusal() -> None:
     }
     assert header(response, b"x-restate-error-source") == b"ingress"
     assert header(response, b"x-restate-id") is None
-    assert header(responses.refusal(NotReady("not yet"), ID), b"x-restate-id") == ID.encode()
+    assert header(responses.rejection(NotReady("not yet"), ID), b"x-restate-id") == ID.encode()
 
 
 def test_sent() -> None:

@@ -80,7 +80,7 @@ def test_backlog_runs_in_order_with_only_a_window_in_memory(book: Playbook) -> N
 def test_new_leader_fills_its_slots_over_several_iterations_of_the_loop(
     book: Playbook, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("perdure.node.invoker.invoker.SESSIONS_PER_TURN_MAX", 1)
+    monkeypatch.setattr("perdure.node.invoker.invoker.SESSIONS_PER_ITERATION_MAX", 1)
     take_over, sessions_at_once = Invoker.take_over, []
 
     def counting_take_over(invoker):

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tests.golden.playbook import Playbook
 from tests.node.invoker.test_busy_versions import started
 
-from perdure.admin.maintenance.handler_problems import find_misfits
+from perdure.admin.maintenance.handler_problems import find_incompatibilities
 from perdure.node.registry.versions import VERSION
 
 
@@ -34,13 +34,13 @@ def connect(book: Playbook, version: str, handler: str) -> list[str]:
 @pytest.mark.parametrize("renamed", ["S/new", "T/old"])
 def test_missing_handler_is_reported_until_it_returns(book: Playbook, renamed: str) -> None:
     sessions = book.harness.invoker.sessions
-    assert not find_misfits(sessions()), "no worker is connected"
+    assert not find_incompatibilities(sessions()), "no worker is connected"
     assert not started(connect(book, "v2", renamed))
-    (misfit,) = find_misfits(sessions())
+    (misfit,) = find_incompatibilities(sessions())
     assert (misfit.handler, misfit.count) == ("S/old", 1) and "renamed" in misfit.message
     assert book.harness.invoker.lacks_worker("S/old")
     assert started(connect(book, "v3", "S/old")) == ["a/2 v3"]
-    assert not find_misfits(sessions())
+    assert not find_incompatibilities(sessions())
 
 
 def test_older_version_with_the_handler_continues(book: Playbook) -> None:
@@ -55,4 +55,4 @@ def test_workers_for_other_services_do_not_mean_a_rename(book: Playbook) -> None
         found = book.harness.registry.deployments[id]
         book.harness.register(replace(found, metadata={**found.metadata, VERSION: version}), [])
     book.run("processes only 1", [])
-    assert not find_misfits(book.harness.invoker.sessions())
+    assert not find_incompatibilities(book.harness.invoker.sessions())

@@ -17,7 +17,7 @@ def test_cancelled_attempt_is_not_retained(awaited: str) -> None:
     async def work() -> None:
         limiter, workers = ConcurrencyLimiter(1, int), Workers(Mock(), Mock(), Mock(), 1)
         is_host = awaited == "host"
-        wait = partial(workers.wait_for_host, "absent") if is_host else limiter.wait_for_process
+        wait = partial(workers.wait_for_host, "absent") if is_host else limiter.wait_for_worker
         queued, unreferenced = wait(Mock()), QueuedStart(Mock())
         assert sys.getrefcount(queued) > sys.getrefcount(unreferenced)
         queued.cancel()

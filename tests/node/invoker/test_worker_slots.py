@@ -37,7 +37,7 @@ def test_other_zones_get_work_only_when_this_one_is_full() -> None:
         slots = await connect({"full": 0, "near": 2, "distant": 10})
         chosen = []
         for attempt in range(3):
-            chosen.append(slots.choose(HANDLER, has_turn=False))
+            chosen.append(slots.choose(HANDLER, has_grant=False))
             slots.on_start(chosen[-1] or "", attempt, HANDLER)
         assert chosen == ["near", "near", "distant"]
         slots.close()
@@ -50,10 +50,10 @@ def test_choice_examines_only_workers_that_may_be_full() -> None:
         slots = await connect({"small": 1, "gone": 0} | {f"large-{n}": 5 for n in range(20)})
         slots.remove("gone")
         slots.on_start("small", "first", HANDLER)
-        assert slots.choose(HANDLER, has_turn=False) == "large-0"
+        assert slots.choose(HANDLER, has_grant=False) == "large-0"
         slots.on_end("small", "first")
         with patch.object(WorkerCredit, "has_slot") as has_slot:
-            assert slots.choose(HANDLER, has_turn=False) == ""
+            assert slots.choose(HANDLER, has_grant=False) == ""
         has_slot.assert_not_called()
         slots.close()
 
@@ -65,7 +65,7 @@ def test_a_full_worker_gets_an_untried_handler_only_as_a_last_resort() -> None:
         slots = await connect({"full": -2, "distant": 1})
         chosen = []
         for attempt in range(4):
-            chosen.append(slots.choose(HANDLER, has_turn=False))
+            chosen.append(slots.choose(HANDLER, has_grant=False))
             slots.on_start(chosen[-1] or "", attempt, HANDLER)
         assert chosen == ["distant", "full", "full", None]
         slots.close()
@@ -77,12 +77,12 @@ def test_a_full_host_delays_only_its_own_invocations() -> None:
     async def work() -> None:
         slots, started = await connect({"busy": 1, "idle": 1}), []
         slots.on_start("busy", "first", HANDLER)
-        assert slots.choose_on("busy", HANDLER, has_turn=False) is None
+        assert slots.choose_on("busy", HANDLER, has_grant=False) is None
         slots.enqueue(HANDLER, (0, 0), lambda: started.append("sticky"), no_limit(), "busy")
         slots.enqueue(HANDLER, (0, 1), lambda: started.append("any"), no_limit())
         await until(lambda: bool(started))
         assert started == ["any"]
-        assert slots.choose_on("", HANDLER, has_turn=False) == "idle"
+        assert slots.choose_on("", HANDLER, has_grant=False) == "idle"
         slots.on_end("busy", "first")
         await until(lambda: started == ["any", "sticky"])
         slots.close()
@@ -102,7 +102,7 @@ def test_a_burst_does_not_starve_a_handler_with_a_smaller_offer() -> None:
         for attempt in range(100):
             slots.enqueue(HANDLER, (0, attempt), partial(start, HANDLER, attempt), no_limit())
         await until(lambda: len(started) == 10)
-        assert slots.choose("Other/ping", has_turn=False) is None
+        assert slots.choose("Other/ping", has_grant=False) is None
         slots.enqueue("Other/ping", (0, 100), partial(start, "Other/ping", "ping"), no_limit())
         for attempt in range(2):
             slots.on_end("worker", attempt)

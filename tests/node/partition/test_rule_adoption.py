@@ -5,7 +5,7 @@ from tests.engine.engine_harness import EngineHarness
 from tests.sim.loop import SimLoop, run
 
 from perdure.core.errors import PartitionUnavailable
-from perdure.core.limits import BOOK_RETRY_MS
+from perdure.core.limits import RULE_SET_RETRY_MS
 from perdure.engine.commands import AdoptRules
 from perdure.engine.tables.ruleset import Rule, RuleRow
 from perdure.node.partition.rule_adoption import RuleAdoption
@@ -23,14 +23,14 @@ class Scene:
         self.ruleset = Ruleset()
         self.in_flight: list[AdoptRules] = []
         self.newer: list[int] = []
-        self.is_refusing = False
+        self.is_rejecting = False
         self.adoption = self.new_term()
 
     def new_term(self) -> RuleAdoption:
         return RuleAdoption(self.partition.store, lambda: self, self.propose)
 
     def propose(self, command: AdoptRules) -> None:
-        if self.is_refusing:
+        if self.is_rejecting:
             raise PartitionUnavailable("not now")
         self.in_flight.append(command)
 
@@ -74,9 +74,9 @@ def test_refused_change_is_repeated() -> None:
     async def work(loop: SimLoop) -> None:
         scene = Scene()
         scene.adoption.start()
-        scene.is_refusing = True
+        scene.is_rejecting = True
         scene.change(a=ONE)
-        scene.is_refusing = False
+        scene.is_rejecting = False
         await wait(loop)
         assert scene.apply_all() == {"a": ONE}
 
@@ -99,5 +99,5 @@ def test_partition_with_a_later_version_is_reported() -> None:
 
 async def wait(loop: SimLoop) -> None:
     waited = loop.create_future()
-    loop.call_later(2 * BOOK_RETRY_MS / 1000, waited.set_result, None)
+    loop.call_later(2 * RULE_SET_RETRY_MS / 1000, waited.set_result, None)
     await waited

@@ -72,7 +72,7 @@ def test_calls_enter_pools_by_rank() -> None:
     assert found.keys() == {"Agent/run", "Agent/stop"}
     values = TemplateValues(service="Agent", key="k 1", headers={"x-tenant": "acme"})
     flow = found["Agent/run"].enter(Flow("s", "a"), values)
-    assert (flow.scope, flow.limit_key, flow.urgency) == ("s", "a", 1)
+    assert (flow.scope, flow.limit_key, flow.priority) == ("s", "a", 1)
     code, openai, everything = flow.pools
     assert code.startswith("@code/h.") and len(code) < 45, "no name has a space, so it is hashed"
     assert (openai, everything) == ("@openai/acme", "@all/Agent")
@@ -94,9 +94,9 @@ def test_exact_pattern_and_ruleset_go_first() -> None:
 
 def test_caller_chooses_the_urgency_unless_it_is_fixed() -> None:
     pools = pools_in_effect(registry("@a"), Ruleset())["Agent/run"]
-    assert pools.enter(None, TemplateValues()).urgency == 3
+    assert pools.enter(None, TemplateValues()).priority == 3
     asked = TemplateValues(headers={"x-perdure-urgency": "0"})
-    assert pools.enter(None, asked).urgency == 0
+    assert pools.enter(None, asked).priority == 0
     with pytest.raises(ScopeError, match="urgency '9'"):
         pools.enter(None, TemplateValues(headers={"x-perdure-urgency": "9"}))
 

@@ -52,7 +52,7 @@ def test_records_with_the_same_key_meet_in_one_partition() -> None:
         return calls.make(callee, SourceRecord("1", None, body, (), 1), None)
 
     one, two, other = call("0", b'{"id":1}'), call("1", b'{"id":1}'), call("0", b'{"id":2}')
-    assert one.id != two.id and one.gather == two.gather != other.gather
+    assert one.id != two.id and one.coalescing == two.coalescing != other.coalescing
     assert partition_key_of(one.id) == partition_key_of(two.id) != partition_key_of(other.id)
     with pytest.raises(ValueError, match="unique key"):  # the record is parked
         call("0", b"{}")

@@ -22,10 +22,10 @@ class Node:
         self.placement = CallPlacement(PARTITIONS, lambda partition: partition in own, slots)
         self.second, self.used = 100.0, 0.0
 
-    def place(self, count: int) -> list[int]:
+    def choose_partition_key(self, count: int) -> list[int]:
         """Returns the partitions of further calls with evenly distributed buckets."""
         buckets = (number * 197 % SERVICE_BUCKETS for number in range(count))
-        keys = (self.placement.place("Greeter", bucket) for bucket in buckets)
+        keys = (self.placement.choose_partition_key("Greeter", bucket) for bucket in buckets)
         return [partition_of(key, PARTITIONS) for key in keys]
 
     def run(self, seconds: int, cpu_share: float, others_percent: float = 0.0) -> None:
@@ -35,39 +35,39 @@ class Node:
 
 
 def test_calls_go_to_all_partitions_of_this_node() -> None:
-    chosen = Counter(Node(OWN).place(20_000))
+    chosen = Counter(Node(OWN).choose_partition_key(20_000))
     assert chosen == dict.fromkeys(OWN, 2_500)
 
 
 def test_calls_that_follow_each_other_share_a_partition_but_not_all_its_slots() -> None:
-    runs = [len([*run]) for _, run in groupby(Node(ALL).place(2_000))]
+    runs = [len([*run]) for _, run in groupby(Node(ALL).choose_partition_key(2_000))]
     assert all(length % 25 == 0 for length in runs)
     assert max(runs) <= 100
 
 
 def test_calls_for_partitions_with_few_slots_spread_at_once() -> None:
-    runs = [len([*run]) for _, run in groupby(Node(ALL, slots=10).place(2_000))]
+    runs = [len([*run]) for _, run in groupby(Node(ALL, slots=10).choose_partition_key(2_000))]
     assert len(runs) > 1_500
 
 
 def test_a_node_without_partitions_takes_random_ones() -> None:
-    assert {*Node(set()).place(2_000)} == ALL
+    assert {*Node(set()).choose_partition_key(2_000)} == ALL
 
 
 def test_calls_stay_soon_after_a_node_gets_its_first_partition() -> None:
     own = set[int]()
     node = Node(own)
-    node.place(1)
+    node.choose_partition_key(1)
     own.add(5)
     node.run(1, 0.0)
-    assert node.place(3) == [5, 5, 5]
+    assert node.choose_partition_key(3) == [5, 5, 5]
 
 
 def test_the_busier_a_node_is_the_more_calls_spread_over_all() -> None:
     node = Node(OWN)
 
     def kept() -> float:
-        return sum(partition in OWN for partition in node.place(1_600)) / 1_600
+        return sum(partition in OWN for partition in node.choose_partition_key(1_600)) / 1_600
 
     node.run(1, 0.5)
     assert kept() > 0.95
@@ -89,15 +89,17 @@ def test_all_calls_stay_on_their_node_at_any_cluster_size(partitions: int, nodes
     for node in range(nodes):
         placement = CallPlacement(partitions, lambda each, node=node: each % nodes == node, 32)
         for number in range(60):
-            key = placement.place(f"Service{number % 3 == 0}", number * 197 % SERVICE_BUCKETS)
+            key = placement.choose_partition_key(
+                f"Service{number % 3 == 0}", number * 197 % SERVICE_BUCKETS
+            )
             assert partition_of(key, partitions) % nodes == node
 
 
 def test_calls_leave_a_partition_as_soon_as_another_node_leads_it() -> None:
     own = {3, 7}
     node = Node(own)
-    own.remove(node.place(1)[0])
-    assert {*node.place(5)} == own
+    own.remove(node.choose_partition_key(1)[0])
+    assert {*node.choose_partition_key(5)} == own
 
 
 def _keys_after_advice(node: Node, count: int) -> list[int]:

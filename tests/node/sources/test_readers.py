@@ -19,14 +19,14 @@ from perdure.core.limits import (
     SOURCE_IDLE_MS,
     SOURCE_PARKED_BYTES_MAX,
     SOURCE_PARKED_MAX,
-    SOURCE_PARTS_REFRESH_MS,
+    SOURCE_PARTITIONS_REFRESH_MS,
 )
 from perdure.engine.actions import Outcome
 from perdure.engine.commands import AdoptRules, Ingest
 from perdure.engine.tables.invocations import Invoked
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.ruleset import Connection, Subscription
-from perdure.engine.tables.sources import SourcePart, part_key
+from perdure.engine.tables.sources import SourcePartition, source_partition_key
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.model import Registry
 from perdure.node.registry.pool_members import HandlerPools, Pool
@@ -109,8 +109,8 @@ class Reading:
         for action in self.harness.take_actions():
             self.term.act(action)
 
-    def part(self, part: int = 0) -> SourcePart:
-        row = self.partition.store.sources.get(part_key(ID, str(part)))
+    def part(self, part: int = 0) -> SourcePartition:
+        row = self.partition.store.sources.get(source_partition_key(ID, str(part)))
         assert row is not None
         return row
 
@@ -261,7 +261,7 @@ def test_records_without_a_key_are_parked() -> None:
             reading.broker.append("orders", 0, key)
         await asyncio.sleep(1)
         assert reading.calls() == ["a", "b"]
-        rows = reading.partition.store.parked.scan(part_key(ID, "0"))
+        rows = reading.partition.store.parked.scan(source_partition_key(ID, "0"))
         assert [row.reason for _, row in rows] == [
             "it has no key, and the handler needs one",
             "its key isn't text in UTF-8",
@@ -279,7 +279,7 @@ def test_record_that_its_source_deletes_is_parked_whole() -> None:
         for value in (large, bytes(MESSAGE_BYTES_MAX + 1)):
             reading.broker.append("orders", 0, None, value)
         await asyncio.sleep(1)
-        ((_, row),) = reading.partition.store.parked.scan(part_key(ID, "0"))
+        ((_, row),) = reading.partition.store.parked.scan(source_partition_key(ID, "0"))
         assert row.value == large
         assert "it has no key" in reading.part().stop_reason  # the other can't be stored
 
@@ -381,7 +381,7 @@ def test_node_without_parts_disconnects() -> None:
         other = Term(reading.readers, reading.ports)
         other._partition = 1  # no part is at home there
         other.start()
-        await asyncio.sleep(SOURCE_PARTS_REFRESH_MS / 1000)
+        await asyncio.sleep(SOURCE_PARTITIONS_REFRESH_MS / 1000)
         assert client.is_closed
         assert len(reading.broker.clients) == 1
         reading.term.start()
@@ -390,7 +390,7 @@ def test_node_without_parts_disconnects() -> None:
         assert len(reading.broker.clients) == 2
         assert reading.calls() == ["a"]
         reading.term.stop()
-        await asyncio.sleep(SOURCE_PARTS_REFRESH_MS / 1000)
+        await asyncio.sleep(SOURCE_PARTITIONS_REFRESH_MS / 1000)
         assert reading.broker.clients[1].is_closed
         await asyncio.sleep(SOURCE_IDLE_MS / 1000)
         assert len(reading.broker.clients) == 3  # it has looked for new parts

@@ -62,8 +62,8 @@ def test_new_streams_wake_and_known_ones_only_when_they_grow() -> None:
         format_offset(Break(1, 6)),
     )
     assert state.subscription.generation == 1
-    assert state.next_look() == 10 + LEASE_MS
-    assert state.next_look() == 0
+    assert state.next_poll() == 10 + LEASE_MS
+    assert state.next_poll() == 0
 
 
 def test_cursors_only_move_forward_and_all_or_none() -> None:
@@ -83,17 +83,17 @@ def test_lease_begins_with_the_claim() -> None:
     state = make(PULL_WAKE)
     state.grow([grown("events/a", 1)])
     state.begin("w", 10)
-    assert state.next_look() == 0
+    assert state.next_poll() == 0
     state.begin("other", 20, "ada")
     wake = state.subscription.wake
     assert wake is not None
     assert (wake.id, wake.worker, wake.ends_at_ms) == ("w", "ada", 20 + LEASE_MS)
     assert state.subscription.generation == 1
-    assert state.next_look() == 20 + LEASE_MS
+    assert state.next_poll() == 20 + LEASE_MS
     state.extend(500)
-    assert state.next_look() == 0  # the planned look comes first, and plans the next
-    state.on_look(20 + LEASE_MS)
-    assert state.next_look() == 500 + LEASE_MS
+    assert state.next_poll() == 0  # the planned look comes first, and plans the next
+    state.on_poll(20 + LEASE_MS)
+    assert state.next_poll() == 500 + LEASE_MS
 
 
 def test_pauses_grow_up_to_a_limit() -> None:
@@ -105,7 +105,7 @@ def test_pauses_grow_up_to_a_limit() -> None:
     assert pauses[:3] == [1_000, 2_000, 4_000]
     assert pauses[-1] == SUBSCRIPTION_RETRY_MS_MAX
     state.succeed()
-    assert (state.subscription.failures, state.next_look()) == (0, 0)
+    assert (state.subscription.failures, state.next_poll()) == (0, 0)
 
 
 def test_explicit_link_goes_and_pattern_stays() -> None:

@@ -7,9 +7,9 @@ import pytest
 
 from perdure.core.child_process import start_child
 from perdure.core.clock import SystemClock
-from perdure.core.limits import WORKER_RESTART_MS_MAX
+from perdure.core.limits import ENGINE_RESTART_MS_MAX
 from perdure.node.config.model import Config
-from perdure.server.workers.supervisor import WorkerSupervisor
+from perdure.server.workers.supervisor import EngineSupervisor
 
 
 class _HandClock(SystemClock):
@@ -21,8 +21,8 @@ class _HandClock(SystemClock):
 
 def test_worker_that_keeps_dying_is_restarted_more_slowly() -> None:
     clock = _HandClock()
-    workers = WorkerSupervisor([Config()], lambda _, __: 0, clock)
-    (worker,) = workers._workers
+    workers = EngineSupervisor([Config()], lambda _, __: 0, clock)
+    (worker,) = workers._engines
 
     def live(seconds: float) -> float:
         """Lets the worker serve for a time and die. Returns the pause before its restart."""
@@ -34,7 +34,7 @@ def test_worker_that_keeps_dying_is_restarted_more_slowly() -> None:
         return round(worker.restart_at - clock.now, 3)
 
     assert [live(0.05) for _ in range(4)] == [0.1, 0.2, 0.4, 0.8]
-    assert live(WORKER_RESTART_MS_MAX / 1000) == 0.1
+    assert live(ENGINE_RESTART_MS_MAX / 1000) == 0.1
 
 
 def test_fork_without_memory_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -42,7 +42,7 @@ def test_fork_without_memory_is_retried(monkeypatch: pytest.MonkeyPatch) -> None
         raise OSError(errno.ENOMEM, "Cannot allocate memory")
 
     monkeypatch.setattr(os, "fork", fork)
-    workers = WorkerSupervisor([Config()], lambda _, __: 0, _HandClock())
-    (worker,) = workers._workers
+    workers = EngineSupervisor([Config()], lambda _, __: 0, _HandClock())
+    (worker,) = workers._engines
     workers._start(worker)
     assert (worker.process, worker.restart_at) == (None, 100.1)
