@@ -16,7 +16,7 @@ from perdure.cli.options import CliContext, CommandGroup, admin_options, identif
 from perdure.cli.output import emit_facts, emit_json, emit_rows, plain, print_message, style
 from perdure.cli.private_file import write_private
 from perdure.core.errors import InvalidConfiguration
-from perdure.node.config.resolution import Loaded
+from perdure.node.config.resolution import ResolvedConfig
 
 _COLOURS = {"critical": "red", "warning": "yellow"}
 
@@ -67,7 +67,7 @@ def status(context: CliContext) -> None:
 @cluster.command()
 @click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @settings_options
-def provision(loaded: Loaded, as_json: bool) -> None:
+def provision(loaded: ResolvedConfig, as_json: bool) -> None:
     """Create a cluster in etcd before starting any nodes.
 
     This step is optional, because the first node to start also creates the cluster. The number of
@@ -109,7 +109,7 @@ def provision(loaded: Loaded, as_json: bool) -> None:
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @settings_options
-def certificate(loaded: Loaded, out: Path, as_json: bool) -> None:
+def certificate(loaded: ResolvedConfig, out: Path, as_json: bool) -> None:
     """Create a client certificate for the nodes' gRPC API.
 
     Like the nodes' own certificates, it is derived from `cluster.secret-file` and never expires.
@@ -145,7 +145,7 @@ def certificate(loaded: Loaded, out: Path, as_json: bool) -> None:
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @settings_options
-def promote(loaded: Loaded, undo: bool, as_json: bool) -> None:
+def promote(loaded: ResolvedConfig, undo: bool, as_json: bool) -> None:
     """Convert a stopped single node into the first node of a cluster.
 
     Run this command with the settings that the node will use in the cluster, where it must be

@@ -21,7 +21,7 @@ from perdure.cli.options import (
 )
 from perdure.cli.output import emit_json, print_message
 from perdure.node.config.model import Config
-from perdure.node.config.resolution import Loaded
+from perdure.node.config.resolution import ResolvedConfig
 
 
 @click.group("zone-quorum", cls=CommandGroup)
@@ -67,7 +67,7 @@ def disable(context: CliContext) -> None:
 @settings_options
 @confirm_option
 def continue_in_zone(
-    loaded: Loaded,
+    loaded: ResolvedConfig,
     *,
     zone: str,
     offline: bool,

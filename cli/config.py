@@ -5,14 +5,14 @@ import click
 from perdure.cli.config_options import settings_options
 from perdure.cli.output import emit_json, emit_table, print_message
 from perdure.node.config.ignored_settings import find_ignored, server_mode
-from perdure.node.config.resolution import Loaded, SourceKind
+from perdure.node.config.resolution import ResolvedConfig, SourceKind
 
 
 @click.command()
 @click.option("--changed", is_flag=True, help="Show only settings that differ from their defaults.")
 @click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @settings_options
-def config(loaded: Loaded, changed: bool, as_json: bool) -> None:
+def config(loaded: ResolvedConfig, changed: bool, as_json: bool) -> None:
     """Show the effective settings and where they come from.
 
     Reads the same options, configuration file and environment variables as `perdure server`.

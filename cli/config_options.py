@@ -14,7 +14,7 @@ from perdure.node.config.resolution import (
     DEFAULT,
     PLATFORM_PORT,
     SETTINGS,
-    Loaded,
+    ResolvedConfig,
     SourceKind,
     ValueSource,
 )
@@ -55,7 +55,7 @@ Flags = Mapping[KeyPath, tuple[str, str]]
 
 
 def settings_options(command: Command) -> Command:
-    """Adds the options. The command gets the ``Loaded`` configuration as first argument."""
+    """Adds the options. The command gets the ``ResolvedConfig`` configuration as first argument."""
     return _add_options(command, dict.fromkeys(FLAGS, ()), load, _NOTES)
 
 
@@ -66,7 +66,7 @@ def dev_settings_options(command: Command) -> Command:
     ingress, and an invalid setting is only a warning.
     """
 
-    def load_for_dev(file: Path | None, flags: Flags) -> Loaded:
+    def load_for_dev(file: Path | None, flags: Flags) -> ResolvedConfig:
         environment = {name: text for name, text in os.environ.items() if name != PLATFORM_PORT}
         return load(file, flags, environment, is_lenient=True)
 
@@ -77,7 +77,9 @@ def engine_processes_option(command: Command) -> Command:
     """Adds ``--engine-processes`` below ``settings_options``, where it overrides the setting."""
 
     @functools.wraps(command)
-    def wrapped(loaded: Loaded, engine_processes: int | None, **arguments: object) -> int | None:
+    def wrapped(
+        loaded: ResolvedConfig, engine_processes: int | None, **arguments: object
+    ) -> int | None:
         if engine_processes is not None:
             before = loaded.sources.get("engine-processes", DEFAULT)
             if (
@@ -104,7 +106,7 @@ def engine_processes_option(command: Command) -> Command:
     )(wrapped)
 
 
-def add_notice(loaded: Loaded, notice: str) -> Loaded:
+def add_notice(loaded: ResolvedConfig, notice: str) -> ResolvedConfig:
     """Returns the configuration with another warning to log at startup."""
     return replace(loaded, notices=(*loaded.notices, notice))
 
@@ -112,7 +114,7 @@ def add_notice(loaded: Loaded, notice: str) -> Loaded:
 def _add_options(
     command: Command,
     names: Mapping[str, tuple[str, ...]],
-    load_with: Callable[[Path | None, Flags], Loaded],
+    load_with: Callable[[Path | None, Flags], ResolvedConfig],
     notes: Mapping[str, str],
 ) -> Command:
     """Adds ``--config-file``, ``--set``, and the flags in ``names`` with their former names."""

@@ -41,7 +41,7 @@ _MEMORY = "/dev/shm"
 )
 @dev_settings_options
 def dev(
-    loaded: resolution.Loaded,
+    loaded: resolution.ResolvedConfig,
     program: str,
     is_opened: bool,
     concurrency: int | None,

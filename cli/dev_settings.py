@@ -8,7 +8,7 @@ from perdure.node.config.enums import LogLevel
 from perdure.node.config.ignored_settings import Ignored, check_ignored
 from perdure.node.config.model import Config
 from perdure.node.config.modes import Mode, Risk
-from perdure.node.config.resolution import Loaded, SourceKind, build_config
+from perdure.node.config.resolution import ResolvedConfig, SourceKind, build_config
 from perdure.server.first_start import has_data
 
 _FOLDER = Path(".perdure")
@@ -16,7 +16,7 @@ _FOLDER = Path(".perdure")
 _NEEDS_FLAG = "`perdure dev` uses a server's data directory only with --base-dir"
 
 
-def configure_dev(loaded: Loaded, *, is_in_memory: bool) -> tuple[Config, list[str]]:
+def configure_dev(loaded: ResolvedConfig, *, is_in_memory: bool) -> tuple[Config, list[str]]:
     """Returns the engine's configuration, and notices about the settings that it ignores.
 
     Raises:

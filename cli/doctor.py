@@ -29,7 +29,7 @@ from perdure.core.errors import (
 from perdure.core.limits import ENGINE_PROCESSES_MAX
 from perdure.node.config.ignored_settings import find_ignored, server_mode
 from perdure.node.config.model import Config, advertised
-from perdure.node.config.resolution import Loaded
+from perdure.node.config.resolution import ResolvedConfig
 from perdure.server.machine_config import needed_processes
 from perdure.server.workers.worker_config import engine_process_count, process_configs
 
@@ -59,7 +59,7 @@ _COLOURS = {Level.CRITICAL: "red", Level.WARNING: "yellow", Level.OK: "green"}
 )
 @settings_options
 def doctor(
-    loaded: Loaded,
+    loaded: ResolvedConfig,
     admin_url: str | None,
     ca_file: Path | None,
     shows_all: bool,

@@ -11,7 +11,7 @@ from perdure.cli.options import CliContext, CommandGroup, admin_options, confirm
 from perdure.cli.output import emit_facts, emit_json, emit_rows, print_message
 from perdure.cli.private_file import write_private
 from perdure.core.errors import UnexpectedAnswer
-from perdure.node.config.resolution import Loaded
+from perdure.node.config.resolution import ResolvedConfig
 
 
 @click.group(cls=CommandGroup)
@@ -97,7 +97,7 @@ def backup(context: CliContext, file: Path) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 @settings_options
 @confirm_option
-def restore(loaded: Loaded, file: Path, replace: bool, yes: bool, as_json: bool) -> None:
+def restore(loaded: ResolvedConfig, file: Path, replace: bool, yes: bool, as_json: bool) -> None:
     """Restore the metadata from the backup FILE after the cluster has permanently lost it.
 
     Stop all nodes first. If etcd is configured, the metadata is written to etcd, where the prefix

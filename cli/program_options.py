@@ -15,7 +15,7 @@ from perdure.core.memory import parse_memory
 from perdure.core.structured_logging import logger
 from perdure.core.worker_group import WorkerOptions
 from perdure.node.config.enums import LogFormat
-from perdure.node.config.resolution import Loaded
+from perdure.node.config.resolution import ResolvedConfig
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE
 from perdure.server.handler_processes import HandlerOptions
 
@@ -81,7 +81,7 @@ def program_options(command: Callable[..., int | None]) -> Callable[..., int | N
     """Adds the program and its options, which the command receives as ``handlers``."""
 
     @functools.wraps(command)
-    def wrapped(loaded: Loaded, program: str | None, **arguments: Any) -> int | None:
+    def wrapped(loaded: ResolvedConfig, program: str | None, **arguments: Any) -> int | None:
         given = {name: arguments.pop(name) for name in _FOR_PROGRAMS}
         if program is None:
             for name in (name for name, value in given.items() if value is not None):
@@ -106,7 +106,7 @@ def program_options(command: Callable[..., int | None]) -> Callable[..., int | N
 
 
 def _options(
-    loaded: Loaded, program: str, count: int | None, worker: WorkerOptions
+    loaded: ResolvedConfig, program: str, count: int | None, worker: WorkerOptions
 ) -> HandlerOptions:
     is_announced, is_read_only = False, loaded.config.read_only
 

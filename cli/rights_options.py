@@ -5,7 +5,7 @@ from collections.abc import Callable
 import click
 
 from perdure.cli.admin_client import Document
-from perdure.node.access.rights import Right, Role, make_grant
+from perdure.node.access.rights import Permission, Role, make_grant
 
 
 def names(context: click.Context, parameter: click.Parameter, value: str | None) -> list[str]:
@@ -44,7 +44,7 @@ def rights_options(command: Callable[..., None]) -> Callable[..., None]:
             "--right",
             "rights",
             multiple=True,
-            type=click.Choice([*Right], case_sensitive=False),
+            type=click.Choice([*Permission], case_sensitive=False),
             help="Grant an individual permission instead of a role. May be repeated.",
         ),
         click.option(

@@ -25,7 +25,7 @@ from perdure.node.config.ignored_settings import Ignored, check_ignored, find_to
 from perdure.node.config.logging_setup import start_logging
 from perdure.node.config.model import Config
 from perdure.node.config.modes import Mode, Risk
-from perdure.node.config.resolution import DEFAULT, PLATFORM_PORT, Loaded
+from perdure.node.config.resolution import DEFAULT, PLATFORM_PORT, ResolvedConfig
 from perdure.server.first_start import has_data
 from perdure.server.handler_processes import HandlerOptions
 from perdure.server.lock_wait import wait_until_unlocked
@@ -45,7 +45,7 @@ log = structured_logging.logger("config")
 
 
 def serve(
-    loaded: Loaded,
+    loaded: ResolvedConfig,
     on_ready: Callable[[list[ReadyInfo]], None],
     handlers: HandlerOptions | None = None,
 ) -> int:
@@ -173,7 +173,7 @@ def _wait_for_lock(config: Config, folder: Path) -> bool:
     return wait_until_unlocked(folder, timeout_ms)
 
 
-def _log_configuration(loaded: Loaded) -> None:
+def _log_configuration(loaded: ResolvedConfig) -> None:
     start_logging(loaded.config)
     if loaded.file is not None:
         log.info("config.file.read", file=str(loaded.file))

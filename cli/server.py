@@ -5,7 +5,7 @@ import click
 from perdure.cli.config_options import engine_processes_option, settings_options
 from perdure.cli.program_options import program_options
 from perdure.cli.run_node import emit_ready, serve
-from perdure.node.config.resolution import Loaded
+from perdure.node.config.resolution import ResolvedConfig
 from perdure.server.handler_processes import HandlerOptions
 from perdure.server.ready_info import ReadyInfo
 
@@ -17,7 +17,7 @@ from perdure.server.ready_info import ReadyInfo
 @settings_options
 @engine_processes_option
 @program_options
-def server(loaded: Loaded, as_json: bool, handlers: HandlerOptions | None) -> int:
+def server(loaded: ResolvedConfig, as_json: bool, handlers: HandlerOptions | None) -> int:
     """Run a node under a service manager or in a container.
 
     Runs in the foreground and logs to stderr. To also run a Python program's handlers, pass its

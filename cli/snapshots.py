@@ -18,7 +18,7 @@ from perdure.cli.config_options import settings_options
 from perdure.cli.options import CliContext, CommandGroup, admin_options
 from perdure.cli.output import emit_facts, emit_json, emit_rows, print_message, style
 from perdure.core.errors import InvalidConfiguration
-from perdure.node.config.resolution import Loaded
+from perdure.node.config.resolution import ResolvedConfig
 from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet
 from perdure.storage.object_store import ObjectStore
 
@@ -48,7 +48,7 @@ def destination_options(command: Callable[..., int | None]) -> Callable[..., int
     @click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
     @settings_options
     @functools.wraps(command)
-    def wrapped(loaded: Loaded, destination: str | None, **arguments: object) -> int | None:
+    def wrapped(loaded: ResolvedConfig, destination: str | None, **arguments: object) -> int | None:
         return command(_store(loaded, destination), loaded, **arguments)
 
     return wrapped
@@ -56,7 +56,7 @@ def destination_options(command: Callable[..., int | None]) -> Callable[..., int
 
 @snapshots.command("list")
 @destination_options
-def list_(store: ObjectStore, loaded: Loaded, as_json: bool) -> None:
+def list_(store: ObjectStore, loaded: ResolvedConfig, as_json: bool) -> None:
     """List snapshot sets, newest first."""
     from perdure.node.snapshots.snapshot_files import list_sets, read_owner
 
@@ -90,7 +90,7 @@ def list_(store: ObjectStore, loaded: Loaded, as_json: bool) -> None:
 @snapshots.command()
 @click.argument("set_name", metavar="[SET]", required=False)
 @destination_options
-def show(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: bool) -> None:
+def show(store: ObjectStore, loaded: ResolvedConfig, set_name: str | None, as_json: bool) -> None:
     """Show the snapshots in a set.
 
     SET defaults to the newest set.
@@ -138,7 +138,7 @@ def create(context: CliContext, final: bool) -> None:
 @snapshots.command()
 @click.argument("set_name", metavar="[SET]", required=False)
 @destination_options
-def verify(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: bool) -> None:
+def verify(store: ObjectStore, loaded: ResolvedConfig, set_name: str | None, as_json: bool) -> None:
     """Read a whole snapshot set and verify its integrity.
 
     SET defaults to the newest set.
@@ -153,7 +153,9 @@ def verify(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: bo
 @snapshots.command()
 @click.argument("set_name", metavar="[SET]", required=False)
 @destination_options
-def restore(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: bool) -> None:
+def restore(
+    store: ObjectStore, loaded: ResolvedConfig, set_name: str | None, as_json: bool
+) -> None:
     """Restore a snapshot set to a single node's data directory.
 
     SET defaults to the newest set. Select the directory with --base-dir and --node-name; it must be
@@ -209,7 +211,7 @@ def restore(store: ObjectStore, loaded: Loaded, set_name: str | None, as_json: b
 @destination_options
 def split(
     store: ObjectStore,
-    loaded: Loaded,
+    loaded: ResolvedConfig,
     set_name: str | None,
     partitions: int,
     to: str,
@@ -239,7 +241,9 @@ def split(
     )
 
 
-def _store(loaded: Loaded, destination: str | None, option: str = "--destination") -> ObjectStore:
+def _store(
+    loaded: ResolvedConfig, destination: str | None, option: str = "--destination"
+) -> ObjectStore:
     from perdure.node.config.values import parse_destination
     from perdure.node.runtime.snapshot_setup import open_store
 

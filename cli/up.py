@@ -12,7 +12,7 @@ from perdure.cli.output import print_message, style
 from perdure.cli.program_options import program_options
 from perdure.cli.run_node import emit_ready, serve
 from perdure.node.config.enums import LogLevel, UiMode
-from perdure.node.config.resolution import DEFAULT, Loaded
+from perdure.node.config.resolution import DEFAULT, ResolvedConfig
 from perdure.server.handler_processes import HandlerOptions
 from perdure.server.ready_info import ReadyInfo
 
@@ -26,7 +26,7 @@ from perdure.server.ready_info import ReadyInfo
 @engine_processes_option
 @program_options
 def up(
-    loaded: Loaded,
+    loaded: ResolvedConfig,
     as_json: bool,
     is_opened: bool,
     handlers: HandlerOptions | None,
@@ -104,7 +104,7 @@ def welcome(
     )
 
 
-def _log_only_warnings(loaded: Loaded) -> Loaded:
+def _log_only_warnings(loaded: ResolvedConfig) -> ResolvedConfig:
     if loaded.sources.get("log-level", DEFAULT) != DEFAULT:
         return loaded
     config = msgspec.structs.replace(loaded.config, log_level=LogLevel.WARNING)

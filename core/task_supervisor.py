@@ -58,7 +58,7 @@ class Supervisor:
             self.fail(failure)
 
 
-def run_for_good(work: Coroutine[None, None, None], name: str) -> asyncio.Task[None]:
+def spawn_critical(work: Coroutine[None, None, None], name: str) -> asyncio.Task[None]:
     """Runs a task that isn't awaited, and must not end by an exception.
 
     The handler of the event loop gets the exception at once, and ends the node.

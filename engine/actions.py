@@ -49,7 +49,7 @@ class FinishAttempt(msgspec.Struct, frozen=True):
     session: int
 
 
-class JournalGrew(msgspec.Struct, frozen=True):
+class NotificationsAppended(msgspec.Struct, frozen=True):
     """Notifications were appended: send them to the running attempt, if there is one."""
 
     id: InvocationId
@@ -118,7 +118,7 @@ class WorkflowDropped(msgspec.Struct, frozen=True):
     key: str
 
 
-class LookAtSchedule(msgspec.Struct, frozen=True):
+class ScheduleDue(msgspec.Struct, frozen=True):
     """The time of a schedule was stored in ``schedule_times``."""
 
     key: bytes
@@ -180,7 +180,7 @@ Action = (
     StartAttempt
     | AbortAttempt
     | FinishAttempt
-    | JournalGrew
+    | NotificationsAppended
     | InvocationEnded
     | SetTimer
     | SendMessage
@@ -191,7 +191,7 @@ Action = (
     | WorkflowDropped
     | StreamChanged
     | ForkDecided
-    | LookAtSchedule
+    | ScheduleDue
     | ScheduleChanged
     | RunCounted
     | HookCalled

@@ -20,10 +20,10 @@ from perdure.engine.commands import (
     encode_stored_command,
 )
 from perdure.engine.erasure_commands import Erase
-from perdure.engine.pool_commands import PoolMessage, ReleasePlace
+from perdure.engine.pool_commands import PoolMessage, ReleaseSlot
 from perdure.engine.pool_queue import PoolTree
 from perdure.engine.stream_commands import StreamMessage
-from perdure.engine.tables.invocations import Flow, Spec, filed_service
+from perdure.engine.tables.invocations import FlowControl, Spec, filed_service
 from perdure.engine.tables.keys import is_hashed_group, object_group, outbox_key, timer_key
 from perdure.engine.tables.objects import Lock, ObjectNames
 from perdure.engine.tables.partition_store import PartitionStore, Rows
@@ -147,21 +147,21 @@ class ApplyContext:
             self.pools = PoolTree(self.store, self.now_ms)
         return self.pools
 
-    def leave_pools(self, target: InvocationId, flow: Flow) -> None:
+    def leave_pools(self, target: InvocationId, flow: FlowControl) -> None:
         """Frees the places of an invocation, because it no longer runs."""
         if flow.scope:
             self.pool_tree().give_back(pools_of(flow))
         if flow.pools:
             self.leave_shared_pools(target, flow)
 
-    def leave_shared_pools(self, target: InvocationId, flow: Flow) -> None:
+    def leave_shared_pools(self, target: InvocationId, flow: FlowControl) -> None:
         """Gives back places in shared pools, and ends the request for the next one."""
         ticket = self.store.pool_tickets.get(target)
         invariant(ticket is not None, "members of shared pools have a ticket", id=target)
         assert ticket is not None
         self.store.pool_tickets.delete(target)
         for pool in ticket.pools(flow)[: ticket.granted + 1]:
-            self.send_by_key(home_key(pool), ReleasePlace(target, ticket.number, pool))
+            self.send_by_key(home_key(pool), ReleaseSlot(target, ticket.number, pool))
 
     def forget_names(self) -> None:
         """Deletes the names of objects that have no rows left.

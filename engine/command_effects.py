@@ -26,7 +26,7 @@ from perdure.engine.attempt_effects import Append
 from perdure.engine.commands import Attach, Invoke, LeaveRun, Signal
 from perdure.engine.journal_writer import JournalWriter
 from perdure.engine.scopes import parse_flow
-from perdure.engine.tables.gathering import Gather
+from perdure.engine.tables.gathering import CoalescingOptions
 from perdure.engine.tables.invocations import (
     FROM_HOOKS,
     CallerSink,
@@ -141,7 +141,7 @@ def _coalesce(
     spec: Spec,
     call: CallInfo,
     message: pb.CallCommandMessage | pb.OneWayCallCommandMessage,
-) -> Gather | None:
+) -> CoalescingOptions | None:
     """Returns how the call joins others. The caller then learns the id of the run later."""
     if call.coalescing is None:
         return None

@@ -14,10 +14,10 @@ from perdure.engine.attempt_effects import Effect
 from perdure.engine.erasure_commands import ErasureCommand
 from perdure.engine.pool_commands import PoolMessage, RefreshPools
 from perdure.engine.stream_commands import StreamCommand
-from perdure.engine.tables.gathering import Gather
+from perdure.engine.tables.gathering import CoalescingOptions
 from perdure.engine.tables.invocations import (
     CallerSink,
-    Flow,
+    FlowControl,
     Pin,
     Result,
     Source,
@@ -56,8 +56,8 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     completion_retention_ms: int
     journal_retention_ms: int
     input: bytes
-    flow: Flow | None = None
-    coalescing: Gather | None = None
+    flow: FlowControl | None = None
+    coalescing: CoalescingOptions | None = None
     labels: Labels = ()
     deadline_ms: int = 0
 
@@ -144,7 +144,7 @@ class PatchState(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False)
     is_locked_by_handlers: bool
     version: str | None
     entries: tuple[tuple[bytes, bytes], ...]
-    flow: Flow | None = None
+    flow: FlowControl | None = None
 
 
 class TrimOutbox(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
@@ -473,7 +473,7 @@ def encode_stored_command(command: Command, apply_version: int) -> bytes:
 
 def _former_fields(call: Invoke) -> tuple[object, ...]:
     fields = msgspec.structs.astuple(call)[: Invoke.__struct_fields__.index("coalescing")]
-    count = Gather.__struct_fields__.index("takes_lists") + 1
+    count = CoalescingOptions.__struct_fields__.index("takes_lists") + 1
     coalescing = (
         None if call.coalescing is None else msgspec.structs.astuple(call.coalescing)[:count]
     )

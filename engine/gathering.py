@@ -17,7 +17,7 @@ from perdure.engine.apply_context import ApplyContext
 from perdure.engine.apply_version import LABELS, RUNS
 from perdure.engine.commands import Complete, Invoke
 from perdure.engine.journal_writer import relabel
-from perdure.engine.tables.gathering import CoalescedInput, Gather, OpenGroup
+from perdure.engine.tables.gathering import CoalescedInput, CoalescingOptions, OpenGroup
 from perdure.engine.tables.invocations import (
     CallerSink,
     Scheduled,
@@ -66,7 +66,7 @@ def forget_group(context: ApplyContext, run: InvocationId, row: Scheduled) -> No
 
 
 def coalesce_call(
-    context: ApplyContext, command: Invoke, options: Gather
+    context: ApplyContext, command: Invoke, options: CoalescingOptions
 ) -> Accepted | Existing | Rejected:
     """Adds a call to the run of its group, or begins a new run."""
     store = context.store
@@ -118,7 +118,9 @@ def _repeat(context: ApplyContext, command: Invoke, run: InvocationId) -> Accept
     return msgspec.structs.replace(existing, is_repeat=True, run=run)
 
 
-def _join(context: ApplyContext, command: Invoke, options: Gather, group: OpenGroup) -> int:
+def _join(
+    context: ApplyContext, command: Invoke, options: CoalescingOptions, group: OpenGroup
+) -> int:
     """Adds a call to the run of its group. Returns when the run starts."""
     store, run = context.store, group.run
     row = store.invocations.get(run)
@@ -207,7 +209,7 @@ def take_out(context: ApplyContext, run: InvocationId, group: bytes, calls: set[
     )
 
 
-def _item(command: Invoke, options: Gather) -> bytes:
+def _item(command: Invoke, options: CoalescingOptions) -> bytes:
     """Returns what a call adds to the array of its batch. The leader has checked the input."""
     body = pb.InputCommandMessage.FromString(command.input).value.content
     return body.strip()[1:-1].strip() if options.takes_lists else body or b"null"

@@ -13,7 +13,7 @@ from perdure.core.limits import (
     EVENT_TEXT_CHARACTERS_MAX,
     EVENTS_PER_INVOCATION_MAX,
 )
-from perdure.engine.actions import JournalGrew, StartAttempt
+from perdure.engine.actions import NotificationsAppended, StartAttempt
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.apply_version import INVOKED_INDEX
 from perdure.engine.await_tree import Arrival, Lookup, evaluate_notification, node_count
@@ -176,7 +176,7 @@ def deliver_notification(
         case Invoked():
             running = Invoked(row.spec, progress, row.session, row.is_pausing)
             context.store.invocations.put(target, running)
-            context.actions.append(JournalGrew(target, progress.journal_length))
+            context.actions.append(NotificationsAppended(target, progress.journal_length))
         case Paused():
             context.store.invocations.put(target, Paused(row.spec, progress))
         case Queued():

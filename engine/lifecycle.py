@@ -43,7 +43,7 @@ from perdure.engine.journal_writer import (
     update_indexes,
 )
 from perdure.engine.objects import apply_mutation, drop_object
-from perdure.engine.pool_commands import AnswerPlace
+from perdure.engine.pool_commands import SlotDecision
 from perdure.engine.pool_queue import FREE
 from perdure.engine.pools import leave_queue, retry_now, take_granted
 from perdure.engine.tables.invocations import (
@@ -249,7 +249,7 @@ def kill(context: ApplyContext, target: InvocationId, outcome: Failure = KILLED)
     return OperatorResult.DONE
 
 
-def apply_slot_decision(context: ApplyContext, command: AnswerPlace) -> None:
+def apply_slot_decision(context: ApplyContext, command: SlotDecision) -> None:
     """Applies a shared pool's response to an invocation's request for a slot."""
     store, target = context.store, command.id
     ticket, row = store.pool_tickets.get(target), store.invocations.get(target)

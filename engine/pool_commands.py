@@ -18,7 +18,7 @@ class RefreshPools(msgspec.Struct, frozen=True, array_like=True, tag=25, gc=Fals
     done_lsn: int = 0
 
 
-class AcquirePlace(msgspec.Struct, frozen=True, array_like=True, tag=26, gc=False):
+class AcquireSlot(msgspec.Struct, frozen=True, array_like=True, tag=26, gc=False):
     """Message to the home of a shared pool: an invocation wants to run, and needs a place.
 
     ``is_new``: it hasn't started, so that the pool's rate counts it. ``may_reject``: it needn't
@@ -36,7 +36,7 @@ class AcquirePlace(msgspec.Struct, frozen=True, array_like=True, tag=26, gc=Fals
     is_held: bool = False
 
 
-class ReleasePlace(msgspec.Struct, frozen=True, array_like=True, tag=27, gc=False):
+class ReleaseSlot(msgspec.Struct, frozen=True, array_like=True, tag=27, gc=False):
     """Message to the home of a shared pool: an invocation leaves its place, or the queue."""
 
     id: InvocationId
@@ -44,8 +44,8 @@ class ReleasePlace(msgspec.Struct, frozen=True, array_like=True, tag=27, gc=Fals
     pool: str
 
 
-class AnswerPlace(msgspec.Struct, frozen=True, array_like=True, tag=28, gc=False):
-    """Answer of a shared pool to ``AcquirePlace``. Sent when there is a place.
+class SlotDecision(msgspec.Struct, frozen=True, array_like=True, tag=28, gc=False):
+    """Answer of a shared pool to ``AcquireSlot``. Sent when there is a place.
 
     An invocation that may be refused also learns that it waits, or else by which rule it can't.
     """
@@ -74,4 +74,4 @@ class HoldPool(msgspec.Struct, frozen=True, array_like=True, tag=60, gc=False):
     duration_ms: int
 
 
-PoolMessage = AcquirePlace | ReleasePlace | AnswerPlace | ForgetMembers | HoldPool
+PoolMessage = AcquireSlot | ReleaseSlot | SlotDecision | ForgetMembers | HoldPool

@@ -25,7 +25,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import (
     EMPTY,
     STARTED,
-    Line,
+    FifoRange,
     Pool,
     branch_line,
     is_pool,
@@ -289,7 +289,7 @@ class PoolTree:
 
     # --- The walk ---------------------------------------------------------------------------------
 
-    def _walk(self, root: bytes) -> tuple[list[bytes], Line] | None:
+    def _walk(self, root: bytes) -> tuple[list[bytes], FifoRange] | None:
         """Returns the keys from a pool down to the queue that is next, and the line in it."""
         store = self._store
         while (row := store.pools.get(root)) is not None:
@@ -451,7 +451,7 @@ class PoolTree:
                 tail = max(tail, current.tail)
         head, count = (line.head, line.count) if line is not None else (tail, 0)
         self._store.pool_turns.put(turn_key(key, number, tail), value)
-        return _with_line(row, Line(number, head, tail + 1, count + 1)), tail
+        return _with_line(row, FifoRange(number, head, tail + 1, count + 1)), tail
 
     def _remove(self, key: bytes, row: Pool, number: int, position: int) -> Pool:
         """Returns the row without the value at a position, which stays empty."""
@@ -462,9 +462,9 @@ class PoolTree:
             head += 1
             while self._store.pool_turns.get(turn_key(key, number, head)) is None:
                 head += 1
-        return _with_line(row, Line(number, head, line.tail, line.count - 1))
+        return _with_line(row, FifoRange(number, head, line.tail, line.count - 1))
 
-    def _first(self, key: bytes, line: Line) -> bytes:
+    def _first(self, key: bytes, line: FifoRange) -> bytes:
         """Returns the value at the head of a line, which is never empty."""
         value = self._store.pool_turns.get(turn_key(key, line.number, line.head))
         invariant(value is not None, "the head of a line has a value", key=key)
@@ -489,7 +489,7 @@ def _held(row: Pool) -> tuple[int, ...]:
     return tuple(sorted([*numbers, PRIORITY_DEFAULT] if row.turn else numbers))
 
 
-def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> Line:
+def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> FifoRange:
     """Returns the line of an urgency whose first branch has waited longest, among some lines."""
     lines = [
         line
@@ -499,16 +499,16 @@ def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> Line:
     return lines[0] if len(lines) == 1 else min(lines, key=_head)
 
 
-def _with_line(row: Pool, line: Line) -> Pool:
+def _with_line(row: Pool, line: FifoRange) -> Pool:
     """Returns the row with a line changed. An empty line starts over."""
     others = [each for each in row.lines if each.number != line.number]
     lines = [*others, line] if line.count else others
     return replace(row, lines=tuple(sorted(lines, key=_number) if len(lines) > 1 else lines))
 
 
-def _number(line: Line) -> int:
+def _number(line: FifoRange) -> int:
     return line.number
 
 
-def _head(line: Line) -> int:
+def _head(line: FifoRange) -> int:
     return line.head

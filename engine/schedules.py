@@ -22,11 +22,11 @@ from perdure.core.limits import (
 )
 from perdure.engine import notifications
 from perdure.engine.actions import (
-    LookAtSchedule,
     OperatorResult,
     RunCounted,
     RunsAccepted,
     ScheduleChanged,
+    ScheduleDue,
 )
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands import (
@@ -309,7 +309,7 @@ class Runs:
         if look_at_ms:
             time_key = schedule_time_key(look_at_ms, self._key)
             times.put(time_key, 0)
-            self._context.actions.append(LookAtSchedule(time_key))
+            self._context.actions.append(ScheduleDue(time_key))
         self._row = msgspec.structs.replace(
             row,
             plan_lsn=self._context.lsn,

@@ -2,7 +2,7 @@
 
 import re
 
-from perdure.engine.tables.invocations import PRIORITY_LOWEST, Flow
+from perdure.engine.tables.invocations import PRIORITY_LOWEST, FlowControl
 
 _NAME = "[A-Za-z0-9_.-]{1,36}"
 _SCOPE = re.compile(_NAME)
@@ -13,7 +13,7 @@ class ScopeError(ValueError):
     """Raised if a scope or limit key is invalid. The message is a reason for users."""
 
 
-def parse_flow(scope: str, limit_key: str) -> Flow | None:
+def parse_flow(scope: str, limit_key: str) -> FlowControl | None:
     """Returns scope and limit key, or None without a scope. Empty texts count as absent.
 
     Raises:
@@ -30,7 +30,7 @@ def parse_flow(scope: str, limit_key: str) -> Flow | None:
         )
     if not scope:
         raise ScopeError("a limit key needs a scope")
-    return Flow(scope, limit_key.removesuffix("/"))
+    return FlowControl(scope, limit_key.removesuffix("/"))
 
 
 def parse_priority(text: str) -> int:

@@ -8,7 +8,7 @@
     ends, suspends, …       ── ReleasePlace(ticket) ──→     the next one has its turn
 
 An answer counts only for the ticket that the invocation has now. For each request, its partition
-sends exactly one ``ReleasePlace``, even if no answer has come yet. Messages arrive in order and
+sends exactly one ``ReleaseSlot``, even if no answer has come yet. Messages arrive in order and
 once. So each place is given back, whatever happens to invocation and nodes.
 """
 
@@ -19,7 +19,7 @@ from perdure.core.limits import OUTBOX_ERA_COUNT
 from perdure.engine.actions import CallDecided
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.attempt_effects import HoldBack
-from perdure.engine.pool_commands import AcquirePlace, AnswerPlace, HoldPool, ReleasePlace
+from perdure.engine.pool_commands import AcquireSlot, HoldPool, ReleaseSlot, SlotDecision
 from perdure.engine.pool_queue import PoolTree
 from perdure.engine.pool_rules import rule_of
 from perdure.engine.tables.invocations import SourceKind, Spec
@@ -114,7 +114,7 @@ def request_slot(
     assert flow is not None
     context.store.pool_tickets.put(target, ticket)
     pool, service = ticket.pools(flow)[ticket.granted], spec.target.service
-    request = AcquirePlace(
+    request = AcquireSlot(
         target, ticket.number, pool, service, flow.priority, is_new, ticket.may_reject
     )
     context.send_by_key(home_key(pool), request)
@@ -130,7 +130,7 @@ def request_hold(context: ApplyContext, spec: Spec, effect: HoldBack) -> None:
 # --- At the home of the pool ----------------------------------------------------------------------
 
 
-def acquire_slot(context: ApplyContext, command: AcquirePlace) -> None:
+def acquire_slot(context: ApplyContext, command: AcquireSlot) -> None:
     """Gives an invocation a place, or puts it into a queue of the pool."""
     tree, store = context.pool_tree(), context.store
     id, ticket, pool = command.id, command.ticket, command.pool
@@ -144,22 +144,22 @@ def acquire_slot(context: ApplyContext, command: AcquirePlace) -> None:
         return
     if tree.take_slot(pools, queue, command.is_new):
         store.pool_members.put(key, PoolMember(ticket, queue, True, 0, 0, context.now_ms))
-        context.send(id, AnswerPlace(id, ticket, pool))
+        context.send(id, SlotDecision(id, ticket, pool))
         return
     if command.may_reject:
         full = tree.find_full_queue(pools, queue)
         if full is not None:
             _, pattern, retry_after_ms = full
-            context.send(id, AnswerPlace(id, ticket, pool, False, pattern, retry_after_ms))
+            context.send(id, SlotDecision(id, ticket, pool, False, pattern, retry_after_ms))
             return
-        context.send(id, AnswerPlace(id, ticket, pool, is_granted=False))
+        context.send(id, SlotDecision(id, ticket, pool, is_granted=False))
     line = 2 * command.priority + command.is_new
     position = tree.enqueue(queue, line, id)
     member = PoolMember(ticket, queue, False, line, position, context.now_ms)
     store.pool_members.put(key, member)
 
 
-def release_slot(context: ApplyContext, command: ReleasePlace) -> None:
+def release_slot(context: ApplyContext, command: ReleaseSlot) -> None:
     """Frees the place of an invocation, or takes it out of its queue."""
     key = member_key(path_of(command.pool)[0], command.id)
     member = context.store.pool_members.get(key)
@@ -187,5 +187,5 @@ def grant_next(context: ApplyContext, tree: PoolTree, root: bytes) -> bool:
     assert member is not None
     running = PoolMember(member.ticket, member.queue, True, 0, 0, context.now_ms)
     context.store.pool_members.put(key, running)
-    context.send(id, AnswerPlace(id, member.ticket, pool_of_queue(member.queue).decode()))
+    context.send(id, SlotDecision(id, member.ticket, pool_of_queue(member.queue).decode()))
     return True

@@ -73,12 +73,12 @@ from perdure.engine.gathered_callers import leave_run
 from perdure.engine.invocation_streams import open_stream
 from perdure.engine.journal_writer import build_invoked_index
 from perdure.engine.pool_commands import (
-    AcquirePlace,
-    AnswerPlace,
+    AcquireSlot,
     ForgetMembers,
     HoldPool,
     RefreshPools,
-    ReleasePlace,
+    ReleaseSlot,
+    SlotDecision,
 )
 from perdure.engine.pool_queue import PoolTree
 from perdure.engine.rerun import rerun
@@ -86,7 +86,7 @@ from perdure.engine.restart import restart
 from perdure.engine.stream_commands import (
     CreateStream,
     DeleteStream,
-    ForkAnswer,
+    ForkDecision,
     ForkStream,
     Publish,
     ReleaseFork,
@@ -253,7 +253,7 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             return streams.trim(context, command)
         case ForkStream():
             stream_forks.fork(context, command)
-        case ForkAnswer():
+        case ForkDecision():
             stream_forks.decide(context, command)
         case ReleaseFork():
             stream_forks.release(context, command)
@@ -263,11 +263,11 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             ruleset.adopt(context, command)
         case RefreshPools():
             pools.refresh_pools(context, command)
-        case AcquirePlace():
+        case AcquireSlot():
             shared_pools.acquire_slot(context, command)
-        case ReleasePlace():
+        case ReleaseSlot():
             shared_pools.release_slot(context, command)
-        case AnswerPlace():
+        case SlotDecision():
             lifecycle.apply_slot_decision(context, command)
         case HoldPool():
             context.pool_tree().hold(command.pool.encode(), command.duration_ms)

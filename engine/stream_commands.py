@@ -7,7 +7,7 @@ from enum import IntEnum
 
 import msgspec
 
-from perdure.engine.tables.streams import Break, ForkOrigin, Stream, StreamPart
+from perdure.engine.tables.streams import ForkOrigin, Stream, StreamPart, StreamRewrite
 
 
 class CreateStream(msgspec.Struct, frozen=True, array_like=True, tag=44, gc=False):
@@ -119,7 +119,7 @@ class ForkStream(msgspec.Struct, frozen=True, array_like=True, tag=48, gc=False)
     content_type: str
 
 
-class ForkAnswer(msgspec.Struct, frozen=True, array_like=True, tag=49, gc=False):
+class ForkDecision(msgspec.Struct, frozen=True, array_like=True, tag=49, gc=False):
     """The source's answer to ``ForkStream``. Without ``result`` DONE, there will be no fork."""
 
     fork: str
@@ -129,7 +129,7 @@ class ForkAnswer(msgspec.Struct, frozen=True, array_like=True, tag=49, gc=False)
     content_type: str = ""
     lifetime_ms: int = 0
     expires_at_ms: int = 0
-    breaks: tuple[Break, ...] = ()
+    breaks: tuple[StreamRewrite, ...] = ()
     inherited: tuple[StreamPart, ...] = ()
 
 
@@ -142,9 +142,9 @@ class ReleaseFork(msgspec.Struct, frozen=True, array_like=True, tag=50, gc=False
 
 
 StreamCommand = (
-    CreateStream | Publish | DeleteStream | TrimStream | ForkStream | ForkAnswer | ReleaseFork
+    CreateStream | Publish | DeleteStream | TrimStream | ForkStream | ForkDecision | ReleaseFork
 )
-StreamMessage = ForkStream | ForkAnswer | ReleaseFork
+StreamMessage = ForkStream | ForkDecision | ReleaseFork
 
 
 class StreamResult(IntEnum):

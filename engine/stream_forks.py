@@ -15,8 +15,8 @@ import msgspec
 
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.stream_commands import (
-    ForkAnswer,
     ForkDecided,
+    ForkDecision,
     ForkStream,
     ReleaseFork,
     StreamChanged,
@@ -44,10 +44,10 @@ def fork(context: ApplyContext, command: ForkStream) -> None:
     source = context.store.streams.get(key)
     result = _check(source, command)
     name = command.origin.source
-    response = ForkAnswer(command.fork, command.number, name, int(result))
+    response = ForkDecision(command.fork, command.number, name, int(result))
     if source is not None and result is StreamResult.DONE:
         end = fork_end(source, command)
-        response = ForkAnswer(
+        response = ForkDecision(
             command.fork,
             command.number,
             name,
@@ -115,7 +115,7 @@ def release(context: ApplyContext, command: ReleaseFork) -> None:
         context.store.streams.put(key, source)
 
 
-def decide(context: ApplyContext, command: ForkAnswer) -> None:
+def decide(context: ApplyContext, command: ForkDecision) -> None:
     """Opens a fork as its source has answered, or removes it."""
     key = stream_key(command.fork)
     known = context.store.streams.get(key)
@@ -139,7 +139,7 @@ def decide(context: ApplyContext, command: ForkAnswer) -> None:
     context.actions.append(ForkDecided(key, result))
 
 
-def _open(context: ApplyContext, known: Stream, response: ForkAnswer) -> Stream:
+def _open(context: ApplyContext, known: Stream, response: ForkDecision) -> Stream:
     store, group = context.store, stream_group(known.spec.number)
     first_item = store.stream_items.get(group, position_suffix(0))
     store.stream_items.delete(group, position_suffix(0))

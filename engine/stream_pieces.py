@@ -13,8 +13,8 @@ from perdure.engine.apply_version import STREAMS
 from perdure.engine.stream_commands import StreamAppend
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.streams import (
-    Break,
     Stream,
+    StreamRewrite,
     StreamWriter,
     chunk_suffix,
     position_suffix,
@@ -25,14 +25,16 @@ from perdure.engine.tables.streams import (
 _SCAN_COUNT = 1_000_000
 
 
-def next_break(context: ApplyContext, breaks: tuple[Break, ...], position: int) -> Break:
+def next_break(
+    context: ApplyContext, breaks: tuple[StreamRewrite, ...], position: int
+) -> StreamRewrite:
     """Returns a break of this record. No stream of the same name has one with its number.
 
     The time does that also between partitions, and after a loss of records. The LSN distinguishes
     records of the same millisecond.
     """
     number = context.now_ms * 1000 + context.lsn % 1000
-    return Break(max(number, breaks[-1].number + 1) if breaks else number, position)
+    return StreamRewrite(max(number, breaks[-1].number + 1) if breaks else number, position)
 
 
 def note_loss(context: ApplyContext, stream: Stream) -> Stream:
@@ -46,7 +48,7 @@ def note_loss(context: ApplyContext, stream: Stream) -> Stream:
     return msgspec.structs.replace(stream, breaks=breaks, lost_epoch=epoch)
 
 
-def standing(stream: Stream, at: Break) -> int:
+def standing(stream: Stream, at: StreamRewrite) -> int:
     """Returns how much of the text before an offset is still what it was.
 
     That is less than the offset's position if text was taken back, and 0 if the offset is of an

@@ -1,7 +1,7 @@
 """Applies commands that create, extend, close and delete streams.
 
 Positions are dense: each item begins where the one before ends. Text that was there only changes
-together with a new break (``Break``), at or before the first position that differs.
+together with a new break (``StreamRewrite``), at or before the first position that differs.
 """
 
 from collections.abc import Callable

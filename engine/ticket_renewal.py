@@ -11,7 +11,7 @@ from perdure.core.limits import POOLS_PER_RECORD_MAX
 from perdure.engine.actions import CallDecided
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.apply_version import SHARED_POOLS
-from perdure.engine.pool_commands import AcquirePlace, ForgetMembers, ReleasePlace
+from perdure.engine.pool_commands import AcquireSlot, ForgetMembers, ReleaseSlot
 from perdure.engine.shared_pools import (
     entry_order,
     last_number,
@@ -119,13 +119,13 @@ def _report(
     if homes.isdisjoint(_partitions_to_inform(context, lost)):
         return
     for pool in requested:  # also in pools that have lost nothing: the number of the ticket changes
-        context.send_by_key(home_key(pool), ReleasePlace(target, ticket.number, pool))
+        context.send_by_key(home_key(pool), ReleaseSlot(target, ticket.number, pool))
     renewed = replace(ticket, number=new_number(context.store), may_reject=False)
     context.store.pool_tickets.put(target, renewed)
     _accept(context, target, ticket)
     service = spec.target.service
     for pool in pools[: ticket.granted]:
-        held = AcquirePlace(target, renewed.number, pool, service, 0, is_new, False, is_held=True)
+        held = AcquireSlot(target, renewed.number, pool, service, 0, is_new, False, is_held=True)
         context.send_by_key(home_key(pool), held)
     if ticket.granted < len(pools):
         request_slot(context, target, spec, renewed, is_new)

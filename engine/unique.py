@@ -15,7 +15,7 @@ from perdure.engine.commands import Complete, Invoke
 from perdure.engine.endings import CANCELED
 from perdure.engine.gathering import add_caller
 from perdure.engine.lifecycle import cancel, encode_completion
-from perdure.engine.tables.gathering import Gather
+from perdure.engine.tables.gathering import CoalescingOptions
 from perdure.engine.tables.invocations import FROM_SERVICES, Failure, Spec
 from perdure.engine.tables.journal import signal_suffix
 from perdure.engine.tables.keys import timer_key
@@ -26,7 +26,7 @@ CALLS_ITSELF = Failure(409, "an invocation can't wait for a call with its own un
 
 
 def accept_unique_call(
-    context: ApplyContext, command: Invoke, options: Gather
+    context: ApplyContext, command: Invoke, options: CoalescingOptions
 ) -> Accepted | Existing | Rejected:
     """Accepts a call with a unique key: it takes the key, or joins or replaces its holder."""
     store = context.store
@@ -75,7 +75,7 @@ def take_key(context: ApplyContext, rerun: InvocationId, spec: Spec) -> None:
 
 
 def _resolve_conflict(
-    context: ApplyContext, command: Invoke, options: Gather, holder: KeyHolder
+    context: ApplyContext, command: Invoke, options: CoalescingOptions, holder: KeyHolder
 ) -> InvocationId:
     """Returns the run that a call joins, or makes the call the holder's successor."""
     store = context.store
@@ -98,7 +98,9 @@ def _resolve_conflict(
     return command.id
 
 
-def _repeat(context: ApplyContext, command: Invoke, options: Gather, run: InvocationId) -> Existing:
+def _repeat(
+    context: ApplyContext, command: Invoke, options: CoalescingOptions, run: InvocationId
+) -> Existing:
     """Answers a call that has been accepted before, and leaves the key's holder alone."""
     row = context.store.invocations.get(run)
     # Results are retained for as long as calls may be repeated, unless the run never started.
@@ -117,7 +119,7 @@ def _is_from(command: Invoke, run: InvocationId) -> bool:
     return command.source.kind in FROM_SERVICES and command.source.invocation == run
 
 
-def _send_id(context: ApplyContext, options: Gather, run: InvocationId) -> None:
+def _send_id(context: ApplyContext, options: CoalescingOptions, run: InvocationId) -> None:
     if (sink := options.notified) is not None:
         payload = notifications.invocation_id(sink.completion_id, format_invocation_id(run))
         context.send(sink.caller, Complete(sink, payload, False))

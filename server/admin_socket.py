@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import PerdureError
 from perdure.core.unix_sockets import ADMIN_SOCKET
-from perdure.node.access.gate import Gate
+from perdure.node.access.gate import Authenticator
 from perdure.node.ingress import responses
 from perdure.node.ingress.free_requests import CONNECT
 from perdure.web.exchange import Application, Exchange
@@ -108,7 +108,7 @@ class SocketApplication:
         admin: Application,
         on_head: Callable[[Exchange], None],
         connect: "Callable[[], ConnectEndpoint]",
-        gate: Gate,
+        gate: Authenticator,
     ) -> None:
         self.body_bytes_max = admin.body_bytes_max
         self._admin = admin

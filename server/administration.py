@@ -22,7 +22,7 @@ from perdure.admin.maintenance.handler_problems import (
 from perdure.admin.maintenance.part_problems import count_worker_problems
 from perdure.admin.maintenance.problems import problems
 from perdure.admin.maintenance.service import MaintenanceService
-from perdure.admin.maintenance.started_node import StartedNode
+from perdure.admin.maintenance.started_node import NodeComponents
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.admin.metrics.node_statistics import NodeStatistics
 from perdure.admin.metrics.process_stats import read_process
@@ -37,7 +37,7 @@ from perdure.server.listeners import HttpListeners
 class Administration:
     """Serves the operators of a node, from its start to ``aclose``."""
 
-    def __init__(self, node: StartedNode, listeners: HttpListeners) -> None:
+    def __init__(self, node: NodeComponents, listeners: HttpListeners) -> None:
         self._node = node
         self._listeners = listeners
         # The log position that each partition's tables must reach before the node is ready.

@@ -79,7 +79,7 @@ class LocalWorkers:
         return f"the handlers of {self.options.program} are not connected yet: {reason}"
 
 
-def start_beside(node: "Node", workers: LocalWorkers, clock: Clock) -> None:
+def start_local_workers(node: "Node", workers: LocalWorkers, clock: Clock) -> None:
     """Starts the workers of a node that has started."""
     options = workers.options
     command = [sys.executable, "-P", "-m", "perdure", "run", options.program]

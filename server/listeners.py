@@ -17,7 +17,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import AddressInUse, InvalidConfiguration
 from perdure.core.limits import LAST_REQUEST_MS, SOCKET_CHECK_MS
 from perdure.core.structured_logging import logger
-from perdure.node.access.gate import Gate, OnHead
+from perdure.node.access.gate import Authenticator, OnHead
 from perdure.node.config.model import Config, advertised
 from perdure.node.config.tls_settings import TlsConfig
 from perdure.node.config.values import Address
@@ -73,7 +73,9 @@ class HttpListeners:
         self._socket_keeper: asyncio.Task[None] | None = None
         self._tls_config = config.tls
         self._tls: ServerTls | None = None
-        self.gates: dict[Listener, Gate] = {}  # the node sets them before it opens their ports
+        self.gates: dict[
+            Listener, Authenticator
+        ] = {}  # the node sets them before it opens their ports
 
     def is_wanted(self, name: Listener) -> bool:
         """Returns whether others than this process can reach a listener."""
@@ -281,7 +283,7 @@ def open_certificate(tls: TlsConfig) -> "CurrentContext | None":
     return None
 
 
-def _behind(gate: Gate | None, on_head: OnHead) -> OnHead:
+def _behind(gate: Authenticator | None, on_head: OnHead) -> OnHead:
     """Returns a check that lets requests wait at a gate, if it can't identify their callers yet."""
     if gate is None:
         return on_head

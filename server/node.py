@@ -27,7 +27,7 @@ from perdure.server.shutdown import Shutdown, StopStep
 from perdure.server.startup import CoreComponents, Startup
 
 if TYPE_CHECKING:  # These are imported only by nodes that use them.
-    from perdure.admin.maintenance.started_node import StartedNode
+    from perdure.admin.maintenance.started_node import NodeComponents
     from perdure.core.worker_group import WorkerGroup
     from perdure.node.runtime.connected_setup import ConnectedPrograms
     from perdure.server.administration import Administration
@@ -129,14 +129,14 @@ class Node:
         self._shutdown.add(StopStep.ADMINISTRATION, self.administration.aclose)
         return self.administration
 
-    def _for_operators(self, components: CoreComponents) -> "StartedNode":
-        from perdure.admin.maintenance.started_node import StartedNode
+    def _for_operators(self, components: CoreComponents) -> "NodeComponents":
+        from perdure.admin.maintenance.started_node import NodeComponents
         from perdure.admin.maintenance.worker_watch import WorkerWatch
 
         clock, zone = self._host_process.clock, self.config.cluster.zone or ""
         programs, engine = components.programs, components.engine_process
         registry, client, snapshots = components.registry, components.client, components.snapshots
-        return StartedNode(
+        return NodeComponents(
             config=self.config,
             supervisor=self._supervisor,
             machine_clock=clock,

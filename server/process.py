@@ -27,7 +27,7 @@ from perdure.node.process_setup import (
     set_up_process,
     tune_garbage_collection,
 )
-from perdure.server.handler_processes import HandlerOptions, LocalWorkers, start_beside
+from perdure.server.handler_processes import HandlerOptions, LocalWorkers, start_local_workers
 from perdure.server.host_process import HostProcess
 from perdure.server.listeners import HttpListeners
 from perdure.server.node import Node
@@ -96,7 +96,7 @@ async def _run_until_stopped(
         if on_ready is not None:
             on_ready(info)
         if workers is not None:
-            start_beside(node, workers, clock)
+            start_local_workers(node, workers, clock)
         await asyncio.wait((failed, signalled), return_when=asyncio.FIRST_COMPLETED)
     if failed.done():
         signalled.cancel()

@@ -8,7 +8,7 @@ import msgspec
 import perdure
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core import structured_logging
-from perdure.node.access.doors import Doors
+from perdure.node.access.doors import PortAuthenticators
 from perdure.node.runtime.base import Runtime
 
 if TYPE_CHECKING:  # a node loads the one that it needs
@@ -37,7 +37,7 @@ def report_ready(
     folder: Path,
     took_ms: int,
     runtime: Runtime,
-    authenticators: Doors,
+    authenticators: PortAuthenticators,
     fixed_settings: dict[str, str],
 ) -> ReadyInfo:
     """Logs the start, and what an operator should know of it."""

@@ -18,7 +18,7 @@ from perdure.cluster.metadata.register_store import Registers
 from perdure.core import structured_logging
 from perdure.core.entropy import SystemEntropy
 from perdure.core.task_supervisor import Supervisor, run_together
-from perdure.node.access.doors import Doors
+from perdure.node.access.doors import PortAuthenticators
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.builtin.services import BuiltinServices
 from perdure.node.config.model import Config
@@ -83,7 +83,7 @@ class CoreComponents(msgspec.Struct, frozen=True, kw_only=True):
     # None unless the node is one of several engine processes of a machine in a cluster.
     engine_process: "EngineProcess | None"
     metadata: "NodeMetadata"
-    authenticators: Doors
+    authenticators: PortAuthenticators
     registry: RegistryStore
     rule_store: RuleStore
     webhooks: NodeWebhooks
@@ -118,7 +118,7 @@ class NodeMetadata(msgspec.Struct, frozen=True):
 class _Stores(msgspec.Struct, frozen=True):
     """The components that are loaded from the metadata."""
 
-    authenticators: Doors
+    authenticators: PortAuthenticators
     registry: RegistryStore
     rule_store: RuleStore
     webhooks: NodeWebhooks
@@ -362,7 +362,7 @@ class Startup:
             activity,
         )
 
-    async def _load_access(self, metadata: NodeMetadata) -> Doors:
+    async def _load_access(self, metadata: NodeMetadata) -> PortAuthenticators:
         """Loads the access settings and API keys, and follows them if others can change them."""
         authenticators = make_authenticators(
             self._config,

@@ -85,6 +85,7 @@ PURE = (
     "node/access/rules.py",
     "node/access/throttle.py",
     "admin/api/openapi/admin_document.py",
+    "admin/api/openapi/schema_names.py",
     "admin/api/invocation_json.py",
     "admin/api/request_subject.py",
     "admin/api/openapi/service_document.py",

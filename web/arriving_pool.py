@@ -38,7 +38,7 @@ class Arrival(msgspec.Struct, frozen=True):
     is_distant: bool = False
 
 
-class ConnectedNow(msgspec.Struct, frozen=True):
+class WorkerPresence(msgspec.Struct, frozen=True):
     """The processes of an origin that get requests: the reserve, if there are no others.
 
     ``is_lost``: the last one has gone without a notice.
@@ -59,14 +59,14 @@ class ArrivingPool(Pool):
         self,
         origin: Origin,
         context: PoolContext,
-        on_workers_changed: Callable[[Origin, ConnectedNow], None],
+        on_workers_changed: Callable[[Origin, WorkerPresence], None],
     ) -> None:
         limits = replace(context.limits, is_kept=True, keep_alive_interval_ms=CONNECTED_PING_MS)
         super().__init__(origin, replace(context, limits=limits))
         hurried = replace(limits, delivery_ms_max=RELAY_ARRIVAL_MS_MAX)
         self._relayed_context = replace(context, limits=hurried)
         self._on_workers_changed = on_workers_changed
-        self._now = ConnectedNow(0)
+        self._now = WorkerPresence(0)
         self._arrived: list[ClientConnection] = []  # oldest first
         self._rotation = deque[list[ClientConnection]]()  # the connections of each process
         self._preferred = (False, False)  # the lowest (is_reserve, is_distant) among them
@@ -125,7 +125,7 @@ class ArrivingPool(Pool):
         usable = [each for each in reusable if not each.is_draining]
         own = {each.process for each in usable if not each.is_reserve}
         present = own or {each.process for each in usable}
-        connected = ConnectedNow(len(present), bool(present) and not own)
+        connected = WorkerPresence(len(present), bool(present) and not own)
         if connected != self._now:
             self._now = connected
             self._on_workers_changed(

@@ -23,7 +23,7 @@ from perdure.web.request_stream import Origin, RequestStream, StreamListener
 __all__ = ["ClientLimits", "ClientStatistics", "CodecFactory", "HttpClient"]
 
 if TYPE_CHECKING:  # no start needs it
-    from perdure.web.arriving_pool import Arrival, ArrivingPool, ConnectedNow
+    from perdure.web.arriving_pool import Arrival, ArrivingPool, WorkerPresence
 
 
 class HttpClient:
@@ -58,7 +58,7 @@ class HttpClient:
             resolve,
         )
         self._pools: dict[Origin, Pool] = {}
-        self.on_workers_changed: Callable[[Origin, ConnectedNow], None] = _ignore
+        self.on_workers_changed: Callable[[Origin, WorkerPresence], None] = _ignore
         """As for ``ArrivingPool``."""
 
     def open(
@@ -128,5 +128,5 @@ class HttpClient:
             pool.close()
 
 
-def _ignore(origin: Origin, now: "ConnectedNow") -> None:
+def _ignore(origin: Origin, now: "WorkerPresence") -> None:
     """Does nothing: the processes of services are not counted."""

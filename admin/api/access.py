@@ -3,16 +3,16 @@
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.api_keys import Rights, permissions_json
+from perdure.admin.api.api_keys import GrantedPermissions, permissions_json
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given, Time, format_time
 from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.partition_parts import query_other_nodes
 from perdure.admin.api.requests import Request
 from perdure.core.errors import BadRequest, Conflict
-from perdure.node.access.gate import Gate
-from perdure.node.access.register import Access, Door, Port, set_auth_mode
-from perdure.node.access.rights import Entry, Right
+from perdure.node.access.gate import Authenticator
+from perdure.node.access.register import Access, AuthMode, Port, set_auth_mode
+from perdure.node.access.rights import Permission, PublicAccess
 from perdure.node.access.unidentified_callers import UnidentifiedCallers
 
 _ACCESS_PATH = "/perdure/access"
@@ -28,12 +28,12 @@ class Me(msgspec.Struct, kw_only=True):
     """
 
     name: str
-    rights: list[Right]
-    grants: list[Rights]
+    rights: list[Permission]
+    grants: list[GrantedPermissions]
     is_closed: bool
 
 
-class Stranger(msgspec.Struct, kw_only=True):
+class UnauthenticatedCaller(msgspec.Struct, kw_only=True):
     """Unauthenticated requests from one address and `user-agent`."""
 
     address: str
@@ -42,7 +42,7 @@ class Stranger(msgspec.Struct, kw_only=True):
     last_at: Time
 
 
-class DoorStatus(msgspec.Struct, kw_only=True):
+class PortAuthStatus(msgspec.Struct, kw_only=True):
     """Whether a port requires an API key, and why.
 
     `setting` is this node's setting, which overrides the cluster-wide `cluster` unless it is
@@ -53,11 +53,11 @@ class DoorStatus(msgspec.Struct, kw_only=True):
 
     port: Port
     is_closed: bool
-    setting: Door
-    cluster: Door
+    setting: AuthMode
+    cluster: AuthMode
     is_local: bool
-    strangers: list[Stranger]
-    refused: list[Stranger] = []
+    strangers: list[UnauthenticatedCaller]
+    refused: list[UnauthenticatedCaller] = []
 
 
 class IssuerState(msgspec.Struct, kw_only=True):
@@ -72,41 +72,41 @@ class IssuerState(msgspec.Struct, kw_only=True):
     failure: str | None
 
 
-class Doors(msgspec.Struct):
+class AuthStatus(msgspec.Struct):
     """The authentication status of the ingress and admin ports, and the trusted issuers."""
 
-    doors: list[DoorStatus]
+    doors: list[PortAuthStatus]
     issuers: list[IssuerState] = []
 
 
-class DoorChange(msgspec.Struct):
+class AuthModeChange(msgspec.Struct):
     """New cluster-wide authentication settings for the ports."""
 
-    ingress: Given[Door] = UNSET
-    admin: Given[Door] = UNSET
+    ingress: Given[AuthMode] = UNSET
+    admin: Given[AuthMode] = UNSET
 
 
-@ROUTES.add("GET", "/perdure/me", permission=Entry.ANY_CALLER)
+@ROUTES.add("GET", "/perdure/me", permission=PublicAccess.ANY_CALLER)
 async def get_me(context: Context, request: Request) -> Me:
     """Get the caller's name and permissions."""
     caller = request.caller
     return Me(
         name=caller.name,
-        rights=[permission for permission in Right if permission in caller.permissions],
+        rights=[permission for permission in Permission if permission in caller.permissions],
         grants=[permissions_json(grant) for grant in caller.grants],
         is_closed=context.authenticators.admin.is_closed,
     )
 
 
-@ROUTES.add("GET", _ACCESS_PATH, permission=Right.OWN, routing=by_partition_parameter)
-async def get_doors(context: Context, request: Request) -> Doors:
+@ROUTES.add("GET", _ACCESS_PATH, permission=Permission.OWN, routing=by_partition_parameter)
+async def get_doors(context: Context, request: Request) -> AuthStatus:
     """Show which ports require authentication, and list unauthenticated callers on all nodes."""
     ports = [
         _status(gate, context.authenticators.store.table.access)
         for gate in context.authenticators.gates
     ]
     if request.get(ONE_PARTITION) is None:
-        remote = await query_other_nodes(context, _ACCESS_PATH, Doors, {})
+        remote = await query_other_nodes(context, _ACCESS_PATH, AuthStatus, {})
         for response in remote.results.values():
             for auth_mode, other in zip(ports, response.doors, strict=False):
                 auth_mode.strangers += other.strangers
@@ -123,27 +123,28 @@ async def get_doors(context: Context, request: Request) -> Doors:
         IssuerState(name=issuer.name, url=issuer.url, keys=issuer.key_count, failure=issuer.failure)
         for issuer in issuers
     ]
-    return Doors(ports, states)
+    return AuthStatus(ports, states)
 
 
-@ROUTES.add("PATCH", _ACCESS_PATH, permission=Right.OWN, body=DoorChange, errors=_ERRORS)
-async def change_doors(context: Context, request: Request) -> Doors:
+@ROUTES.add("PATCH", _ACCESS_PATH, permission=Permission.OWN, body=AuthModeChange, errors=_ERRORS)
+async def change_doors(context: Context, request: Request) -> AuthStatus:
     """Turn authentication on or off for ports, on all nodes.
 
     The admin port can require authentication only if an API key with the admin role exists.
     """
-    body = request.json(DoorChange)
+    body = request.json(AuthModeChange)
     now_ms = context.clock.now_ms()
 
     def edit(access: Access) -> Access:
         for port, auth_mode in ((Port.INGRESS, body.ingress), (Port.ADMIN, body.admin)):
-            if isinstance(auth_mode, Door):
+            if isinstance(auth_mode, AuthMode):
                 access = set_auth_mode(access, port, auth_mode)
         return access
 
     keys = context.authenticators.store.table.access.keys.values()
-    if body.admin is Door.CLOSED and not any(
-        Right.OWN in key.grant.all_permissions() and key.newest.is_valid(now_ms) for key in keys
+    if body.admin is AuthMode.CLOSED and not any(
+        Permission.OWN in key.grant.all_permissions() and key.newest.is_valid(now_ms)
+        for key in keys
     ):
         raise Conflict(
             "no API key has the admin role, so requiring authentication would lock you out: "
@@ -153,8 +154,8 @@ async def change_doors(context: Context, request: Request) -> Doors:
     return await get_doors(context, request)
 
 
-def _status(gate: Gate, access: Access) -> DoorStatus:
-    return DoorStatus(
+def _status(gate: Authenticator, access: Access) -> PortAuthStatus:
+    return PortAuthStatus(
         port=gate.port,
         is_closed=gate.is_closed,
         setting=gate.setting,
@@ -165,9 +166,9 @@ def _status(gate: Gate, access: Access) -> DoorStatus:
     )
 
 
-def _counted(callers: UnidentifiedCallers) -> list[Stranger]:
+def _counted(callers: UnidentifiedCallers) -> list[UnauthenticatedCaller]:
     return [
-        Stranger(
+        UnauthenticatedCaller(
             address=caller.address,
             program=caller.program,
             count=caller.times,
@@ -177,7 +178,7 @@ def _counted(callers: UnidentifiedCallers) -> list[Stranger]:
     ]
 
 
-@ROUTES.add("DELETE", "/perdure/sessions/{caller}", permission=Right.OWN, errors=(400, 503))
+@ROUTES.add("DELETE", "/perdure/sessions/{caller}", permission=Permission.OWN, errors=(400, 503))
 async def end_sessions(context: Context, request: Request) -> None:
     """Sign a caller out of all browser sessions. Its API key or rule remains valid."""
     caller = request.parameters["caller"]

@@ -22,7 +22,7 @@ from perdure.node.access.register import (
     remove_key,
     roll_key,
 )
-from perdure.node.access.rights import Grant, Right, Role, make_grant
+from perdure.node.access.rights import Grant, Permission, Role, make_grant
 
 _AT = "/perdure/keys"
 _DurationMs = Annotated[int, msgspec.Meta(ge=1, le=100 * 365 * 86_400_000)]
@@ -31,7 +31,7 @@ _OverlapMs = Annotated[int, msgspec.Meta(ge=0, le=365 * 86_400_000)]
 ROUTES = Routes("access")
 
 
-class Rights(msgspec.Struct, kw_only=True):
+class GrantedPermissions(msgspec.Struct, kw_only=True):
     """A role or a list of permissions, with optional restrictions.
 
     `services` and `handlers` may end in `*`, and `keys` lists prefixes of object keys. Without
@@ -45,7 +45,7 @@ class Rights(msgspec.Struct, kw_only=True):
     keys: list[str] = []
 
 
-class KeyLimits(Rights, kw_only=True):
+class KeyLimits(GrantedPermissions, kw_only=True):
     """An API key's permissions and its request limits, which apply per port and node.
 
     `rate` is in requests per second. `at_once` is the maximum number of concurrent requests.
@@ -102,13 +102,13 @@ class KeyRequest(KeyLimits, kw_only=True):
     expires_in_ms: Given[_DurationMs] = UNSET
 
 
-class Roll(msgspec.Struct, kw_only=True):
+class KeyRotation(msgspec.Struct, kw_only=True):
     """A key rotation. `overlap_ms` is how long the previous secret remains valid."""
 
     overlap_ms: _OverlapMs = 0
 
 
-@ROUTES.add("GET", _AT, permission=Right.OWN)
+@ROUTES.add("GET", _AT, permission=Permission.OWN)
 async def list_keys(context: Context, request: Request) -> Keys:
     """List API keys and their permissions, without their secrets."""
     access, used = (
@@ -119,7 +119,7 @@ async def list_keys(context: Context, request: Request) -> Keys:
     return Keys(summaries)
 
 
-@ROUTES.add("GET", f"{_AT}/{{name}}", permission=Right.OWN, errors=(404,))
+@ROUTES.add("GET", f"{_AT}/{{name}}", permission=Permission.OWN, errors=(404,))
 async def get_key(context: Context, request: Request) -> KeySummary:
     """Get an API key and its permissions, without its secret."""
     access = context.authenticators.store.table.access
@@ -134,14 +134,14 @@ def check_role(context: Context, role: str | None, permissions: Iterable[str]) -
     Raises:
         NotImplementedHere: some nodes couldn't read the register with them.
     """
-    if role == Role.SERVICE or Right.CONNECT in permissions:
+    if role == Role.SERVICE or Permission.CONNECT in permissions:
         context.gateway.check_version(CONNECTED_HANDLERS, "API keys for workers")
 
 
 @ROUTES.add(
     "POST",
     _AT,
-    permission=Right.OWN,
+    permission=Permission.OWN,
     body=KeyRequest,
     status=201,
     errors=(400, 409, 415, 422, 503),
@@ -172,15 +172,15 @@ async def create_key(context: Context, request: Request) -> NewKey:
 @ROUTES.add(
     "POST",
     f"{_AT}/{{name}}/roll",
-    permission=Right.OWN,
-    body=Roll,
+    permission=Permission.OWN,
+    body=KeyRotation,
     errors=(400, 404, 409, 415, 422, 503),
     id="roll_key",
 )
 async def roll(context: Context, request: Request) -> NewKey:
     """Rotate an API key's secret. The previous secret remains valid for `overlap_ms`."""
     name = request.parameters["name"]
-    overlap_ms = request.json(Roll).overlap_ms if request.body else 0
+    overlap_ms = request.json(KeyRotation).overlap_ms if request.body else 0
     context.authenticators.store.check_changeable(name)
     newest = find_key(context.authenticators.store.register, name).newest
     lifetime_ms = newest.expires_at_ms and newest.expires_at_ms - newest.made_at_ms
@@ -191,7 +191,7 @@ async def roll(context: Context, request: Request) -> NewKey:
     return _with_secret(context, name, access, key)
 
 
-@ROUTES.add("DELETE", f"{_AT}/{{name}}", permission=Right.OWN, errors=(404, 409, 503))
+@ROUTES.add("DELETE", f"{_AT}/{{name}}", permission=Permission.OWN, errors=(404, 409, 503))
 async def delete_key(context: Context, request: Request) -> None:
     """Revoke an API key. Further requests that use it are rejected."""
     name = request.parameters["name"]
@@ -239,9 +239,9 @@ def _with_secret(context: Context, name: str, access: Access, key: str) -> NewKe
     return NewKey(**msgspec.structs.asdict(_summary(context, name, access, {})), key=key)
 
 
-def permissions_json(grant: Grant) -> Rights:
+def permissions_json(grant: Grant) -> GrantedPermissions:
     """Returns a grant as the API shows it."""
-    return Rights(
+    return GrantedPermissions(
         role=given(grant.role),
         rights=list(grant.rights),
         services=list(grant.services),

@@ -101,7 +101,7 @@ from perdure.node.access.audit_log import AuditStatistics
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.caller_message import from_message, to_message
 from perdure.node.access.gate import rejection_headers
-from perdure.node.access.rights import Entry
+from perdure.node.access.rights import PublicAccess
 from perdure.node.config.enums import UiMode
 from perdure.node.partition.activity import REGISTRY
 from perdure.web.server import Exchange
@@ -112,7 +112,7 @@ log = logger("admin")
 _OWN = Routes("node")
 
 
-@_OWN.add("GET", "/openapi", permission=Entry.ANY_CALLER, returns=Document)
+@_OWN.add("GET", "/openapi", permission=PublicAccess.ANY_CALLER, returns=Document)
 async def get_openapi(context: Context, request: Request) -> Response:
     """Get the OpenAPI document for the admin API."""
     return json_response(200, api_document(ROUTES, request.version))
@@ -280,7 +280,7 @@ class AdminApplication:
             match = self._router.match(exchange.method, exchange.target)
         except PerdureError as error:
             unknown = error
-        if match is not None and match.route.permission is Entry.FREE:
+        if match is not None and match.route.permission is PublicAccess.FREE:
             exchange.caller = ANONYMOUS
             return
         caller = self._gate.admit(exchange)
@@ -381,7 +381,7 @@ class AdminApplication:
         """
         permission = match.route.permission
         if (
-            isinstance(permission, Entry)
+            isinstance(permission, PublicAccess)
             or caller.may(permission)
             or not names_invocation(match.route)
         ):
@@ -430,7 +430,7 @@ def _check_unread(match: Match[Endpoint], exchange: Exchange) -> list[str]:
     """
     warnings = check_fields(match.route, exchange.body)
     # anyone could fill the log, and issuers add parameters
-    if match.route.permission is Entry.FREE:
+    if match.route.permission is PublicAccess.FREE:
         return []
     query = dict(match.query)
     if exchange.header(b"range") is not None:

@@ -15,7 +15,7 @@ from perdure.core.limits import AUDIT_PAGE_LINES_MAX
 from perdure.node.access.audit import Head, Line
 from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.audit_reader import read_newest, read_page
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 _AT = "/perdure/audit"
 LIMIT = parameters.number(
@@ -52,7 +52,7 @@ class AuditPage(msgspec.Struct, kw_only=True):
 @ROUTES.add(
     "GET",
     _AT,
-    permission=Right.OWN,
+    permission=Permission.OWN,
     routing=by_partition_parameter,
     query=(LIMIT, TEXT),
     errors=(501,),
@@ -71,7 +71,7 @@ async def list_audit_lines(context: Context, request: Request) -> AuditLines:
     return AuditLines(lines[:limit], is_complete)
 
 
-@ROUTES.add("GET", f"{_AT}/export", permission=Right.OWN, query=(AFTER,), errors=(501,))
+@ROUTES.add("GET", f"{_AT}/export", permission=Permission.OWN, query=(AFTER,), errors=(501,))
 async def export_audit_log(context: Context, request: Request) -> AuditPage:
     """Export this node's raw audit log, one page at a time."""
     audit = _log(context)

@@ -34,7 +34,7 @@ ReadEntry = Callable[[int], Entry | None]
 """Returns the journal entry with an index."""
 
 
-class Awaited(msgspec.Struct, kw_only=True):
+class AwaitedStep(msgspec.Struct, kw_only=True):
     """Something that an invocation is waiting for.
 
     `invocation` is the invocation that must finish first, and `index` the journal entry that
@@ -57,7 +57,7 @@ class Waiting(msgspec.Struct, frozen=True):
     ``is_all``: it goes on when all of them have ended, rather than one.
     """
 
-    awaited: tuple[Awaited, ...] = ()
+    awaited: tuple[AwaitedStep, ...] = ()
     count: int = 0
     is_all: bool = False
 
@@ -87,7 +87,7 @@ def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
     """Returns what a future stands for. Completions of older entries are counted, not named."""
     completions, signals, names = _leaves(future)
     awaited = [_awakeable(journal.id, index) for index in signals]
-    awaited += [Awaited(kind="signal", name=name) for name in names]
+    awaited += [AwaitedStep(kind="signal", name=name) for name in names]
     pending_ids = set(completions)
     for index, entry, message in journal.commands_back(entries_max) if pending_ids else ():
         ids = {getattr(message, name) for name in COMMANDS[entry.type].completion_fields}
@@ -102,7 +102,7 @@ def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
 
 def last_steps(journal: Journal, entries_max: int) -> Waiting:
     """Returns the last steps without a result, for an attempt that doesn't say what it awaits."""
-    steps: list[Awaited] = []
+    steps: list[AwaitedStep] = []
     for index, entry, message in journal.commands_back(entries_max):
         command = COMMANDS[entry.type]
         id = getattr(message, "result_completion_id", 0)
@@ -115,26 +115,26 @@ def last_steps(journal: Journal, entries_max: int) -> Waiting:
     return Waiting(tuple(steps), len(steps), False)
 
 
-def _begun_by(journal: Journal, index: int, entry: Entry, message: Any) -> Awaited:
+def _begun_by(journal: Journal, index: int, entry: Entry, message: Any) -> AwaitedStep:
     """Returns what a command began."""
     match message:
         case pb.SleepCommandMessage():
             until = format_time(message.wake_up_time)
-            return Awaited(kind="timer", index=index, name=message.name or UNSET, until=until)
+            return AwaitedStep(kind="timer", index=index, name=message.name or UNSET, until=until)
         case pb.CallCommandMessage():
             key = f"/{message.key}" if message.key else ""
             target = f"{message.service_name}{key}/{message.handler_name}"
             child = entry.call.own_child if entry.call is not None else None
             id = UNSET if child is None else format_invocation_id(child)
-            return Awaited(kind="call", index=index, invocation=id, target=target)
+            return AwaitedStep(kind="call", index=index, invocation=id, target=target)
         case pb.AttachInvocationCommandMessage() | pb.GetInvocationOutputCommandMessage():
-            return Awaited(kind="call", index=index, invocation=given(_attached(message)))
+            return AwaitedStep(kind="call", index=index, invocation=given(_attached(message)))
         case pb.GetPromiseCommandMessage():
             target = f"{journal.target.service}/{journal.target.key}"
-            return Awaited(kind="promise", index=index, name=message.key, target=target)
+            return AwaitedStep(kind="promise", index=index, name=message.key, target=target)
         case _:
             name = getattr(message, "name", "") or type_name(entry.type)
-            return Awaited(kind="step", index=index, name=name)
+            return AwaitedStep(kind="step", index=index, name=name)
 
 
 def _attached(message: Any) -> str | None:
@@ -154,10 +154,10 @@ def _attached(message: Any) -> str | None:
             return None
 
 
-def _awakeable(id: InvocationId, index: int) -> Awaited:
+def _awakeable(id: InvocationId, index: int) -> AwaitedStep:
     if index < _FIRST_AWAKEABLE:
-        return Awaited(kind="signal", name=str(index))
-    return Awaited(kind="awakeable", id=format_awakeable_id(id, index))
+        return AwaitedStep(kind="signal", name=str(index))
+    return AwaitedStep(kind="awakeable", id=format_awakeable_id(id, index))
 
 
 def _leaves(future: Future) -> tuple[list[int], list[int], list[str]]:

@@ -41,7 +41,7 @@ from perdure.cluster.protocol.membership import NodeMeta, WorkerState
 from perdure.cluster.protocol.segment_chain import PartitionMeta, freeze, pin
 from perdure.core.errors import BadRequest, MembershipRefused, NotFound
 from perdure.core.limits import FD_TICK_MS, HAND_OVER_MS
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 if TYPE_CHECKING:  # a single node starts sooner without them
     from perdure.cluster.control.control_plane import ControlPlane
@@ -70,7 +70,9 @@ class _NodeProblems(msgspec.Struct):
 # --- Status -------------------------------------------------------------------------------------
 
 
-@ROUTES.add("GET", _AT, permission=Right.LOOK, is_filtered=True, routing=by_partition_parameter)
+@ROUTES.add(
+    "GET", _AT, permission=Permission.LOOK, is_filtered=True, routing=by_partition_parameter
+)
 async def get_cluster(context: Context, request: Request) -> Cluster:
     """Get the cluster's status as this node sees it, including problems reported by other nodes.
 
@@ -87,21 +89,23 @@ async def get_cluster(context: Context, request: Request) -> Cluster:
     return cluster
 
 
-@ROUTES.add("GET", "/perdure/nodes", permission=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/perdure/nodes", permission=Permission.LOOK, is_filtered=True)
 async def list_nodes(context: Context, request: Request) -> Nodes:
     """List the cluster's nodes."""
     seen = context.cluster.status()
     return Nodes([node_json(node, seen) for node in seen.nodes])
 
 
-@ROUTES.add("GET", "/perdure/nodes/{node}", permission=Right.LOOK, is_filtered=True, errors=(404,))
+@ROUTES.add(
+    "GET", "/perdure/nodes/{node}", permission=Permission.LOOK, is_filtered=True, errors=(404,)
+)
 async def get_node(context: Context, request: Request) -> NodeDetail:
     """Get a node by name or number, including anything that blocks its removal."""
     seen = context.cluster.status()
     return node_detail(find_node(seen, request.parameters["node"]), seen)
 
 
-@ROUTES.add("GET", "/perdure/partitions", permission=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/perdure/partitions", permission=Permission.LOOK, is_filtered=True)
 async def list_partitions(context: Context, request: Request) -> Partitions:
     """List partitions with their leaders, epochs and replicas."""
     seen = context.cluster.status()
@@ -109,7 +113,11 @@ async def list_partitions(context: Context, request: Request) -> Partitions:
 
 
 @ROUTES.add(
-    "GET", "/perdure/partitions/{partition}", permission=Right.LOOK, is_filtered=True, errors=(404,)
+    "GET",
+    "/perdure/partitions/{partition}",
+    permission=Permission.LOOK,
+    is_filtered=True,
+    errors=(404,),
 )
 async def get_partition(context: Context, request: Request) -> Partition:
     """Get a partition and its replicas."""
@@ -120,7 +128,7 @@ async def get_partition(context: Context, request: Request) -> Partition:
 # --- Nodes --------------------------------------------------------------------------------------
 
 
-@ROUTES.add("PATCH", "/perdure/nodes/{node}/drain", permission=Right.RUN, errors=_CHANGED)
+@ROUTES.add("PATCH", "/perdure/nodes/{node}/drain", permission=Permission.RUN, errors=_CHANGED)
 async def drain_node(context: Context, request: Request) -> NodeDetail:
     """Drain a node by moving its leaderships, tables and log records to other nodes."""
     plane = plane_of(context)
@@ -145,19 +153,19 @@ async def drain_node(context: Context, request: Request) -> NodeDetail:
     return drained
 
 
-@ROUTES.add("PATCH", "/perdure/nodes/{node}/undrain", permission=Right.RUN, errors=_CHANGED)
+@ROUTES.add("PATCH", "/perdure/nodes/{node}/undrain", permission=Permission.RUN, errors=_CHANGED)
 async def undrain_node(context: Context, request: Request) -> NodeDetail:
     """Cancel a drain, so that the node is assigned work again."""
     return await _edit_named(context, request, edits.undrain)
 
 
-@ROUTES.add("PATCH", "/perdure/nodes/{node}/resume", permission=Right.RUN, errors=_CHANGED)
+@ROUTES.add("PATCH", "/perdure/nodes/{node}/resume", permission=Permission.RUN, errors=_CHANGED)
 async def resume_node(context: Context, request: Request) -> NodeDetail:
     """Allow a node that lost its log to store log records again after its next start."""
     return await _edit_named(context, request, edits.resume)
 
 
-@ROUTES.add("PATCH", "/perdure/nodes/{node}/mark-lost", permission=Right.OWN, errors=_CHANGED)
+@ROUTES.add("PATCH", "/perdure/nodes/{node}/mark-lost", permission=Permission.OWN, errors=_CHANGED)
 async def mark_lost_node(context: Context, request: Request) -> NodeDetail:
     """Mark a dead node's disk as permanently lost."""
     plane = plane_of(context)
@@ -170,7 +178,7 @@ async def mark_lost_node(context: Context, request: Request) -> NodeDetail:
     return await _edit_node(context, node.node, edits.mark_lost)
 
 
-@ROUTES.add("DELETE", "/perdure/nodes/{node}", permission=Right.OWN, errors=_CHANGED)
+@ROUTES.add("DELETE", "/perdure/nodes/{node}", permission=Permission.OWN, errors=_CHANGED)
 async def remove_node(context: Context, request: Request) -> NodeRemoved:
     """Permanently remove a drained node."""
     plane = plane_of(context)
@@ -210,7 +218,7 @@ async def _edit_node(
 @ROUTES.add(
     "PATCH",
     "/perdure/partitions/{partition}/lead",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     query=(TO,),
     returns=(
         Success(200, Partition, "The node is now the partition's leader."),
@@ -239,7 +247,7 @@ async def lead_partition(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PATCH",
     "/perdure/partitions/{partition}/pin",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     query=(TO,),
     errors=(400, *_CHANGED),
 )
@@ -249,14 +257,16 @@ async def pin_partition(context: Context, request: Request) -> Partition:
     return await _edit_partition(context, request, lambda meta: pin(meta, node))
 
 
-@ROUTES.add("PATCH", "/perdure/partitions/{partition}/unpin", permission=Right.RUN, errors=_CHANGED)
+@ROUTES.add(
+    "PATCH", "/perdure/partitions/{partition}/unpin", permission=Permission.RUN, errors=_CHANGED
+)
 async def unpin_partition(context: Context, request: Request) -> Partition:
     """Clear the preferred leader, so that any node can lead the partition."""
     return await _edit_partition(context, request, lambda meta: pin(meta, None))
 
 
 @ROUTES.add(
-    "PATCH", "/perdure/partitions/{partition}/freeze", permission=Right.RUN, errors=_CHANGED
+    "PATCH", "/perdure/partitions/{partition}/freeze", permission=Permission.RUN, errors=_CHANGED
 )
 async def freeze_partition(context: Context, request: Request) -> Partition:
     """Exclude a partition from rebalancing, so that its leader doesn't move."""
@@ -264,7 +274,7 @@ async def freeze_partition(context: Context, request: Request) -> Partition:
 
 
 @ROUTES.add(
-    "PATCH", "/perdure/partitions/{partition}/unfreeze", permission=Right.RUN, errors=_CHANGED
+    "PATCH", "/perdure/partitions/{partition}/unfreeze", permission=Permission.RUN, errors=_CHANGED
 )
 async def unfreeze_partition(context: Context, request: Request) -> Partition:
     """Include a partition in rebalancing again."""

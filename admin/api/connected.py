@@ -8,7 +8,7 @@ from perdure.admin.api.json_types import Count, Time, format_time
 from perdure.node.connected.processes import WorkerInfo
 
 
-class ConnectedProcess(msgspec.Struct, kw_only=True):
+class ConnectedWorker(msgspec.Struct, kw_only=True):
     """A connected worker, with its location and the time at which it connected."""
 
     id: str
@@ -18,9 +18,9 @@ class ConnectedProcess(msgspec.Struct, kw_only=True):
     since: Time
 
 
-def show_worker(worker: WorkerInfo) -> ConnectedProcess:
+def show_worker(worker: WorkerInfo) -> ConnectedWorker:
     """Returns a process as the admin API shows it."""
-    return ConnectedProcess(
+    return ConnectedWorker(
         id=worker.id,
         deployment=worker.deployment,
         machine=worker.machine,
@@ -29,9 +29,9 @@ def show_worker(worker: WorkerInfo) -> ConnectedProcess:
     )
 
 
-def merge_workers(connected_workers: Iterable[ConnectedProcess]) -> list[ConnectedProcess]:
+def merge_workers(connected_workers: Iterable[ConnectedWorker]) -> list[ConnectedWorker]:
     """Returns each process once, the oldest first: it may be connected to several nodes."""
-    known: dict[str, ConnectedProcess] = {}
+    known: dict[str, ConnectedWorker] = {}
     for worker in sorted(connected_workers, key=lambda each: each.since):
         known.setdefault(worker.id, worker)
     return list(known.values())

@@ -5,14 +5,14 @@ from typing import Any, TypeVar, Unpack
 
 import msgspec
 
-from perdure.admin.api.job import JobBoard
+from perdure.admin.api.job import JobRegistry
 from perdure.admin.api.leader_forwarding import LeaderForwarder
 from perdure.admin.api.requests import Request, Response, empty_response, json_response
 from perdure.admin.api.routes import Route, RouteOptions, Success
 from perdure.admin.api.shared_results import SharedResults
 from perdure.admin.api.totals_history import TotalsHistory
 from perdure.admin.maintenance.cluster_access import ClusterAccess
-from perdure.admin.maintenance.started_node import StartedNode
+from perdure.admin.maintenance.started_node import NodeComponents
 from perdure.admin.sql.query_service import QueryService
 from perdure.core.clock import Clock
 from perdure.engine.actions import Outcome
@@ -21,7 +21,7 @@ from perdure.node.ingress.streams import StreamEndpoint
 from perdure.node.partition.gateway import Gateway, propose_and_wait
 
 
-class Context(StartedNode, frozen=True, kw_only=True):
+class Context(NodeComponents, frozen=True, kw_only=True):
     """The parts of a node for endpoints, with those that only the admin API needs.
 
     ``admin_url`` returns the URL of the open admin port.
@@ -33,7 +33,7 @@ class Context(StartedNode, frozen=True, kw_only=True):
     admin_url: Callable[[], str]
     shared: SharedResults = msgspec.field(default_factory=SharedResults)
     totals: TotalsHistory = msgspec.field(default_factory=TotalsHistory)
-    jobs: JobBoard = msgspec.field(default_factory=JobBoard)
+    jobs: JobRegistry = msgspec.field(default_factory=JobRegistry)
 
     @property
     def gateway(self) -> Gateway:

@@ -10,7 +10,7 @@ from perdure.core.errors import BadRequest
 from perdure.core.structured_logging import logger
 from perdure.engine.apply_version import SOURCES
 from perdure.engine.tables.ruleset import Connection
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.ruleset.named_entries import check_name
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.sources import edits
@@ -51,10 +51,10 @@ class DatabaseList(msgspec.Struct):
     databases: list[Database]
 
 
-@ROUTES.add("GET", _AT, permission=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", _AT, permission=Permission.LOOK, is_filtered=True)
 async def list_databases(context: Context, request: Request) -> DatabaseList:
     """List PostgreSQL databases. The list is empty for callers restricted to certain services."""
-    known = context.rule_store.ruleset.connections if request.caller.may(Right.LOOK) else {}
+    known = context.rule_store.ruleset.connections if request.caller.may(Permission.LOOK) else {}
     databases = [_database(*each) for each in sorted(known.items()) if each[0].startswith(_PREFIX)]
     return DatabaseList(databases)
 
@@ -62,7 +62,7 @@ async def list_databases(context: Context, request: Request) -> DatabaseList:
 @ROUTES.add(
     "PUT",
     f"{_AT}/{{name}}",
-    permission=Right.OWN,
+    permission=Permission.OWN,
     body=DatabaseProperties,
     errors=(400, 415, 422, 501, 503),
 )
@@ -98,7 +98,7 @@ async def put_database(context: Context, request: Request) -> Database:
 
 
 @ROUTES.add(
-    "DELETE", f"{_AT}/{{name}}", permission=Right.RUN, query=(FORCE,), errors=(404, 409, 503)
+    "DELETE", f"{_AT}/{{name}}", permission=Permission.RUN, query=(FORCE,), errors=(404, 409, 503)
 )
 async def delete_database(context: Context, request: Request) -> None:
     """Remove a PostgreSQL database that has no subscriptions."""

@@ -33,7 +33,7 @@ _INACTIVITY_IGNORED = "RT0021"
 _RETENTION_CLAMPED = "RT0022"
 
 
-class Remark(msgspec.Struct):
+class SettingWarning(msgspec.Struct):
     """A warning about a setting that doesn't take effect as specified."""
 
     message: str
@@ -78,7 +78,7 @@ class Handler(msgspec.Struct, kw_only=True):
     state_preload_policy: Given[StatePreloadPolicy] = UNSET
     input_json_schema: Given[msgspec.Raw] = UNSET
     output_json_schema: Given[msgspec.Raw] = UNSET
-    info: Given[list[Remark]] = UNSET
+    info: Given[list[SettingWarning]] = UNSET
 
 
 class Handlers(msgspec.Struct):
@@ -106,7 +106,7 @@ class Service(msgspec.Struct, kw_only=True):
     documentation: Given[str] = UNSET
     metadata: Given[dict[str, str]] = UNSET
     workflow_completion_retention: Given[Duration] = UNSET
-    info: Given[list[Remark]] = UNSET
+    info: Given[list[SettingWarning]] = UNSET
 
 
 class Services(msgspec.Struct):
@@ -363,8 +363,8 @@ def _attempts(count: int | None) -> int | None:
 
 def _remarks(
     service: model.Service, deployment: model.Deployment, defaults: Defaults
-) -> list[Remark]:
-    remarks: list[Remark] = []
+) -> list[SettingWarning]:
+    remarks: list[SettingWarning] = []
     options = service.options
     if options.inactivity_timeout_ms is not None and not deployment.is_bidirectional:
         remarks.append(_inactivity_remark(options.inactivity_timeout_ms))
@@ -381,16 +381,16 @@ def _remarks(
                 f"{name} {format_duration(stated)} exceeds the server's maximum, so "
                 f"{format_duration(limit)} is used instead"
             )
-            remarks.append(Remark(message, _RETENTION_CLAMPED))
+            remarks.append(SettingWarning(message, _RETENTION_CLAMPED))
     return remarks
 
 
-def _inactivity_remark(stated_ms: int | None) -> Remark:
+def _inactivity_remark(stated_ms: int | None) -> SettingWarning:
     message = (
         f"inactivity_timeout {format_duration(stated_ms or 0)} has no effect: "
         "the deployment is called in request/response mode"
     )
-    return Remark(message, _INACTIVITY_IGNORED)
+    return SettingWarning(message, _INACTIVITY_IGNORED)
 
 
 def _schema_words(schema: bytes | None) -> str | None:

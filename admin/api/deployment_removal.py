@@ -38,7 +38,7 @@ from perdure.engine.tables.invocations import (
     Scheduled,
     Status,
 )
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.registry.edits import remove_deployment
 from perdure.node.registry.model import Registry
 
@@ -141,7 +141,7 @@ async def count_pinned(context: Context, partition: int) -> Counter[str | None]:
 @ROUTES.add(
     "GET",
     "/perdure/deployments/{id}",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     errors=(400, 404),
@@ -152,7 +152,7 @@ async def get_deployment_uses(context: Context, request: Request) -> DeploymentU
     deployment_id = check_deployment_id(request.parameters["id"])
     known = context.registry.registry.deployments.get(deployment_id)
     if known is not None:
-        check_services(request.caller, Right.LOOK, known.services)
+        check_services(request.caller, Permission.LOOK, known.services)
     uses = await uses_of(context, deployment_id, request.get(ONE_PARTITION))
     return DeploymentUses(
         id=deployment_id,
@@ -165,7 +165,7 @@ async def get_deployment_uses(context: Context, request: Request) -> DeploymentU
 @ROUTES.add(
     "DELETE",
     "/deployments/{id}",
-    permission=Right.DEPLOY,
+    permission=Permission.DEPLOY,
     query=(FORCE,),
     status=202,
     errors=(400, 404, 409),
@@ -205,7 +205,7 @@ async def delete_deployment(context: Context, request: Request) -> None:
 @ROUTES.add(
     "POST",
     "/deployments/bulk-delete",
-    permission=Right.DEPLOY,
+    permission=Permission.DEPLOY,
     body=DeploymentBatch,
     errors=(400, 415, 501),
 )

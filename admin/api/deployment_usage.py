@@ -7,7 +7,7 @@ version can be removed.
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.connected import ConnectedProcess, show_worker
+from perdure.admin.api.connected import ConnectedWorker, show_worker
 from perdure.admin.api.context import Context
 from perdure.admin.api.deployment_json import DeploymentTotal
 from perdure.admin.api.deployment_removal import count_pinned
@@ -25,14 +25,11 @@ class DeploymentUse(DeploymentTotal, kw_only=True):
     latest_of: list[str]
     program: Given[str] = UNSET
     version: Given[str] = UNSET
-    processes: Given[list[ConnectedProcess]] = UNSET
+    processes: Given[list[ConnectedWorker]] = UNSET
 
 
-class DeploymentUses(msgspec.Struct, kw_only=True):
+class DeploymentUsage(msgspec.Struct, kw_only=True):
     """The usage of all deployments. If `is_complete`, all in-flight invocations were counted."""
-
-    # Two classes have this name, so the module is part of the published OpenAPI schema name.
-    __module__ = "perdure.admin.api.overview"
 
     deployments: list[DeploymentUse]
     at: Time
@@ -40,7 +37,7 @@ class DeploymentUses(msgspec.Struct, kw_only=True):
     missing: list[Count]
 
 
-async def count_uses(context: Context, partition: int) -> DeploymentUses:
+async def count_uses(context: Context, partition: int) -> DeploymentUsage:
     """Returns the uses in a partition that this node leads, and the processes of this node."""
     uses = {
         id: DeploymentUse(id=id, unfinished=count, latest_of=[])
@@ -53,4 +50,4 @@ async def count_uses(context: Context, partition: int) -> DeploymentUses:
         )
         use.processes = [*(use.processes or ()), show_worker(process)]
     at = format_time(context.clock.now_ms())
-    return DeploymentUses(deployments=list(uses.values()), at=at, is_complete=True, missing=[])
+    return DeploymentUsage(deployments=list(uses.values()), at=at, is_complete=True, missing=[])

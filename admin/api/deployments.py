@@ -28,7 +28,7 @@ from perdure.core.errors import (
 from perdure.core.structured_logging import logger
 from perdure.node.access.caller import Caller
 from perdure.node.access.gate import check_permission
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.registry import discovery_protocol, edits
 from perdure.node.registry.discovery_protocol import HTTP_1
 from perdure.node.registry.edits import (
@@ -83,7 +83,7 @@ class DeploymentUpdate(msgspec.Struct):
     dry_run: bool = False
 
 
-@ROUTES.add("GET", "/deployments", permission=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/deployments", permission=Permission.LOOK, is_filtered=True)
 async def list_deployments(context: Context, request: Request) -> Deployments:
     """List deployments, oldest first."""
     deployments = sorted(
@@ -100,21 +100,21 @@ async def list_deployments(context: Context, request: Request) -> Deployments:
 @ROUTES.add(
     "GET",
     "/deployments/{id}",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     errors=(400, 404),
 )
 async def get_deployment(context: Context, request: Request) -> DeploymentDetail:
     """Get a deployment with full details of its services."""
     deployment = _find(context.registry.registry, check_deployment_id(request.parameters["id"]))
-    check_services(request.caller, Right.LOOK, deployment.services)
+    check_services(request.caller, Permission.LOOK, deployment.services)
     return _detail(context, request, deployment)
 
 
 @ROUTES.add(
     "POST",
     "/deployments",
-    permission=Right.DEPLOY,
+    permission=Permission.DEPLOY,
     is_filtered=True,
     body=Registration,
     returns=(
@@ -135,10 +135,10 @@ async def register_deployment(context: Context, request: Request) -> Response:
     is_forced = request.version == _FORCING_VERSION if body.force is None else body.force
     known = find_by_address(context.registry.registry, endpoint.address)
     if known is not None and not is_forced:
-        check_services(request.caller, Right.DEPLOY, known.services)
+        check_services(request.caller, Permission.DEPLOY, known.services)
         return _registered(context, request, known, Change.UNCHANGED)
     discovery = await context.discovery.discover(endpoint)
-    check_services(request.caller, Right.DEPLOY, _names(discovery.discovered))
+    check_services(request.caller, Permission.DEPLOY, _names(discovery.discovered))
     check_discovered(discovery.discovered)
     candidate = make_candidate(
         endpoint,
@@ -162,7 +162,7 @@ async def register_deployment(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PUT",
     "/deployments/{id}",
-    permission=Right.DEPLOY,
+    permission=Permission.DEPLOY,
     is_filtered=True,
     body=DeploymentUpdate,
     errors=_UPDATE_ERRORS,
@@ -174,7 +174,7 @@ async def register_deployment(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PATCH",
     "/deployments/{id}",
-    permission=Right.DEPLOY,
+    permission=Permission.DEPLOY,
     is_filtered=True,
     body=DeploymentUpdate,
     errors=_UPDATE_ERRORS,
@@ -186,13 +186,13 @@ async def update_deployment(context: Context, request: Request) -> DeploymentDet
     deployment_id = check_deployment_id(request.parameters["id"])
     body = request.json(DeploymentUpdate)
     known = _find(context.registry.registry, deployment_id)
-    check_services(request.caller, Right.DEPLOY, known.services)
+    check_services(request.caller, Permission.DEPLOY, known.services)
     if _changes_nothing(body):
         return _detail(context, request, known)
     endpoint = _moved(known, body)
     _warn_about_other_kind(request, body, endpoint)
     discovery = await context.discovery.discover(endpoint)
-    check_services(request.caller, Right.DEPLOY, _names(discovery.discovered))
+    check_services(request.caller, Permission.DEPLOY, _names(discovery.discovered))
     update = Update(
         uri=endpoint.uri,
         http_version=discovery.http_version,
@@ -218,10 +218,10 @@ async def update_deployment(context: Context, request: Request) -> DeploymentDet
 
 def may_see_deployment(caller: Caller, deployment: Deployment) -> bool:
     """Returns whether a caller may see all services of a deployment."""
-    return all(caller.may(Right.LOOK, service) for service in deployment.services)
+    return all(caller.may(Permission.LOOK, service) for service in deployment.services)
 
 
-def check_services(caller: Caller, permission: Right, services: Iterable[str]) -> None:
+def check_services(caller: Caller, permission: Permission, services: Iterable[str]) -> None:
     """Checks the rights for all services of a deployment.
 
     Raises:
@@ -242,7 +242,7 @@ def _detail(context: Context, request: Request, deployment: Deployment) -> Deplo
 
 def _without_secrets(caller: Caller, deployment: D) -> D:
     """Masks the headers of a deployment, which may be credentials, unless the caller owns them."""
-    if isinstance(deployment.additional_headers, dict) and not caller.may(Right.OWN):
+    if isinstance(deployment.additional_headers, dict) and not caller.may(Permission.OWN):
         deployment.additional_headers = dict.fromkeys(deployment.additional_headers, "***")
     return deployment
 

@@ -6,7 +6,7 @@ from msgspec import UNSET
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Count, Given, given
 from perdure.admin.api.requests import Request
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 ROUTES = Routes("node")
 
@@ -41,13 +41,13 @@ class Disk(msgspec.Struct, kw_only=True):
     partitions: list[PartitionDisk]
 
 
-@ROUTES.add("GET", "/perdure/disk", permission=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/perdure/disk", permission=Permission.LOOK, is_filtered=True)
 async def get_disk(context: Context, request: Request) -> Disk:
     """Get this node's free space, disk reserve, table sizes and compaction progress."""
     return _disk_json(context)
 
 
-@ROUTES.add("POST", "/perdure/disk/compact", permission=Right.RUN, status=202)
+@ROUTES.add("POST", "/perdure/disk/compact", permission=Permission.RUN, status=202)
 async def compact_disk(context: Context, request: Request) -> Disk:
     """Start compacting this node's tables, one partition at a time."""
     context.runtime.disk_space.compact()

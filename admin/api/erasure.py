@@ -47,7 +47,7 @@ from perdure.engine.erasure import caller_of, is_selected, object_selector
 from perdure.engine.erasure_commands import Erase, EraseState
 from perdure.engine.tables.invocations import (
     TIME_AND_ID_BYTES,
-    Flow,
+    FlowControl,
     HandlerKind,
     filed_service,
     object_of,
@@ -57,7 +57,7 @@ from perdure.engine.tables.labels import label_prefix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import outbox_counter
 from perdure.node.access.audit import ERASED_TEXT
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.runtime.scrubber import schedule_scrub
 
 _STEP_AT, _REDACT_AT = f"{ERASURE_AT}/step", f"{ERASURE_AT}/redact"
@@ -142,7 +142,7 @@ class Redacted(msgspec.Struct):
 
 
 @ROUTES.add(
-    "POST", ERASURE_AT, permission=Right.OWN, body=ErasureRequest, errors=(400, 415, 422, 501)
+    "POST", ERASURE_AT, permission=Permission.OWN, body=ErasureRequest, errors=(400, 415, 422, 501)
 )
 async def erase(context: Context, request: Request) -> Erasure:
     """Erase all data for a label value or an object key. This request is safe to repeat."""
@@ -182,7 +182,7 @@ async def erase(context: Context, request: Request) -> Erasure:
     )
 
 
-@ROUTES.add("POST", _STEP_AT, permission=Right.OWN, body=ErasureStep, errors=(400, 415, 422))
+@ROUTES.add("POST", _STEP_AT, permission=Permission.OWN, body=ErasureStep, errors=(400, 415, 422))
 async def erase_page(context: Context, request: Request) -> ErasedPage:
     """Erase one page of a partition that this node leads. Used internally between nodes."""
     step = request.json(ErasureStep)
@@ -197,7 +197,7 @@ async def erase_page(context: Context, request: Request) -> ErasedPage:
     if page.cursor:
         return page
     if (named := step.object) is not None:
-        service = filed_service(named.service, Flow(named.scope))
+        service = filed_service(named.service, FlowControl(named.scope))
         group = object_group(service, named.key)
         if not (store.state.is_empty(group) and store.promises.is_empty(group)):
             await context.propose(EraseState(service, named.key), _partition_key(named))
@@ -205,7 +205,7 @@ async def erase_page(context: Context, request: Request) -> ErasedPage:
     return page
 
 
-@ROUTES.add("POST", _REDACT_AT, permission=Right.OWN, body=Redaction, errors=(400, 415, 422))
+@ROUTES.add("POST", _REDACT_AT, permission=Permission.OWN, body=Redaction, errors=(400, 415, 422))
 async def redact_node(context: Context, request: Request) -> Redacted:
     """Redact erased values from this node's audit log and jobs. Used internally between nodes."""
     return Redacted(await _redact(context, request.json(Redaction)))
@@ -267,7 +267,7 @@ def _read_page(store: PartitionStore, step: ErasureStep) -> tuple[ErasedPage, li
     """Reads the newest matches first, so that erasing a lock's holder starts none of them."""
     if (named := step.object) is not None:
         index, label, prefix = store.targets, "", object_group(named.service, named.key)
-        filed = filed_service(named.service, Flow(named.scope))
+        filed = filed_service(named.service, FlowControl(named.scope))
         selector = object_selector(object_group(filed, named.key))
     elif step.label is not None:
         index, label = store.labels, step.label[0]

@@ -10,7 +10,7 @@ from perdure.admin.api.leader_forwarding import ONE_PARTITION, OtherNode, on_rec
 from perdure.admin.api.partition_parts import query_other_nodes
 from perdure.admin.api.requests import Request
 from perdure.admin.maintenance.scrub_progress import estimate_wait_ms, find_stuck_scrubs
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.runtime.scrubber import SCRUB_TARGETS
 
 ERASURE_AT = "/perdure/erasure"
@@ -42,7 +42,9 @@ class ErasureStatus(msgspec.Struct, kw_only=True):
     nodes: list[NodeErasure]
 
 
-@ROUTES.add("GET", ERASURE_AT, permission=Right.LOOK, is_filtered=True, routing=on_receiving_node)
+@ROUTES.add(
+    "GET", ERASURE_AT, permission=Permission.LOOK, is_filtered=True, routing=on_receiving_node
+)
 async def get_erasure_status(context: Context, request: Request) -> ErasureStatus:
     """Check whether erased data is gone from the tables, log and snapshots, or when it will be."""
     return await read_status(context, is_local=request.get(ONE_PARTITION) is not None)

@@ -18,7 +18,7 @@ from perdure.admin.api.why import Action, actions_on
 from perdure.core.errors import NotFound, PerdureError
 from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
 from perdure.core.limits import WHY_MS_MAX
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 _ALONE = 1
 LINKS = parameters.number(
@@ -52,7 +52,7 @@ class Why(msgspec.Struct, kw_only=True):
 @ROUTES.add(
     "GET",
     "/perdure/invocations/{id}/why",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     routing=by_invocation,
     query=(LINKS,),
     errors=(400, 404),

@@ -40,7 +40,7 @@ from perdure.core.limits import FIND_CANDIDATES_MAX, FIND_HITS_MAX
 from perdure.engine.tables.keys import after_prefix, object_group
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.caller import Caller
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.registry.model import Registry, Service
 
 _FOUND_AT = "/perdure/find"
@@ -82,7 +82,7 @@ class Hits(msgspec.Struct, kw_only=True):
 @ROUTES.add(
     "GET",
     _FOUND_AT,
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     query=(QUERY,),
@@ -199,7 +199,7 @@ def _objects(context: Context, registry: Registry, key: str, caller: Caller) -> 
     return [
         Hit(kind="object", name=key, is_exact=True, service=service.name, key=key)
         for service in islice(keyed, FIND_CANDIDATES_MAX)
-        if caller.may(Right.LOOK, service.name, None, key)
+        if caller.may(Permission.LOOK, service.name, None, key)
         and _is_known(store, object_group(service.name, key))
     ]
 
@@ -219,11 +219,11 @@ def _find_names(registry: Registry, text: str, caller: Caller) -> Iterator[Hit]:
     if small.upper() in catalogue():
         yield Hit(kind="error-code", name=small.upper(), is_exact=True)
     for service in _services(registry):
-        if small in service.name.lower() and caller.may(Right.LOOK, service.name):
+        if small in service.name.lower() and caller.may(Permission.LOOK, service.name):
             is_exact = small == service.name.lower()
             yield Hit(kind="service", name=service.name, is_exact=is_exact, service=service.name)
         for handler in service.handlers:
-            if small in handler.lower() and caller.may(Right.LOOK, service.name, handler):
+            if small in handler.lower() and caller.may(Permission.LOOK, service.name, handler):
                 yield Hit(
                     kind="handler",
                     name=f"{service.name}/{handler}",

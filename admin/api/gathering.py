@@ -10,9 +10,9 @@ from perdure.admin.api.requests import Request
 from perdure.core.errors import NotFound, PerdureError, Unprocessable
 from perdure.core.limits import COALESCING_RULES_MAX
 from perdure.engine.apply_version import COALESCING
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.config.gathering import (
-    GatherSettings,
+    CoalescingSettings,
     check_handler,
     declared_settings,
     declaring_handlers,
@@ -27,7 +27,7 @@ _ONE = f"{_AT}/{{service}}/{{handler}}"
 ROUTES = Routes("limits")
 
 
-class ListedGathering(GatherSettings, frozen=True, kw_only=True):
+class ListedCoalescing(CoalescingSettings, frozen=True, kw_only=True):
     """A handler's debounce or batch settings.
 
     `modified_at` is set if an operator has overridden the settings in code. `problem` explains why
@@ -40,14 +40,14 @@ class ListedGathering(GatherSettings, frozen=True, kw_only=True):
     problem: Given[str] = UNSET
 
 
-class GatheringList(msgspec.Struct):
+class CoalescingList(msgspec.Struct):
     """All handlers that debounce or batch calls."""
 
-    gatherings: list[ListedGathering]
+    gatherings: list[ListedCoalescing]
 
 
-@ROUTES.add("GET", _AT, permission=Right.LOOK, is_filtered=True)
-async def list_gatherings(context: Context, request: Request) -> GatheringList:
+@ROUTES.add("GET", _AT, permission=Permission.LOOK, is_filtered=True)
+async def list_gatherings(context: Context, request: Request) -> CoalescingList:
     """List handlers that debounce or batch calls, sorted by name."""
     declared = declaring_handlers(context.registry.registry)
     paths = sorted(declared | context.rule_store.ruleset.gatherings.keys())
@@ -55,21 +55,25 @@ async def list_gatherings(context: Context, request: Request) -> GatheringList:
     listed = [
         _listed(context, service, handler)
         for service, handler in names
-        if request.caller.may(Right.LOOK, service, handler)
+        if request.caller.may(Permission.LOOK, service, handler)
     ]
-    return GatheringList(listed)
+    return CoalescingList(listed)
 
 
 @ROUTES.add(
-    "PUT", _ONE, permission=Right.DEPLOY, body=GatherSettings, errors=(400, 404, 415, 422, 501, 503)
+    "PUT",
+    _ONE,
+    permission=Permission.DEPLOY,
+    body=CoalescingSettings,
+    errors=(400, 404, 415, 422, 501, 503),
 )
-async def put_gathering(context: Context, request: Request) -> ListedGathering:
+async def put_gathering(context: Context, request: Request) -> ListedCoalescing:
     """Configure debouncing or batching for new calls, overriding the settings in code.
 
     With `off`, every call runs individually.
     """
     service_name, name = request.parameters["service"], request.parameters["handler"]
-    settings = read_settings(request.json(GatherSettings))
+    settings = read_settings(request.json(CoalescingSettings))
     service = context.registry.registry.service(service_name)
     handler = service.handlers.get(name) if service is not None else None
     if service is None or handler is None:
@@ -97,7 +101,7 @@ async def put_gathering(context: Context, request: Request) -> ListedGathering:
     return _listed(context, service_name, name)
 
 
-@ROUTES.add("DELETE", _ONE, permission=Right.DEPLOY, errors=(404, 503))
+@ROUTES.add("DELETE", _ONE, permission=Permission.DEPLOY, errors=(404, 503))
 async def remove_gathering(context: Context, request: Request) -> None:
     """Remove a handler's debounce or batch settings. Any settings in code apply again.
 
@@ -116,8 +120,8 @@ async def remove_gathering(context: Context, request: Request) -> None:
     await context.rule_store.change(edit)
 
 
-def _listed(context: Context, service_name: str, name: str) -> ListedGathering:
-    path, problem, settings = f"{service_name}/{name}", None, GatherSettings()
+def _listed(context: Context, service_name: str, name: str) -> ListedCoalescing:
+    path, problem, settings = f"{service_name}/{name}", None, CoalescingSettings()
     changed = context.rule_store.ruleset.gatherings.get(path)
     service = context.registry.registry.service(service_name)
     handler = service.handlers.get(name) if service is not None else None
@@ -133,7 +137,7 @@ def _listed(context: Context, service_name: str, name: str) -> ListedGathering:
             check_handler(service, handler, effective)
     except PerdureError as error:
         problem = error.message
-    return ListedGathering(
+    return ListedCoalescing(
         service=service_name,
         handler=name,
         modified_at=format_time(changed.modified_at_ms) if changed is not None else UNSET,

@@ -9,11 +9,11 @@ from collections.abc import Iterable
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.awaited import Awaited, Waiting
+from perdure.admin.api.awaited import AwaitedStep, Waiting
 from perdure.admin.api.waiting_chain import OTHER_SERVICE, Link
 from perdure.admin.api.why import Reason, ReasonCode, waits
 from perdure.node.access.caller import Caller
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 # The reasons whose texts have names or messages, and what is left of them.
 _WITHOUT_NAMES: dict[ReasonCode, str] = {
@@ -67,22 +67,23 @@ def visible_link(link: Link, viewer: Caller) -> Link:
 def visible_objects(objects: Iterable[str], viewer: Caller) -> list[str]:
     """Returns objects, such as ``Service/key``, with one name for all that are hidden."""
     shown = dict.fromkeys(
-        each if viewer.may(Right.LOOK, *_split_object(each)) else OTHER_SERVICE for each in objects
+        each if viewer.may(Permission.LOOK, *_split_object(each)) else OTHER_SERVICE
+        for each in objects
     )
     return sorted(shown, key=lambda each: each == OTHER_SERVICE)
 
 
-def _visible_awaited(awaited: Awaited, viewer: Caller) -> Awaited:
+def _visible_awaited(awaited: AwaitedStep, viewer: Caller) -> AwaitedStep:
     if awaited.kind != "call" or not awaited.target or _may_see(viewer, awaited.target):
         return awaited
-    return Awaited(kind="call", index=awaited.index)
+    return AwaitedStep(kind="call", index=awaited.index)
 
 
 def _may_see(viewer: Caller, target: str) -> bool:
     """Returns whether a caller may see a target, such as ``Service/key/handler``."""
     place, _, handler = target.rpartition("/")
     service, _, key = _split_object(place)
-    return viewer.may(Right.LOOK, service, handler, key)
+    return viewer.may(Permission.LOOK, service, handler, key)
 
 
 def _split_object(name: str) -> tuple[str, None, str | None]:

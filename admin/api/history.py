@@ -22,7 +22,7 @@ from perdure.core.ids import (
 )
 from perdure.core.limits import HISTORY_ENTRIES_MAX, HISTORY_SLOWEST_COUNT
 from perdure.engine.tables.invocations import Completed
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.partition.activity import read_course
 from perdure.node.partition.invocation_history import (
     COARSE_COUNT,
@@ -36,7 +36,7 @@ from perdure.node.partition.invocation_history import (
     quantile_ms,
 )
 from perdure.node.partition.invocation_phases import (
-    Spent,
+    TimeBreakdown,
     phases_of,
     steps_of,
     time_spent,
@@ -137,7 +137,7 @@ class History(msgspec.Struct, kw_only=True):
 @ROUTES.add(
     "GET",
     _HISTORY_AT,
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     query=(SERVICE, HANDLER, RANGE),
@@ -171,7 +171,7 @@ def _read(context: Context, request: Request) -> History:
     handlers: list[HandlerTotals] = []
     points: dict[int, HistoryPoint] = {}
     for (service, handler, deployment), recorded in history.handlers.items():
-        if not request.caller.may(Right.LOOK, service, handler):
+        if not request.caller.may(Permission.LOOK, service, handler):
             continue
         if request.get(SERVICE) in (None, service) and request.get(HANDLER) in (None, handler):
             totals = HandlerTotals(
@@ -305,7 +305,7 @@ def _add(known: HandlerTotals, incoming: HandlerTotals) -> None:
 
 def _add_sampled(known: Sampled, incoming: Sampled) -> None:
     if known is not incoming:
-        for name in ("count", *Spent._fields):
+        for name in ("count", *TimeBreakdown._fields):
             setattr(known, name, getattr(known, name) + getattr(incoming, name))
 
 

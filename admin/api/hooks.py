@@ -19,7 +19,7 @@ from perdure.engine.hooks import encode_event, make_call
 from perdure.engine.tables.invocations import Failure, Result, Source, SourceKind
 from perdure.engine.tables.ruleset import Hook
 from perdure.node.access.caller import Caller
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.registry.calls import HANDLER_PREFIX
 from perdure.node.ruleset.named_entries import find_entry, with_entry, without_entry
 from perdure.node.webhooks.hooks import HookSettings, make_hook
@@ -59,14 +59,14 @@ class TestedHook(msgspec.Struct):
     message: str
 
 
-@ROUTES.add("GET", _AT, permission=Right.LOOK)
+@ROUTES.add("GET", _AT, permission=Permission.LOOK)
 async def list_hooks(context: Context, request: Request) -> HookList:
     """List hooks and their destinations."""
     hooks = sorted(context.rule_store.ruleset.hooks.items())
     return HookList([_summary(name, hook, request.caller) for name, hook in hooks])
 
 
-@ROUTES.add("GET", f"{_AT}/{{name}}", permission=Right.LOOK, errors=(404,))
+@ROUTES.add("GET", f"{_AT}/{{name}}", permission=Permission.LOOK, errors=(404,))
 async def get_hook(context: Context, request: Request) -> HookSummary:
     """Get a hook and its delivery status."""
     name = request.parameters["name"]
@@ -76,7 +76,7 @@ async def get_hook(context: Context, request: Request) -> HookSummary:
 @ROUTES.add(
     "PUT",
     f"{_AT}/{{name}}",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     body=HookSettings,
     errors=(400, 415, 422, 501, 503),
 )
@@ -92,7 +92,7 @@ async def put_hook(context: Context, request: Request) -> HookSummary:
     return _summary(name, ruleset.hooks[name], request.caller)
 
 
-@ROUTES.add("DELETE", f"{_AT}/{{name}}", permission=Right.RUN, errors=(404, 503))
+@ROUTES.add("DELETE", f"{_AT}/{{name}}", permission=Permission.RUN, errors=(404, 503))
 async def delete_hook(context: Context, request: Request) -> None:
     """Remove a hook and stop retrying its pending deliveries."""
     name = request.parameters["name"]
@@ -101,7 +101,7 @@ async def delete_hook(context: Context, request: Request) -> None:
     )
 
 
-@ROUTES.add("POST", f"{_AT}/{{name}}/test", permission=Right.RUN, errors=(404, 503))
+@ROUTES.add("POST", f"{_AT}/{{name}}/test", permission=Permission.RUN, errors=(404, 503))
 async def test_hook(context: Context, request: Request) -> TestedHook:
     """Send a single `perdure.invocation.test` event and wait for the response."""
     name = request.parameters["name"]
@@ -162,7 +162,7 @@ def _find(context: Context, name: str) -> Hook:
 
 def _summary(name: str, hook: Hook, caller: Caller) -> HookSummary:
     to, target = hook.to, hook.target
-    if not (to.startswith(HANDLER_PREFIX) or caller.may(Right.RUN)):
+    if not (to.startswith(HANDLER_PREFIX) or caller.may(Permission.RUN)):
         to = "/".join([*to.split("/")[:3], "…"])  # the rest often is a secret
     return HookSummary(
         name=name,

@@ -14,7 +14,7 @@ from perdure.cluster.protocol import membership as edits
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeMeta
 from perdure.core.errors import MembershipRefused, NotFound
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 _AT = "/perdure/hosts/{host}"
 _CHANGED = (404, 409, 503)
@@ -39,13 +39,13 @@ class HostRemoved(msgspec.Struct):
     is_removed: bool
 
 
-@ROUTES.add("GET", _AT, permission=Right.LOOK, is_filtered=True, errors=(404,))
+@ROUTES.add("GET", _AT, permission=Permission.LOOK, is_filtered=True, errors=(404,))
 async def get_host(context: Context, request: Request) -> Host:
     """List a host's nodes, including anything that blocks their removal."""
     return _describe(context, request)
 
 
-@ROUTES.add("PATCH", f"{_AT}/drain", permission=Right.RUN, errors=_CHANGED)
+@ROUTES.add("PATCH", f"{_AT}/drain", permission=Permission.RUN, errors=_CHANGED)
 async def drain_host(context: Context, request: Request) -> Host:
     """Drain all nodes on a host."""
     await _refresh(context, request)
@@ -67,21 +67,21 @@ async def drain_host(context: Context, request: Request) -> Host:
     return _describe(context, request)
 
 
-@ROUTES.add("PATCH", f"{_AT}/undrain", permission=Right.RUN, errors=_CHANGED)
+@ROUTES.add("PATCH", f"{_AT}/undrain", permission=Permission.RUN, errors=_CHANGED)
 async def undrain_host(context: Context, request: Request) -> Host:
     """Cancel the drain of all nodes on a host."""
     await _edit_all(context, await _refresh(context, request), edits.undrain)
     return _describe(context, request)
 
 
-@ROUTES.add("PATCH", f"{_AT}/resume", permission=Right.RUN, errors=_CHANGED)
+@ROUTES.add("PATCH", f"{_AT}/resume", permission=Permission.RUN, errors=_CHANGED)
 async def resume_host(context: Context, request: Request) -> Host:
     """Allow all nodes on a host to store log records again after their next start."""
     await _edit_all(context, await _refresh(context, request), edits.resume)
     return _describe(context, request)
 
 
-@ROUTES.add("PATCH", f"{_AT}/mark-lost", permission=Right.OWN, errors=_CHANGED)
+@ROUTES.add("PATCH", f"{_AT}/mark-lost", permission=Permission.OWN, errors=_CHANGED)
 async def mark_lost_host(context: Context, request: Request) -> Host:
     """Mark the disks of all nodes on a dead host as permanently lost."""
     nodes = await _refresh(context, request)
@@ -95,7 +95,7 @@ async def mark_lost_host(context: Context, request: Request) -> Host:
     return _describe(context, request)
 
 
-@ROUTES.add("DELETE", _AT, permission=Right.OWN, errors=_CHANGED)
+@ROUTES.add("DELETE", _AT, permission=Permission.OWN, errors=_CHANGED)
 async def remove_host(context: Context, request: Request) -> HostRemoved:
     """Permanently remove all nodes on a drained host."""
     nodes = await _refresh(context, request)

@@ -5,7 +5,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.api_keys import Rights, check_role, permissions_json
+from perdure.admin.api.api_keys import GrantedPermissions, check_role, permissions_json
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import Given, given
 from perdure.admin.api.requests import Request
@@ -22,7 +22,7 @@ from perdure.node.access.identity_sources import (
     set_proxy,
 )
 from perdure.node.access.register import Access
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.access.rules import Issuer, Proxy, Rule, RuleText, read_rules
 
 _AT = "/perdure/access/sources"
@@ -31,7 +31,7 @@ ROUTES = Routes("access")
 _CHANGE_ERRORS = (400, 409, 415, 422, 503)
 
 
-class NewRule(Rights, kw_only=True):
+class NewRule(GrantedPermissions, kw_only=True):
     """Permissions for callers that have all the claims in `when`, such as `{"groups": "shop"}`."""
 
     when: dict[str, Any]
@@ -78,7 +78,7 @@ class IdentitySources(msgspec.Struct):
     sources: list[IdentitySource]
 
 
-@ROUTES.add("GET", _AT, permission=Right.OWN)
+@ROUTES.add("GET", _AT, permission=Permission.OWN)
 async def list_sources(context: Context, request: Request) -> IdentitySources:
     """List identity sources (token issuers, client certificates and the proxy) and their rules."""
     access = context.authenticators.store.table.access
@@ -89,7 +89,11 @@ async def list_sources(context: Context, request: Request) -> IdentitySources:
 
 
 @ROUTES.add(
-    "PUT", f"{_AT}/{{source}}", permission=Right.OWN, body=SourceSettings, errors=_CHANGE_ERRORS
+    "PUT",
+    f"{_AT}/{{source}}",
+    permission=Permission.OWN,
+    body=SourceSettings,
+    errors=_CHANGE_ERRORS,
 )
 async def put_source(context: Context, request: Request) -> IdentitySource:
     """Trust an issuer, or update the settings of an issuer or the proxy. Rules are unchanged."""
@@ -140,7 +144,7 @@ async def put_source(context: Context, request: Request) -> IdentitySource:
     return _source(context, name)
 
 
-@ROUTES.add("DELETE", f"{_AT}/{{source}}", permission=Right.OWN, errors=(404, 409, 503))
+@ROUTES.add("DELETE", f"{_AT}/{{source}}", permission=Permission.OWN, errors=(404, 409, 503))
 async def delete_source(context: Context, request: Request) -> None:
     """Remove an issuer, or all certificate or proxy rules. Affected callers are rejected."""
     name = request.parameters["source"]
@@ -151,7 +155,7 @@ async def delete_source(context: Context, request: Request) -> None:
 @ROUTES.add(
     "POST",
     f"{_AT}/{{source}}/rules",
-    permission=Right.OWN,
+    permission=Permission.OWN,
     body=NewRule,
     status=201,
     errors=(404, *_CHANGE_ERRORS),
@@ -178,7 +182,7 @@ async def create_rule(context: Context, request: Request) -> IdentityRule:
 
 
 @ROUTES.add(
-    "DELETE", f"{_AT}/{{source}}/rules/{{rule}}", permission=Right.OWN, errors=(404, 409, 503)
+    "DELETE", f"{_AT}/{{source}}/rules/{{rule}}", permission=Permission.OWN, errors=(404, 409, 503)
 )
 async def delete_rule(context: Context, request: Request) -> None:
     """Remove a rule. Callers that no other rule covers are rejected."""

@@ -27,7 +27,7 @@ from perdure.core.limits import INSPECTION_ROWS_PER_ITERATION, OVERVIEW_COUNT_MA
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.invocations import Status, split_status_key
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 log = logger("admin")
 
@@ -48,7 +48,9 @@ class InFlightHistory(msgspec.Struct, kw_only=True):
     now: Given[dict[PublicStatus, Count]] = UNSET
 
 
-@ROUTES.add("GET", _AT, permission=Right.LOOK, is_filtered=True, routing=by_partition_parameter)
+@ROUTES.add(
+    "GET", _AT, permission=Permission.LOOK, is_filtered=True, routing=by_partition_parameter
+)
 async def get_in_flight_history(context: Context, request: Request) -> InFlightHistory:
     """Get per-minute counts of in-flight invocations by status for the last hour."""
     if limited_viewer(request.caller) is not None:

@@ -11,7 +11,7 @@ from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.requests import Request, Response
 from perdure.admin.api.routes import Success
 from perdure.core.errors import Unreachable
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.web.in_process import InProcessServer
 from perdure.web.request_stream import StreamFailure
 from perdure.web.whole_response import fetch
@@ -53,7 +53,7 @@ for _path, _id in (
     ROUTES.add(
         "POST",
         f"{_CALLED_AT}/{_path}",
-        permission=Right.CALL,
+        permission=Permission.CALL,
         is_filtered=True,
         has_raw_body=True,
         has_raw_query=True,

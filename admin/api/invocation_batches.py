@@ -24,7 +24,7 @@ from perdure.core.ids import (
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.engine.apply_version import RUNS
 from perdure.node.access.caller import Caller
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.ingress.awakeables import make_signal
 
 _PATH = "/internal/invocations_batch_operations"
@@ -88,7 +88,7 @@ def _add_verb(verb: str) -> None:
     @ROUTES.add(
         "POST",
         f"{_PATH}/{verb}",
-        permission=Right.ACT,
+        permission=Permission.ACT,
         is_filtered=True,
         body=InvocationBatch,
         returns=_OUTCOMES.get(verb, BatchOutcome),
@@ -120,18 +120,18 @@ def warn_about_deployment(request: Request, verb: str, deployment: str | None) -
         )
 
 
-def acting_viewer(caller: Caller, *also: Right) -> Caller | None:
+def acting_viewer(caller: Caller, *also: Permission) -> Caller | None:
     """Returns a caller that sees only what this one may change. None: that is everything.
 
     ``also``: rights that the change needs in addition to ``act``.
     """
-    limited = {permission for permission in (Right.ACT, *also) if not caller.may(permission)}
+    limited = {permission for permission in (Permission.ACT, *also) if not caller.may(permission)}
     if not limited:
         return None
     return Caller(
         caller.name,
         [
-            msgspec.structs.replace(grant, role=None, rights=(Right.LOOK,))
+            msgspec.structs.replace(grant, role=None, rights=(Permission.LOOK,))
             for grant in caller.grants
             if limited <= grant.all_permissions()
         ],

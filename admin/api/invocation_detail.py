@@ -23,7 +23,7 @@ from perdure.core.limits import (
 from perdure.engine.tables.invocations import Inboxed, Invocation, Scheduled
 from perdure.engine.tables.keys import index_suffix
 from perdure.node.access.gate import check_permission
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 _JOURNAL_PAGE_COUNT = 100
 _EVENTS_COUNT = 100
@@ -61,7 +61,7 @@ ROUTES = Routes("reading")
 @ROUTES.add(
     "GET",
     "/perdure/invocations/{id}",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     routing=by_invocation,
     query=(FROM, LIMIT, LAST),
     errors=(400, 404),
@@ -107,7 +107,7 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
 @ROUTES.add(
     "GET",
     "/perdure/invocations/{id}/journal/{index}",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     routing=by_invocation,
     query=(PART, PAYLOAD_BYTES, RANGE),
     returns=EntryDetail,
@@ -128,11 +128,11 @@ async def get_journal_entry(context: Context, request: Request) -> Response:
     index, seen = int(text), row.spec.target
     of_target = (seen.service, seen.handler, seen.key)
     if request.get(PART) == "entry":
-        has_payload = request.caller.may(Right.READ, *of_target)
+        has_payload = request.caller.may(Permission.READ, *of_target)
         return json_response(
             200, entry_detail(index, entry, request.get(PAYLOAD_BYTES), has_payload=has_payload)
         )
-    check_permission(request.caller, Right.READ, *of_target)
+    check_permission(request.caller, Permission.READ, *of_target)
     name = f"{format_invocation_id(target)}-{index}"
     return payload_response(payload_of(entry), name, request.get(RANGE))
 

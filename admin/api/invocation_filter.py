@@ -22,7 +22,7 @@ from perdure.core.limits import LABELS_MAX
 from perdure.engine.tables import invocations
 from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Scheduled
 from perdure.node.access.caller import Caller
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.invoker.cancellation import mask_numbers, outcome_of
 from perdure.node.streams.append_handler import SERVICE as STREAMS
 from perdure.node.streams.subscription_names import SERVICE as SUBSCRIPTIONS
@@ -77,7 +77,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             and target.service not in self.not_services
             and target.handler not in self.not_handlers
             and (self.caller is None or row.spec.source.invocation == self.caller)
-            and (self.outcomes is None or self._may_end_so(row))
+            and (self.outcomes is None or self._may_match_outcome(row))
             and (self.error is None or _may_have_failed(row))
             and (self.created_after_ms is None or created_at_ms >= self.created_after_ms)
             and (self.created_before_ms is None or created_at_ms < self.created_before_ms)
@@ -98,7 +98,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
         before_ms = self.completed_before_ms
         return (self.completed_after_ms or 0) <= at_ms and (before_ms is None or at_ms < before_ms)
 
-    def _may_end_so(self, row: invocations.Invocation) -> bool:
+    def _may_match_outcome(self, row: invocations.Invocation) -> bool:
         if not isinstance(row, Completed) or self.outcomes is None:
             return False
         return "succeeded" in self.outcomes if row.is_success else self.outcomes != {"succeeded"}
@@ -337,4 +337,4 @@ def is_visible(viewer: Caller | None, target: invocations.Target) -> bool:
 
 
 def _may_see(viewer: Caller | None, service: str, handler: str, key: str | None) -> bool:
-    return viewer is None or viewer.may(Right.LOOK, service, handler, key)
+    return viewer is None or viewer.may(Permission.LOOK, service, handler, key)

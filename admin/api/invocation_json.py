@@ -53,14 +53,14 @@ class FailedAttempt(msgspec.Struct, kw_only=True):
     command_type: Given[str] = UNSET
 
 
-class Awaited(msgspec.Struct, kw_only=True):
+class AwaitedResult(msgspec.Struct, kw_only=True):
     """Completions and signals that an invocation waits for, and combinations of them."""
 
     combinator: Count
     completions: Given[list[Count]] = UNSET
     signals: Given[list[Count]] = UNSET
     signal_names: Given[list[str]] = UNSET
-    nested: Given[list["Awaited"]] = UNSET
+    nested: Given[list["AwaitedResult"]] = UNSET
 
 
 class TerminalFailure(msgspec.Struct):
@@ -160,7 +160,7 @@ class InvocationEvent(msgspec.Struct, kw_only=True):
     after_index: Count
     at: Time
     failure: Given[FailedAttempt] = UNSET
-    awaiting: Given[Awaited] = UNSET
+    awaiting: Given[AwaitedResult] = UNSET
 
 
 class InvocationDetail(Invocation, kw_only=True):
@@ -177,7 +177,7 @@ class InvocationDetail(Invocation, kw_only=True):
     events: list[InvocationEvent]
     next_from: Given[Count] = UNSET
     is_pausing: Given[bool] = UNSET
-    awaiting: Given[Awaited] = UNSET
+    awaiting: Given[AwaitedResult] = UNSET
     attempt_count: Given[Count] = UNSET
     failures_since_last_command: Given[Count] = UNSET
     last_attempt_at: Given[Time] = UNSET
@@ -344,8 +344,8 @@ def _outcome(row: Completed, result: invocations.Result | None) -> Outcome:
     return Outcome(kind="failure")
 
 
-def _awaited(future: futures.Future) -> Awaited:
-    return Awaited(
+def _awaited(future: futures.Future) -> AwaitedResult:
+    return AwaitedResult(
         combinator=future.combinator,
         completions=list(future.completions) or UNSET,
         signals=list(future.signals) or UNSET,

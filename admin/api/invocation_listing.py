@@ -40,7 +40,7 @@ from perdure.admin.api.leader_forwarding import (
 from perdure.admin.api.newest_invocations import (
     START_SORT_KEY,
     Index,
-    Run,
+    SortedPage,
     invocation_at,
     parse_sort_key,
     read_newest,
@@ -88,7 +88,7 @@ from perdure.engine.tables.keys import (
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.caller import Caller
 from perdure.node.access.caller_message import to_message
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 _LISTED_AT = "/perdure/invocations"
 _LOOKED_UP_AT = "/perdure/invocations/lookup"
@@ -126,7 +126,7 @@ class InvocationIds(msgspec.Struct):
 @ROUTES.add(
     "GET",
     _LISTED_AT,
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     # Listing ONE_PARTITION here sets its position in the published API reference.
@@ -166,7 +166,7 @@ async def _list_newest(context: Context, request: Request, criteria: Filter) -> 
     if request.get(ORDER) == _NEWEST:
         deadline = asyncio.get_running_loop().time() + INSPECTION_MS_MAX / 1000
 
-    async def read(source: int, before: bytes, count: int) -> Run | None:
+    async def read(source: int, before: bytes, count: int) -> SortedPage | None:
         if sources[source] is local:
             encoded = EncodedRows(count, len(sources))
             return await _read_run(context, criteria, (local, before), encoded, deadline, is_brief)
@@ -180,7 +180,7 @@ async def _list_newest(context: Context, request: Request, criteria: Filter) -> 
             if not is_partial:
                 raise
             missing.add(partition)
-            return Run([], None)
+            return SortedPage([], None)
         return _run_of(page, criteria)
 
     newest = await read_newest(read, range(len(sources)), before, limit)
@@ -206,7 +206,7 @@ async def _read_run(
     page: EncodedRows,
     deadline: float,
     is_brief: bool,
-) -> Run:
+) -> SortedPage:
     """Reads the invocations of partitions that follow a place, until ``page`` is full."""
     partitions, before = start
     if criteria.created_before_ms is not None:
@@ -216,8 +216,8 @@ async def _read_run(
     loop = asyncio.get_running_loop()
     sort_keys: list[bytes] = []
 
-    def run_to(reached: bytes | None) -> Run:
-        return Run(list(zip(sort_keys, page.rows, strict=True)), reached)
+    def run_to(reached: bytes | None) -> SortedPage:
+        return SortedPage(list(zip(sort_keys, page.rows, strict=True)), reached)
 
     for _ in range(INSPECTION_ROWS_MAX // INSPECTION_ROWS_PER_ITERATION):
         indexes = [_sort_keys(context, criteria, partition, before) for partition in partitions]
@@ -293,7 +293,7 @@ def _services(store: PartitionStore) -> list[str]:
     return services
 
 
-def _run_of(page: dict[str, object], criteria: Filter) -> Run | None:
+def _run_of(page: dict[str, object], criteria: Filter) -> SortedPage | None:
     """Returns the matching rows of another node's page with their places.
 
     Returns None if they have no order.
@@ -307,7 +307,7 @@ def _run_of(page: dict[str, object], criteria: Filter) -> Run | None:
         for row in rows
         if criteria.admits_document(row)
     ]
-    return Run(keyed_rows, _parse_cursor(str(cursor)) if cursor is not None else None)
+    return SortedPage(keyed_rows, _parse_cursor(str(cursor)) if cursor is not None else None)
 
 
 def _parse_cursor(cursor: str) -> bytes:
@@ -391,7 +391,7 @@ async def _list_parts(
 @ROUTES.add(
     "POST",
     _LOOKED_UP_AT,
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     body=InvocationIds,
     errors=(400, 415, 422),

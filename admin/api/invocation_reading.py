@@ -10,7 +10,7 @@ from perdure.admin.api.hidden_services import visible_reason
 from perdure.admin.api.pool_places import find_pool_wait
 from perdure.admin.api.pool_wait import PoolWait, pool_wait_of
 from perdure.admin.api.waiting_chain import Link, objects_of, search_locally
-from perdure.admin.api.why import Facts, Queue, reason_of
+from perdure.admin.api.why import Queue, ReasonInputs, reason_of
 from perdure.core.ids import InvocationId, parse_invocation_id, partition_key_of, partition_of
 from perdure.core.limits import INSPECTION_BYTES_MAX
 from perdure.engine.tables.invocations import (
@@ -28,7 +28,7 @@ from perdure.engine.tables.keys import index_suffix, sequence_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import home_key
 from perdure.node.access.caller import Caller
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.invoker.cancellation import cancelled_at
 from perdure.node.invoker.session_statistics import SessionStatistics
 
@@ -89,7 +89,7 @@ class InvocationReader:
         ticket, row = store.pool_tickets.get(id), store.invocations.get(id)
         if ticket is None or row is None or row.spec.flow is None:
             return
-        pool = ticket.pool_at_hand(row.spec.flow)
+        pool = ticket.current_pool(row.spec.flow)
         if pool is not None and self._home_of(pool) is None:
             self._pool_waits[id] = await find_pool_wait(self._context, id, pool)
 
@@ -147,7 +147,7 @@ class InvocationReader:
         """Returns whether the caller may see progress values, which are payloads."""
         target = row.spec.target
         return self._caller is not None and self._caller.may(
-            Right.READ, target.service, target.handler, target.key
+            Permission.READ, target.service, target.handler, target.key
         )
 
     def _read(self, id: InvocationId, row: Invocation) -> invocation_json.Invocation:
@@ -162,7 +162,7 @@ class InvocationReader:
             invocation.is_cancelling = cancelled_at(store, id) is not None or UNSET
         now_ms = self._context.clock.now_ms()
         invocation.reason = reason_of(
-            Facts(
+            ReasonInputs(
                 row=row,
                 now_ms=now_ms,
                 session=session,

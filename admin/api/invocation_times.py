@@ -10,7 +10,7 @@ from perdure.core.errors import NotFound
 from perdure.core.ids import partition_key_of
 from perdure.core.limits import INSPECTION_PAGE_MAX
 from perdure.engine.tables.invocations import Completed, Invoked
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.partition.activity import read_course
 from perdure.node.partition.invocation_phases import (
     PhaseKind,
@@ -62,7 +62,7 @@ class InvocationTimes(TimeSpent, kw_only=True):
 @ROUTES.add(
     "GET",
     "/perdure/invocations/{id}/times",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     routing=by_invocation,
     errors=(400, 404),
 )

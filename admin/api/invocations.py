@@ -60,7 +60,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.keys import index_suffix, timer_key
 from perdure.engine.tables.timers import TimerKind
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.registry.catalogue import Route
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
 
@@ -139,7 +139,7 @@ async def resume(context: Context, target: InvocationId, deployment: str) -> int
         raise _rejection(target, "resume", verdict)
     run = context.gateway.session_of(target)
     if run is not None and (run.is_backing_off or run.is_incompatible):
-        run.retry_anew()
+        run.force_retry()
     return 200
 
 
@@ -288,7 +288,7 @@ def _add_verb(verb: str, summary: str) -> None:
     @ROUTES.add(
         "PATCH",
         f"/invocations/{{id}}/{verb}",
-        permission=Right.ACT,
+        permission=Permission.ACT,
         routing=by_invocation,
         returns=(_DONE,) if "purge" in verb else (_DONE, _ACCEPTED),
         errors=(400, 404, 409, 503),
@@ -310,7 +310,7 @@ _add_verb("pause", "Pause an invocation once its current step has been recorded.
 @ROUTES.add(
     "PATCH",
     "/invocations/{id}/resume",
-    permission=Right.ACT,
+    permission=Permission.ACT,
     routing=by_invocation,
     query=(DEPLOYMENT,),
     errors=(400, 404, 409, 425, 503),
@@ -325,7 +325,7 @@ async def resume_invocation(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PATCH",
     "/perdure/invocations/{id}/start",
-    permission=Right.ACT,
+    permission=Permission.ACT,
     routing=by_invocation,
     errors=(400, 404, 409, 503),
 )
@@ -337,7 +337,7 @@ async def start_invocation(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PATCH",
     "/perdure/invocations/{id}/move",
-    permission=Right.ACT,
+    permission=Permission.ACT,
     routing=by_invocation,
     query=(HOST,),
     errors=(400, 404, 409, 503),
@@ -364,7 +364,7 @@ async def move_invocation(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PATCH",
     "/invocations/{id}/restart-as-new",
-    permission=Right.ACT,
+    permission=Permission.ACT,
     routing=by_invocation,
     query=(FROM, FROM_STEP, FROM_ENTRY, DEPLOYMENT),
     errors=(400, 404, 409, 410, 422, 425, 501, 503),
@@ -392,7 +392,7 @@ async def restart_invocation(context: Context, request: Request) -> Restarted:
 @ROUTES.add(
     "DELETE",
     "/invocations/{id}",
-    permission=Right.ACT,
+    permission=Permission.ACT,
     routing=by_invocation,
     query=(MODE,),
     status=202,

@@ -34,7 +34,7 @@ from perdure.node.access.browser_sign_in import (
     remember,
 )
 from perdure.node.access.issuer_client import IssuerClient
-from perdure.node.access.rights import Entry
+from perdure.node.access.rights import PublicAccess
 from perdure.node.access.rules import Issuer, find_grants
 from perdure.node.access.sessions import (
     SIGN_IN_COOKIE,
@@ -79,7 +79,7 @@ class SignInAddress(msgspec.Struct):
     url: str
 
 
-@ROUTES.add("GET", _AT, permission=Entry.FREE)
+@ROUTES.add("GET", _AT, permission=PublicAccess.FREE)
 async def get_issuers(context: Context, request: Request) -> SignInIssuers:
     """List the issuers that web UI users can sign in with."""
     return SignInIssuers(sorted(_issuers(context)))
@@ -88,7 +88,7 @@ async def get_issuers(context: Context, request: Request) -> SignInIssuers:
 @ROUTES.add(
     "POST",
     _AT,
-    permission=Entry.FREE,
+    permission=PublicAccess.FREE,
     body=SignInAttempt,
     returns=SignInAddress,
     errors=(400, 403, 404, 415, 422, 503),
@@ -119,7 +119,7 @@ async def begin_sign_in(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "GET",
     CALLBACK,
-    permission=Entry.FREE,
+    permission=PublicAccess.FREE,
     query=(CODE, STATE, ERROR, ERROR_DESCRIPTION),
     status=303,
     meaning="The response sets the session cookie.",

@@ -196,7 +196,7 @@ class Job:
         )
 
 
-class JobBoard:
+class JobRegistry:
     """The jobs of a node, running ones and the latest that have ended."""
 
     def __init__(self) -> None:

@@ -51,8 +51,8 @@ from perdure.core.limits import JOB_IDS_MAX, JOB_PAGE_ROWS, JOB_PREVIEW_MS_MAX, 
 from perdure.engine.apply_version import RUNS
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.caller_message import to_message
-from perdure.node.access.gate import check_somewhere
-from perdure.node.access.rights import Right
+from perdure.node.access.gate import require_any_target
+from perdure.node.access.rights import Permission
 from perdure.node.partition.hints import Topic
 
 _JOBS_AT = "/perdure/jobs"
@@ -144,7 +144,7 @@ _by_job = Routing(_job_partition)
 @ROUTES.add(
     "POST",
     _JOBS_AT,
-    permission=Right.ACT,
+    permission=Permission.ACT,
     is_filtered=True,
     body=JobRequest,
     returns=(
@@ -167,8 +167,8 @@ async def create_job(context: Context, request: Request) -> Response:
     warn_about_deployment(request, body.verb, body.deployment)
     query, viewer = _query(context, body), acting_viewer(request.caller)
     if body.signal is not None:
-        check_somewhere(request.caller, Right.COMPLETE)
-        viewer = acting_viewer(request.caller, Right.COMPLETE)
+        require_any_target(request.caller, Permission.COMPLETE)
+        viewer = acting_viewer(request.caller, Permission.COMPLETE)
     preview = await _preview(context, body, query, viewer)
     if body.dry_run:
         return json_response(200, preview)
@@ -198,7 +198,7 @@ async def create_job(context: Context, request: Request) -> Response:
 
 
 @ROUTES.add(
-    "GET", _JOBS_AT, permission=Right.LOOK, is_filtered=True, routing=by_partition_parameter
+    "GET", _JOBS_AT, permission=Permission.LOOK, is_filtered=True, routing=by_partition_parameter
 )
 async def list_jobs(context: Context, request: Request) -> Jobs:
     """List running and recently finished jobs.
@@ -211,7 +211,9 @@ async def list_jobs(context: Context, request: Request) -> Jobs:
         statuses.update(
             (job.id, job) for listing in remote.results.values() for job in listing.jobs
         )
-    visible = [each for each in statuses.values() if _is_visible(request.caller, Right.LOOK, each)]
+    visible = [
+        each for each in statuses.values() if _is_visible(request.caller, Permission.LOOK, each)
+    ]
     newest = sorted(visible, key=lambda each: each.started_at, reverse=True)
     return Jobs(newest)
 
@@ -219,38 +221,38 @@ async def list_jobs(context: Context, request: Request) -> Jobs:
 @ROUTES.add(
     "GET",
     f"{_JOBS_AT}/{{job}}",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     routing=_by_job,
     errors=(404,),
 )
 async def get_job(context: Context, request: Request) -> JobStatus:
     """Get a job and its progress."""
-    return _find(context, request, Right.LOOK).status
+    return _find(context, request, Permission.LOOK).status
 
 
 @ROUTES.add(
     "DELETE",
     f"{_JOBS_AT}/{{job}}",
-    permission=Right.ACT,
+    permission=Permission.ACT,
     is_filtered=True,
     routing=_by_job,
     errors=(404,),
 )
 async def stop_job(context: Context, request: Request) -> JobStatus:
     """Stop a job. Changes that it has already made are not reverted."""
-    job = _find(context, request, Right.ACT)
+    job = _find(context, request, Permission.ACT)
     job.stop()
     return job.status
 
 
-def _is_visible(caller: Caller, permission: Right, job: JobStatus) -> bool:
+def _is_visible(caller: Caller, permission: Permission, job: JobStatus) -> bool:
     """Returns whether a caller has a right for a job: it is its own, or for one of its services."""
     service = job.filter.get(SERVICE.name)
     return caller.may(permission, service) or job.started_by == caller.name
 
 
-def _find(context: Context, request: Request, permission: Right) -> Job:
+def _find(context: Context, request: Request, permission: Permission) -> Job:
     id = request.parameters["job"]
     job = context.jobs.jobs.get(id)
     if job is None or not _is_visible(request.caller, permission, job.status):

@@ -14,7 +14,7 @@ from perdure.core.structured_logging import logger
 from perdure.engine.apply_version import SOURCES
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.access.gate import check_permission
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.ruleset.named_entries import check_name
 from perdure.node.sources import edits
 from perdure.node.sources.connectors import KAFKA, check_scheme
@@ -119,10 +119,10 @@ class SubscriptionList(msgspec.Struct):
 # --- Clusters -------------------------------------------------------------------------------------
 
 
-@ROUTES.add("GET", "/kafka-clusters", permission=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/kafka-clusters", permission=Permission.LOOK, is_filtered=True)
 async def list_kafka_clusters(context: Context, request: Request) -> ClusterList:
     """List Kafka clusters. The list is empty for callers restricted to certain services."""
-    is_limited = not request.caller.may(Right.LOOK)
+    is_limited = not request.caller.may(Permission.LOOK)
     connections = sorted(context.rule_store.ruleset.connections.items()) if not is_limited else []
     clusters = [_cluster(address, row) for address, row in connections if _is_kafka(address)]
     return ClusterList(clusters)
@@ -131,7 +131,7 @@ async def list_kafka_clusters(context: Context, request: Request) -> ClusterList
 @ROUTES.add(
     "GET",
     "/kafka-clusters/{name}",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     query=(WITH_SUBSCRIPTIONS,),
     errors=(400, 404),
 )
@@ -150,7 +150,7 @@ async def get_kafka_cluster(context: Context, request: Request) -> ClusterWithSu
 @ROUTES.add(
     "POST",
     "/kafka-clusters",
-    permission=Right.OWN,
+    permission=Permission.OWN,
     body=NewCluster,
     returns=(Success(201, KafkaCluster),),
     errors=(400, 409, 415, 422, 501, 503),
@@ -172,7 +172,7 @@ async def create_kafka_cluster(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "PATCH",
     "/kafka-clusters/{name}",
-    permission=Right.OWN,
+    permission=Permission.OWN,
     body=ClusterProperties,
     errors=(400, 404, 415, 422, 503),
 )
@@ -190,7 +190,7 @@ async def update_kafka_cluster(context: Context, request: Request) -> KafkaClust
 @ROUTES.add(
     "DELETE",
     "/kafka-clusters/{name}",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     query=(FORCE,),
     status=202,
     errors=(400, 404, 409, 503),
@@ -232,7 +232,7 @@ def _cluster(address: str, row: Connection) -> KafkaCluster:
 @ROUTES.add(
     "GET",
     "/subscriptions",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     query=(SINK, SOURCE),
     errors=(400,),
@@ -245,12 +245,12 @@ async def list_subscriptions(context: Context, request: Request) -> Subscription
         for id, row in sorted(context.rule_store.ruleset.subscriptions.items())
         if sink in (None, row.sink)
         and source in (None, row.source)
-        and request.caller.may(Right.LOOK, *split_sink(row.sink))
+        and request.caller.may(Permission.LOOK, *split_sink(row.sink))
     ]
     return SubscriptionList(subscriptions)
 
 
-@ROUTES.add("GET", "/subscriptions/{subscription}", permission=Right.LOOK, errors=(400, 404))
+@ROUTES.add("GET", "/subscriptions/{subscription}", permission=Permission.LOOK, errors=(400, 404))
 async def get_subscription(context: Context, request: Request) -> KafkaSubscription:
     """Get a subscription and its options."""
     id = subscription_id(request)
@@ -260,7 +260,7 @@ async def get_subscription(context: Context, request: Request) -> KafkaSubscript
 @ROUTES.add(
     "POST",
     "/subscriptions",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     body=NewSubscription,
     returns=(Success(201, KafkaSubscription),),
     errors=(400, 409, 415, 422, 501, 503),
@@ -273,7 +273,7 @@ async def create_subscription(context: Context, request: Request) -> Response:
     check_sink(sink, context.registry.catalogue)
     check_options(options)
     if redirects(options):
-        check_permission(request.caller, Right.OWN)
+        check_permission(request.caller, Permission.OWN)
     id = body.id
     if id is None:
         id = format_subscription_id(ulid(context.clock.now_ms(), context.entropy))
@@ -311,7 +311,7 @@ async def create_subscription(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "DELETE",
     "/subscriptions/{subscription}",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     status=202,
     errors=(400, 404, 503),
 )

@@ -13,7 +13,7 @@ from perdure.admin.api.json_types import Count, Given, given
 from perdure.admin.api.requests import Request
 from perdure.engine.apply_version import FLOW_CONTROL
 from perdure.engine.tables.ruleset import Rule
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.ruleset.rules import (
     RuleChange,
@@ -78,7 +78,7 @@ class RuleToRemove(msgspec.Struct):
 @ROUTES.add(
     "PUT",
     "/limits/rules",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     id="put_rules",
     body=list[RuleToPut],
     meaning="The rules, in request order.",
@@ -106,7 +106,7 @@ async def put_limit_rules(context: Context, request: Request) -> list[StoredRule
 @ROUTES.add(
     "POST",
     "/limits/rules/bulk-delete",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     body=list[RuleToRemove],
     meaning="The patterns of the removed rules.",
     errors=(409, 415, 422, 503),

@@ -35,7 +35,7 @@ from perdure.engine.pool_rules import find_rule
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import Pool, is_pool, root_of
 from perdure.engine.tables.ruleset import Rule
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.config.declared_limits import declared_rules
 from perdure.node.ruleset.rules import (
     RuleChange,
@@ -84,7 +84,7 @@ class LimitsInUse(msgspec.Struct, kw_only=True):
 
 
 @ROUTES.add(
-    "GET", _LISTED_AT, permission=Right.LOOK, routing=by_partition_parameter, query=(SCOPE,)
+    "GET", _LISTED_AT, permission=Permission.LOOK, routing=by_partition_parameter, query=(SCOPE,)
 )
 async def list_limits(context: Context, request: Request) -> LimitsInUse:
     """List rules, shared pool members, and the running and queued invocations in each pool."""
@@ -110,7 +110,9 @@ async def list_limits(context: Context, request: Request) -> LimitsInUse:
     return LimitsInUse(rules=rules, members=members, pools=pools, missing=parts.missing)
 
 
-@ROUTES.add("PUT", _LISTED_AT, permission=Right.RUN, body=LimitRule, errors=(415, 422, 501, 503))
+@ROUTES.add(
+    "PUT", _LISTED_AT, permission=Permission.RUN, body=LimitRule, errors=(415, 422, 501, 503)
+)
 async def put_limit(context: Context, request: Request) -> ListedRule:
     """Create or replace the rule for a pattern. Running invocations are not interrupted."""
     body = request.json(LimitRule)
@@ -127,7 +129,7 @@ async def put_limit(context: Context, request: Request) -> ListedRule:
 @ROUTES.add(
     "DELETE",
     _LISTED_AT,
-    permission=Right.RUN,
+    permission=Permission.RUN,
     query=(PATTERN,),
     meaning="The rule was removed, and invocations that it held back can start.",
     errors=(404, 409, 422, 503),

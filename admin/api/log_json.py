@@ -13,7 +13,7 @@ from perdure.cluster.log.consistency_check import LsnRange, SegmentReport
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.log_types import Member
 from perdure.cluster.protocol.segment_chain import SegmentMeta, unsafe_close_of
-from perdure.cluster.protocol.unsafe_close import Examination
+from perdure.cluster.protocol.unsafe_close import UnsafeCloseAssessment
 
 
 class Log(msgspec.Struct, kw_only=True):
@@ -223,7 +223,7 @@ def seal_json(part: PartitionStatus, done: SealResult, status: ClusterStatus) ->
 
 
 def unsafe_close_json(
-    part: PartitionStatus, examination: Examination, status: ClusterStatus
+    part: PartitionStatus, examination: UnsafeCloseAssessment, status: ClusterStatus
 ) -> LogUnsafeClose:
     """Returns what an examination found, and how the segment was closed if it was."""
     segment = examination.segment

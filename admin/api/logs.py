@@ -29,7 +29,7 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.segment_chain import open_segment, unsafe_close_of
 from perdure.core.errors import BadRequest, MembershipRefused, NotFound, PartitionUnavailable
 from perdure.core.limits import FD_TICK_MS, HAND_OVER_MS
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 _SEGMENT_MAX = (1 << 32) - 1
 _NAME_MAX = 100
@@ -39,7 +39,7 @@ ROUTES = Routes("logs")
 _CHANGED = (404, 409, 503)
 
 
-@ROUTES.add("GET", "/perdure/logs", permission=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/perdure/logs", permission=Permission.LOOK, is_filtered=True)
 async def list_logs(context: Context, request: Request) -> Logs:
     """List the logs of all partitions, with their ranges and the nodes that store them."""
     seen = context.cluster.status()
@@ -47,7 +47,7 @@ async def list_logs(context: Context, request: Request) -> Logs:
 
 
 @ROUTES.add(
-    "GET", "/perdure/logs/{partition}", permission=Right.LOOK, is_filtered=True, errors=(404,)
+    "GET", "/perdure/logs/{partition}", permission=Permission.LOOK, is_filtered=True, errors=(404,)
 )
 async def get_log(context: Context, request: Request) -> LogDetail:
     """Get a partition's log and its segments."""
@@ -58,7 +58,7 @@ async def get_log(context: Context, request: Request) -> LogDetail:
 @ROUTES.add(
     "POST",
     "/perdure/logs/{partition}/verify",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     status=202,
     meaning="Verification is in progress.",
     errors=(404, 503),
@@ -73,7 +73,7 @@ async def verify_log(context: Context, request: Request) -> LogVerification:
 @ROUTES.add(
     "GET",
     "/perdure/logs/{partition}/verify",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     errors=(404, 503),
 )
@@ -90,7 +90,7 @@ async def get_log_verification(context: Context, request: Request) -> LogVerific
     return verification_json(verification, seen)
 
 
-@ROUTES.add("PATCH", "/perdure/logs/{partition}/seal", permission=Right.RUN, errors=_CHANGED)
+@ROUTES.add("PATCH", "/perdure/logs/{partition}/seal", permission=Permission.RUN, errors=_CHANGED)
 async def seal_log(context: Context, request: Request) -> LogSeal:
     """Seal the open segment, even if its leader is hung. The next leader opens a new segment."""
     plane_of(context)
@@ -102,7 +102,7 @@ async def seal_log(context: Context, request: Request) -> LogSeal:
 @ROUTES.add(
     "PATCH",
     "/perdure/logs/{partition}/reconfigure",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     returns=(
         Success(200, LogDetail, "The new segment is open."),
         Success(
@@ -129,7 +129,9 @@ async def reconfigure_log(context: Context, request: Request) -> Response:
     return json_response(status, log_detail(part, context.cluster.status()))
 
 
-@ROUTES.add("GET", "/perdure/logs/{partition}/unsafe-close", permission=Right.OWN, errors=_CHANGED)
+@ROUTES.add(
+    "GET", "/perdure/logs/{partition}/unsafe-close", permission=Permission.OWN, errors=_CHANGED
+)
 async def examine_unsafe_close(context: Context, request: Request) -> LogUnsafeClose:
     """Inspect what remains of an open segment after disk loss, and whether it can be closed."""
     plane = plane_of(context)
@@ -142,7 +144,7 @@ async def examine_unsafe_close(context: Context, request: Request) -> LogUnsafeC
 @ROUTES.add(
     "PATCH",
     "/perdure/logs/{partition}/unsafe-close",
-    permission=Right.OWN,
+    permission=Permission.OWN,
     query=(SEGMENT, BY),
     returns=(
         Success(200, LogUnsafeClose, "The segment is closed, and the next one is open."),

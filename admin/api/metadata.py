@@ -15,13 +15,13 @@ from perdure.admin.api.metadata_json import (
 from perdure.admin.api.requests import Request
 from perdure.admin.maintenance.metadata_inspection import MetadataInspector
 from perdure.core.errors import MetadataUnavailable
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 PREFIX = parameters.text("prefix", "Return only registers whose keys start with this prefix.")
 ROUTES = Routes("metadata")
 
 
-@ROUTES.add("GET", "/perdure/metadata", permission=Right.LOOK, is_filtered=True, errors=(503,))
+@ROUTES.add("GET", "/perdure/metadata", permission=Permission.LOOK, is_filtered=True, errors=(503,))
 async def get_metadata(context: Context, request: Request) -> Metadata:
     """Get the status of the metadata store and each of its members.
 
@@ -32,7 +32,7 @@ async def get_metadata(context: Context, request: Request) -> Metadata:
 
 
 @ROUTES.add(
-    "GET", "/perdure/metadata/registers", permission=Right.OWN, query=(PREFIX,), errors=(503,)
+    "GET", "/perdure/metadata/registers", permission=Permission.OWN, query=(PREFIX,), errors=(503,)
 )
 async def list_registers(context: Context, request: Request) -> Registers:
     """List registers with their versions and values, sorted by key."""
@@ -41,7 +41,7 @@ async def list_registers(context: Context, request: Request) -> Registers:
 
 
 @ROUTES.add(
-    "GET", "/perdure/metadata/registers/{register}", permission=Right.OWN, errors=(404, 503)
+    "GET", "/perdure/metadata/registers/{register}", permission=Permission.OWN, errors=(404, 503)
 )
 async def get_register(context: Context, request: Request) -> Register:
     """Get a register. Slashes in its key must be percent-encoded."""
@@ -49,7 +49,7 @@ async def get_register(context: Context, request: Request) -> Register:
     return register_json(register)
 
 
-@ROUTES.add("GET", "/perdure/metadata/backup", permission=Right.OWN, errors=(503,))
+@ROUTES.add("GET", "/perdure/metadata/backup", permission=Permission.OWN, errors=(503,))
 async def back_up_metadata(context: Context, request: Request) -> MetadataBackup:
     """Get a point-in-time backup of all registers."""
     content = await _inspector(context).backup()

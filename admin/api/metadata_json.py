@@ -11,7 +11,7 @@ from perdure.admin.maintenance import metadata_inspection
 Backend = Annotated[str, msgspec.Meta(extra_json_schema={"enum": ["local", "members", "etcd"]})]
 
 
-class Place(msgspec.Struct):
+class MetadataMemberStatus(msgspec.Struct):
     """A metadata member or an etcd server. `term` is the latest term that it has seen."""
 
     place: str
@@ -24,7 +24,7 @@ class Metadata(msgspec.Struct, kw_only=True):
     """The status of the metadata and its members. `failure` explains why it is unreadable."""
 
     backend: Backend
-    places: list[Place]
+    places: list[MetadataMemberStatus]
     registers: Given[Count] = UNSET
     failure: Given[str] = UNSET
 
@@ -68,7 +68,7 @@ def metadata_json(status: metadata_inspection.MetadataStatus, backend: str) -> M
     return Metadata(
         backend=backend,
         places=[
-            Place(
+            MetadataMemberStatus(
                 place=place.name,
                 state="unreachable" if place.failure else "leader" if place.is_leader else "up",
                 term=place.term,

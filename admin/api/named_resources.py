@@ -17,7 +17,7 @@ from perdure.engine.tables.pools import is_pool
 from perdure.engine.tables.schedules import schedule_key, split_schedule_key
 from perdure.engine.tables.table_rows import Rows
 from perdure.node.access.caller import Caller
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.sources.connectors import KAFKA, POSTGRES
 from perdure.node.streams.subscription_names import SERVICE, subscription_name
 
@@ -51,14 +51,14 @@ OF_CLUSTER: dict[Kind, Callable[[Context], Iterable[str]]] = {
 
 def find_in_cluster(context: Context, text: str, caller: Caller) -> Iterator[tuple[Kind, str]]:
     """Yields names with a text that each node knows. Callers with limits may see none."""
-    if caller.may(Right.LOOK):
+    if caller.may(Permission.LOOK):
         for kind, names in OF_CLUSTER.items():
             yield from ((kind, name) for name in _best(names(context), text))
 
 
 async def find_streams(context: Context, text: str, caller: Caller) -> list[tuple[Kind, str]]:
     """Returns streams that begin with a text: there may be millions."""
-    if not caller.may(Right.LOOK):
+    if not caller.may(Permission.LOOK):
         return []
     streams = await context.streams.access.list(text, "", FIND_KIND_MAX)
     return [("stream", each.name) for each in streams]
@@ -73,7 +73,7 @@ def find_in_partition(
     fitting = (name for name in schedules if small in name.lower())
     visible = (name for name in fitting if _may_see_schedule(store, name, caller))
     yield from (("schedule", name) for name in _best(visible, text))
-    if not caller.may(Right.LOOK):
+    if not caller.may(Permission.LOOK):
         return
     pools = (key.decode() for key in _near(store.pools, text) if is_pool(key))
     yield from (("pool", name) for name in _best(pools, text))
@@ -102,7 +102,7 @@ def _may_see_schedule(store: PartitionStore, name: str, caller: Caller) -> bool:
     if row is None:
         return False
     service, *key, handler = row.definition.call.split("/")
-    return caller.may(Right.LOOK, service, handler, key[0] if key else None)
+    return caller.may(Permission.LOOK, service, handler, key[0] if key else None)
 
 
 def _stream_subscriptions(store: PartitionStore) -> Iterator[str]:

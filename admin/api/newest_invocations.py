@@ -23,7 +23,7 @@ _TIME_MS_MAX = (1 << 63) - 1
 _EXTRA_ROWS = 16
 
 
-class Run(NamedTuple):
+class SortedPage(NamedTuple):
     """Rows with their places, newest first. ``reached``: the last place read; None: the end."""
 
     rows: list[tuple[bytes, object]]
@@ -33,13 +33,13 @@ class Run(NamedTuple):
 Index = Callable[[bytes], Iterator[bytes]]
 """Yields the places of an index that follow a place."""
 
-ReadRun = Callable[[int, bytes, int], Awaitable[Run | None]]
+ReadRun = Callable[[int, bytes, int], Awaitable[SortedPage | None]]
 """Reads up to a number of rows of a partition that follow a place. None: they have no order."""
 
 
 async def read_newest(
     read: ReadRun, partitions: Sequence[int], before: bytes, limit: int
-) -> Run | None:
+) -> SortedPage | None:
     """Reads up to ``limit`` rows of several partitions, or returns None if one has no order.
 
     There are fewer rows if a partition had to be read for long, or if they are large.
@@ -54,10 +54,10 @@ async def read_newest(
         rows, reached = _merge_runs(runs)
         merged += rows
         if len(merged) > limit:
-            return Run(merged[:limit], merged[limit - 1][0])
+            return SortedPage(merged[:limit], merged[limit - 1][0])
         is_cut = any(run.reached is not None and len(run.rows) < count for run in runs)
         if reached is None or len(merged) == limit or is_cut:
-            return Run(merged, reached)
+            return SortedPage(merged, reached)
         before = reached
         count *= 2
 
@@ -143,7 +143,7 @@ def parse_sort_key(text: str) -> bytes:
     return sort_key
 
 
-def _merge_runs(runs: Sequence[Run]) -> Run:
+def _merge_runs(runs: Sequence[SortedPage]) -> SortedPage:
     """Merges the runs of several partitions.
 
     A run that wasn't read to its end lacks the rows after its last place. So the result ends at the
@@ -151,7 +151,7 @@ def _merge_runs(runs: Sequence[Run]) -> Run:
     """
     reached = max((run.reached for run in runs if run.reached is not None), default=None)
     rows = [row for run in runs for row in run.rows if reached is None or row[0] >= reached]
-    return Run(sorted(rows, key=_sort_key, reverse=True), reached)
+    return SortedPage(sorted(rows, key=_sort_key, reverse=True), reached)
 
 
 def _without_status(key: bytes) -> bytes:

@@ -9,7 +9,7 @@ from perdure.admin.api.requests import Request, Response, empty_response
 from perdure.admin.api.routes import VERSION_MAX, VERSION_MIN
 from perdure.cluster.protocol.membership import MemberState
 from perdure.core.errors import PartitionUnavailable
-from perdure.node.access.rights import Entry
+from perdure.node.access.rights import PublicAccess
 
 # Clients choose their requests by this version, that of the API they know, not by perdure's own.
 COMPATIBLE_VERSION = "1.7.0"
@@ -44,7 +44,7 @@ class ClusterHealth(msgspec.Struct):
 @ROUTES.add(
     "GET",
     "/health",
-    permission=Entry.FREE,
+    permission=PublicAccess.FREE,
     meaning="The node is healthy.",
     errors=(503,),
 )
@@ -81,7 +81,7 @@ def check_health(context: Context) -> None:
         )
 
 
-@ROUTES.add("GET", "/version", permission=Entry.ANY_CALLER)
+@ROUTES.add("GET", "/version", permission=PublicAccess.ANY_CALLER)
 async def get_version(context: Context, request: Request) -> Version:
     """Get the API and server versions, and the ingress address.
 
@@ -99,7 +99,7 @@ async def get_version(context: Context, request: Request) -> Version:
 
 
 @ROUTES.add(
-    "GET", "/cluster-health", permission=Entry.ANY_CALLER, errors=(503,), is_deprecated=True
+    "GET", "/cluster-health", permission=PublicAccess.ANY_CALLER, errors=(503,), is_deprecated=True
 )
 async def get_cluster_health(context: Context, request: Request) -> ClusterHealth:
     """Get the cluster's name and its metadata member IDs. Returns 503 if there is no quorum."""

@@ -7,7 +7,7 @@ from perdure.admin.api.requests import Request
 from perdure.core.errors import BadRequest
 from perdure.core.hashing import key_partition_key
 from perdure.engine.scopes import ScopeError, check_scope
-from perdure.engine.tables.invocations import Flow, Spec, filed_service
+from perdure.engine.tables.invocations import FlowControl, Spec, filed_service
 from perdure.engine.tables.keys import object_group
 
 SCOPE = parameters.text("scope", "The object's scope, if it was called in one.")
@@ -36,7 +36,7 @@ def location_of(request: Request) -> ObjectLocation:
     scope = scope_of(request)
     if scope is None:
         return ObjectLocation("", key_partition_key(key), service, object_group(service, key))
-    filed_as = filed_service(service, Flow(scope))
+    filed_as = filed_service(service, FlowControl(scope))
     return ObjectLocation(scope, key_partition_key(scope), filed_as, object_group(filed_as, key))
 
 

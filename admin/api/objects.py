@@ -32,7 +32,7 @@ from perdure.core.limits import (
     PAYLOAD_SHOWN_BYTES,
 )
 from perdure.engine.objects import state_entries
-from perdure.engine.tables.invocations import Failure, Flow, filed_service, split_target_key
+from perdure.engine.tables.invocations import Failure, FlowControl, filed_service, split_target_key
 from perdure.engine.tables.keys import (
     after_prefix,
     key_range,
@@ -44,7 +44,7 @@ from perdure.engine.tables.keys import (
 from perdure.engine.tables.objects import Promise, WaitingInvocation
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.gate import check_permission
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 _LISTED_AT = "/perdure/objects/{service}"
 PREFIX = parameters.text("prefix", "Return only keys that start with this prefix.")
@@ -110,7 +110,7 @@ class ObjectDetail(ObjectSummary, kw_only=True):
 @ROUTES.add(
     "GET",
     _LISTED_AT,
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     query=(PREFIX, AFTER, LIMIT, WITHIN),
@@ -122,8 +122,8 @@ async def list_objects(context: Context, request: Request) -> Objects:
     Within a scope, this lists keys that have state or promises, or are locked by an invocation.
     """
     service, limit = request.parameters["service"], request.get(LIMIT)
-    if not request.caller.may_partly(Right.LOOK, service):
-        check_permission(request.caller, Right.LOOK, service)
+    if not request.caller.has_partial_access(Permission.LOOK, service):
+        check_permission(request.caller, Permission.LOOK, service)
     scope, home = scope_of(request), None
     if scope is not None:
         home = [partition_of(key_partition_key(scope), context.gateway.partition_count)]
@@ -177,7 +177,7 @@ def _find_keys(context: Context, request: Request, partition: int) -> Iterator[_
 def _find_keys_of_scope(context: Context, request: Request, partition: int) -> Iterator[_Found]:
     """Yields the keys of a scope that belong on a page or behind it."""
     store = store_of(context, partition)
-    filed_as = filed_service(request.parameters["service"], Flow(scope_of(request) or ""))
+    filed_as = filed_service(request.parameters["service"], FlowControl(scope_of(request) or ""))
     for group, key in _groups(store.next_scoped_object, store, request, filed_as):
         yield _Found(group, key, partition, None)
 
@@ -204,14 +204,14 @@ def _groups(
             name = (names.service, names.key) if names is not None else None
         if name is None or name[0] != filed_as or not name[1].startswith(prefix):
             continue
-        if request.caller.may(Right.LOOK, request.parameters["service"], None, name[1]):
+        if request.caller.may(Permission.LOOK, request.parameters["service"], None, name[1]):
             yield group, name[1]
 
 
 @ROUTES.add(
     "GET",
     "/perdure/objects/{service}/{key}",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     routing=by_object,
     query=(SCOPE,),
     errors=(400,),
@@ -242,7 +242,7 @@ async def get_object(context: Context, request: Request) -> ObjectDetail:
         if newest.is_full:
             break
         add(newest, split_target_key(target_key)[2])
-    has_payloads = request.caller.may(Right.READ, service, None, key)
+    has_payloads = request.caller.may(Permission.READ, service, None, key)
     promises = [promise for _, promise in store.promises.scan(group)[:OBJECT_INVOCATIONS_SHOWN]]
     return ObjectDetail(
         **msgspec.structs.asdict(_summary(store, group, key)),
@@ -256,7 +256,7 @@ async def get_object(context: Context, request: Request) -> ObjectDetail:
 @ROUTES.add(
     "GET",
     "/perdure/state/{service}/{key}/{name}",
-    permission=Right.READ,
+    permission=Permission.READ,
     routing=by_object,
     query=(SCOPE, RANGE),
     meaning="The value, as an attachment.",

@@ -12,13 +12,13 @@ from itertools import islice
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.connected import ConnectedProcess, merge_workers, show_worker
+from perdure.admin.api.connected import ConnectedWorker, merge_workers, show_worker
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.deployment_json import DeploymentTotal
 from perdure.admin.api.deployment_usage import (
     DEPLOYMENTS_AT,
+    DeploymentUsage,
     DeploymentUse,
-    DeploymentUses,
     count_uses,
 )
 from perdure.admin.api.deployments import may_see_deployment
@@ -31,7 +31,7 @@ from perdure.admin.api.partition_parts import query_partitions
 from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, Response, json_response
 from perdure.admin.api.table_scan import store_of
-from perdure.admin.api.totals import Deadlock, Seen, Tally, Totals, merge
+from perdure.admin.api.totals import CountedInvocation, Deadlock, Totals, TotalsAccumulator, merge
 from perdure.admin.api.waiting_chain import objects_of
 from perdure.admin.invocation_status import STATUSES, PublicStatus, public_status, status_of
 from perdure.admin.sql.status_index import stored_statuses
@@ -56,7 +56,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.caller import Caller
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.invoker.session_statistics import SessionStatistics
 from perdure.node.registry.versions import PROGRAM, VERSION, is_program
 
@@ -86,7 +86,7 @@ class Overview(Totals, kw_only=True):
 @ROUTES.add(
     "GET",
     _OVERVIEW_AT,
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     returns=Overview,
@@ -102,9 +102,13 @@ async def get_overview(context: Context, request: Request) -> Response:
 
 
 @ROUTES.add(
-    "GET", DEPLOYMENTS_AT, permission=Right.LOOK, is_filtered=True, routing=by_partition_parameter
+    "GET",
+    DEPLOYMENTS_AT,
+    permission=Permission.LOOK,
+    is_filtered=True,
+    routing=by_partition_parameter,
 )
-async def list_deployment_uses(context: Context, request: Request) -> DeploymentUses:
+async def list_deployment_uses(context: Context, request: Request) -> DeploymentUsage:
     """List each deployment's in-flight invocations and the services it is the latest for.
 
     For a single partition, all invocations are counted, with no upper limit.
@@ -143,7 +147,7 @@ async def list_deployment_uses(context: Context, request: Request) -> Deployment
         if known is not None and is_program(known):
             use.program, use.version = known.metadata[PROGRAM], known.metadata[VERSION]
             use.processes = [each for each in overview.processes if each.deployment == use.id]
-    return DeploymentUses(
+    return DeploymentUsage(
         deployments=uses,
         at=overview.at,
         is_complete=overview.is_complete and not overview.missing,
@@ -174,7 +178,7 @@ async def _collect(context: Context, viewer: Caller | None) -> Overview:
     )
 
 
-def _connected_workers(context: Context, viewer: Caller | None) -> list[ConnectedProcess]:
+def _connected_workers(context: Context, viewer: Caller | None) -> list[ConnectedWorker]:
     """Returns the processes that are connected to this node, and that the caller may see."""
     connected_workers = map(show_worker, context.processes())
     if viewer is None:
@@ -193,7 +197,7 @@ async def _count(context: Context, partition: int, viewer: Caller | None) -> Tot
     partitions = context.gateway.partition_count
     count_max = max(OVERVIEW_COUNT_MAX // partitions, INSPECTION_ROWS_PER_ITERATION)
     rows_left = max(OVERVIEW_ROWS_MAX // partitions, INSPECTION_ROWS_PER_ITERATION)
-    tally = Tally()
+    tally = TotalsAccumulator()
     for status in _ORDER:
         left = count_max if viewer is None else rows_left
         async for keys in _keys_back(store, status):
@@ -229,7 +233,9 @@ async def _count(context: Context, partition: int, viewer: Caller | None) -> Tot
     return tally.totals()
 
 
-def _inspect_holders(context: Context, tally: Tally, viewer: Caller | None) -> list[Deadlock]:
+def _inspect_holders(
+    context: Context, tally: TotalsAccumulator, viewer: Caller | None
+) -> list[Deadlock]:
     """Describes the holders of keys.
 
     Returns objects that wait for each other: the holder of a key waits for such a key itself.
@@ -269,7 +275,7 @@ async def _keys_back(store: PartitionStore, status: Status) -> AsyncIterator[lis
 
 def _inspect(
     store: PartitionStore,
-    tally: Tally,
+    tally: TotalsAccumulator,
     id: InvocationId,
     row: Invocation,
     status: PublicStatus,
@@ -286,7 +292,7 @@ def _inspect(
         if isinstance(row, Paused) and event is not None:
             failure, failed_at_ms = event.failure, event.appended_at_ms
     tally.add(
-        Seen(
+        CountedInvocation(
             id=id,
             row=row,
             status=status,

@@ -11,8 +11,8 @@ from perdure.core.errors import NotFound
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.invocations import Target
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import check_permission, check_somewhere
-from perdure.node.access.rights import Entry, Right
+from perdure.node.access.gate import check_permission, require_any_target
+from perdure.node.access.rights import Permission, PublicAccess
 
 _INVOCATION = "/invocations/{id}"
 
@@ -24,10 +24,10 @@ def check_request(caller: Caller, match: Match[Any]) -> None:
         RightMissing: the caller lacks the right.
     """
     route = match.route
-    if isinstance(route.permission, Entry):
+    if isinstance(route.permission, PublicAccess):
         return
     if route.is_filtered or names_invocation(route):
-        check_somewhere(caller, route.permission)
+        require_any_target(caller, route.permission)
         return
     names = match.parameters
     if "{service}" not in route.pattern:
@@ -41,7 +41,7 @@ def check_request(caller: Caller, match: Match[Any]) -> None:
 
 def limited_viewer(caller: Caller) -> Caller | None:
     """Returns the caller if it is restricted to some services, or None if it can see them all."""
-    return None if caller.may(Right.LOOK) else caller
+    return None if caller.may(Permission.LOOK) else caller
 
 
 def names_invocation(route: Route[Any]) -> bool:
@@ -50,7 +50,7 @@ def names_invocation(route: Route[Any]) -> bool:
 
 
 def check_invocation(
-    caller: Caller, permission: Right, id: InvocationId, target: Target | None
+    caller: Caller, permission: Permission, id: InvocationId, target: Target | None
 ) -> None:
     """Checks the target of an invocation. What a caller may not see is not found.
 

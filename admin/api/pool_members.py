@@ -5,7 +5,7 @@ from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.limit_json import PoolMember, member_from, pool_member
 from perdure.admin.api.requests import Request
 from perdure.engine.apply_version import SHARED_POOLS
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.registry.memberships import name_of, put_membership, remove_membership
 from perdure.node.registry.pool_members import pools_in_effect
 from perdure.node.ruleset.register import Ruleset
@@ -20,7 +20,9 @@ POOL = parameters.text("pool", "The shared pool, such as `@openai`.")
 ROUTES = Routes("limits")
 
 
-@ROUTES.add("PUT", _AT, permission=Right.RUN, body=PoolMember, errors=(409, 415, 422, 501, 503))
+@ROUTES.add(
+    "PUT", _AT, permission=Permission.RUN, body=PoolMember, errors=(409, 415, 422, 501, 503)
+)
 async def join_pool(context: Context, request: Request) -> PoolMember:
     """Add handlers to a shared pool. New calls to them count towards its limits."""
     membership = member_from(request.json(PoolMember))
@@ -37,7 +39,7 @@ async def join_pool(context: Context, request: Request) -> PoolMember:
     return pool_member(ruleset.memberships[name])
 
 
-@ROUTES.add("DELETE", _AT, permission=Right.RUN, query=(HANDLERS, POOL), errors=(404, 503))
+@ROUTES.add("DELETE", _AT, permission=Permission.RUN, query=(HANDLERS, POOL), errors=(404, 503))
 async def leave_pool(context: Context, request: Request) -> None:
     """Remove handlers from a shared pool. Calls that are already queued stay in its queue."""
     handlers, pool = request.get(HANDLERS) or "", request.get(POOL) or ""

@@ -17,7 +17,7 @@ from perdure.admin.api.table_scan import store_of
 from perdure.core.errors import BadRequest, NotFound, PerdureError, Unprocessable
 from perdure.core.ids import InvocationId, format_invocation_id, partition_of
 from perdure.engine.tables.pools import home_key
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.registry.memberships import is_shared_name
 
 _AT = "/perdure/limits/places"
@@ -28,7 +28,7 @@ INVOCATION = parameters.text("invocation", "The invocation ID.")
 ROUTES = Routes("limits")
 
 
-class PoolPlace(msgspec.Struct, kw_only=True):
+class QueuePosition(msgspec.Struct, kw_only=True):
     """An invocation's position in its queue, starting at 1, and the length of the queue.
 
     `pool` is the outermost pool that has no capacity, and is returned with its rule, usage and
@@ -49,12 +49,12 @@ class PoolPlace(msgspec.Struct, kw_only=True):
 @ROUTES.add(
     "GET",
     _AT,
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     routing=by_partition_parameter,
     query=(POOL, INVOCATION),
     errors=(400, 404, 422, 503),
 )
-async def get_place(context: Context, request: Request) -> PoolPlace:
+async def get_place(context: Context, request: Request) -> QueuePosition:
     """Get an invocation's position in a shared pool's queue."""
     pool, named = request.get(POOL) or "", request.get(INVOCATION)
     if not named:
@@ -74,7 +74,7 @@ async def get_place(context: Context, request: Request) -> PoolPlace:
     return _position_in(wait)
 
 
-async def fetch_queue_position(context: Context, id: InvocationId, pool: str) -> PoolPlace:
+async def fetch_queue_position(context: Context, id: InvocationId, pool: str) -> QueuePosition:
     """Returns the place of an invocation, from the leader of the pool.
 
     Raises:
@@ -83,7 +83,7 @@ async def fetch_queue_position(context: Context, id: InvocationId, pool: str) ->
     home = partition_of(home_key(pool), context.gateway.partition_count)
     query = {POOL.name: pool, INVOCATION.name: format_invocation_id(id)}
     part = await context.forwarder.get_part(home, _AT, query, wait_for_leader=False)
-    return msgspec.convert(part, PoolPlace)
+    return msgspec.convert(part, QueuePosition)
 
 
 async def find_pool_wait(context: Context, id: InvocationId, pool: str) -> PoolWait | None:
@@ -105,8 +105,8 @@ async def find_pool_wait(context: Context, id: InvocationId, pool: str) -> PoolW
     )
 
 
-def _position_in(wait: PoolWait) -> PoolPlace:
-    return PoolPlace(
+def _position_in(wait: PoolWait) -> QueuePosition:
+    return QueuePosition(
         place=wait.place,
         length=wait.length,
         pool=wait.pool,

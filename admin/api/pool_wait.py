@@ -70,7 +70,7 @@ def pool_wait_of(
     # What has run before needs no start of a rate.
     start_ms = now_ms if isinstance(row, Inboxed) else _END_OF_TIME_MS
     ticket = store.pool_tickets.get(id)
-    if ticket is not None and (pool := ticket.pool_at_hand(flow)) is not None:
+    if ticket is not None and (pool := ticket.current_pool(flow)) is not None:
         home = home_of(pool)
         shared_wait = shared_pool_wait(home, id, pool, now_ms) if home is not None else remote_wait
         if shared_wait is None:

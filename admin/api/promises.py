@@ -11,7 +11,7 @@ from perdure.engine.apply_version import OPERATORS_COMPLETE_PROMISES
 from perdure.engine.commands import CompletePromise
 from perdure.engine.tables.invocations import Failure, Result
 from perdure.engine.tables.invocations import Success as Value
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 log = logger("admin")
 
@@ -25,7 +25,7 @@ _ERRORS = (400, 404, 409, 503)
 @ROUTES.add(
     "POST",
     f"{_PROMISE_AT}/resolve",
-    permission=Right.COMPLETE,
+    permission=Permission.COMPLETE,
     routing=by_object,
     has_raw_body=True,
     query=(SCOPE,),
@@ -40,7 +40,7 @@ async def resolve_promise(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "POST",
     f"{_PROMISE_AT}/reject",
-    permission=Right.COMPLETE,
+    permission=Permission.COMPLETE,
     routing=by_object,
     has_raw_body=True,
     query=(SCOPE,),

@@ -13,7 +13,7 @@ from perdure.admin.api.requests import Request, Response
 from perdure.admin.sql import query_service
 from perdure.admin.sql.result_chunk import ResultFormat
 from perdure.node.access.caller import Caller
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 ROUTES = Routes("reading")
 
@@ -35,7 +35,7 @@ class Rows(msgspec.Struct):
 @ROUTES.add(
     "POST",
     "/query",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     body=Statement,
     returns=Rows,
@@ -62,8 +62,8 @@ async def query(context: Context, request: Request) -> Response:
 
 def _for_caller(caller: Caller, text: str, result_format: ResultFormat) -> query_service.Statement:
     """Returns a statement that sees what the caller may see."""
-    if caller.may(Right.LOOK):
-        return query_service.Statement(text, result_format, caller.may(Right.READ))
-    grants = [each for each in caller.grants if Right.LOOK in each.all_permissions()]
-    has_payloads = all(Right.READ in each.all_permissions() for each in grants)
+    if caller.may(Permission.LOOK):
+        return query_service.Statement(text, result_format, caller.may(Permission.READ))
+    grants = [each for each in caller.grants if Permission.LOOK in each.all_permissions()]
+    has_payloads = all(Permission.READ in each.all_permissions() for each in grants)
     return query_service.Statement(text, result_format, has_payloads, grants)

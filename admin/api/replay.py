@@ -6,7 +6,7 @@ from perdure.admin.api.leader_forwarding import by_invocation
 from perdure.admin.api.requests import Request, Response, parse_invocation
 from perdure.admin.api.routes import Success
 from perdure.core.ids import partition_key_of
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.invoker.journal_replay import read_replay
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
 
@@ -25,7 +25,7 @@ ROUTES = Routes("reading")
 @ROUTES.add(
     "GET",
     "/perdure/invocations/{id}/replay",
-    permission=Right.READ,
+    permission=Permission.READ,
     routing=by_invocation,
     query=(FROM,),
     returns=(

@@ -19,7 +19,7 @@ from perdure.core.errors import (
 )
 from perdure.node.access.audit import REJECTED, AuditedRequest
 from perdure.node.access.audit_log import AuditLog
-from perdure.node.access.rights import Entry, Right
+from perdure.node.access.rights import Permission, PublicAccess
 from perdure.web.exchange import Exchange
 
 REJECTIONS = (
@@ -83,13 +83,16 @@ class RequestRecorder:
 
 def is_change(route: Route[Endpoint]) -> bool:
     """Returns whether a route can change something."""
-    is_reading = route.method in _READING_METHODS or route.permission in (Right.LOOK, Right.READ)
-    return not is_reading and not isinstance(route.permission, Entry)
+    is_reading = route.method in _READING_METHODS or route.permission in (
+        Permission.LOOK,
+        Permission.READ,
+    )
+    return not is_reading and not isinstance(route.permission, PublicAccess)
 
 
 def is_read(route: Route[Endpoint]) -> bool:
     """Returns whether a route may show payloads, state or credentials."""
-    return route.permission is Right.READ or route.operation_id in CONFIDENTIAL
+    return route.permission is Permission.READ or route.operation_id in CONFIDENTIAL
 
 
 def client_address(exchange: Exchange) -> str:

@@ -16,7 +16,7 @@ import msgspec
 from perdure.admin.api.parameters import Parameter
 from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound
 from perdure.core.ids import PartitionId
-from perdure.node.access.rights import Entry, Right
+from perdure.node.access.rights import Permission, PublicAccess
 from perdure.web.header_fields import decode_text
 
 E_co = TypeVar("E_co", covariant=True)
@@ -75,7 +75,7 @@ class Route(Generic[E_co]):
     pattern: str
     endpoint: E_co
     _: KW_ONLY
-    permission: Right | Entry
+    permission: Permission | PublicAccess
     is_filtered: bool = False
     # Selects the leader that handles a request. By default, the receiving node handles it.
     routing: Routing | None = None
@@ -109,7 +109,7 @@ class RouteOptions(TypedDict, total=False):
     """The named fields of ``Route``, for ``Routes.add``."""
 
     group: str
-    permission: Required[Right | Entry]
+    permission: Required[Permission | PublicAccess]
     is_filtered: bool
     routing: Routing
     body: type

@@ -52,7 +52,7 @@ from perdure.engine.tables.schedules import (
     split_schedule_key,
 )
 from perdure.node.access.gate import check_permission
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.ingress.content_types import check_input
 from perdure.node.schedules.changes import ScheduleChanges, next_times
 from perdure.node.schedules.description import PAUSED_BY
@@ -139,7 +139,7 @@ class Runs(msgspec.Struct):
 @ROUTES.add(
     "GET",
     _AT,
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     query=(PREFIX, AFTER, LIMIT, RUNS),
@@ -180,7 +180,7 @@ def _read(context: Context, partition: int, request: Request) -> Iterator[Schedu
             name = split_schedule_key(key)
             if not name.startswith(prefix):
                 return
-            if _may(request, Right.LOOK, row.definition):
+            if _may(request, Permission.LOOK, row.definition):
                 yield summary(store, name, row, run_count)
         lower = store.schedules.after(rows[-1][0])
 
@@ -188,7 +188,7 @@ def _read(context: Context, partition: int, request: Request) -> Iterator[Schedu
 @ROUTES.add(
     "GET",
     f"{_AT}/{{schedule}}",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     routing=by_key("schedule"),
     query=(RUNS,),
@@ -196,16 +196,16 @@ def _read(context: Context, partition: int, request: Request) -> Iterator[Schedu
 )
 async def get_schedule(context: Context, request: Request) -> ScheduleDetail:
     """Get a schedule with its next run time and recent runs."""
-    name, row = _find(context, request, Right.LOOK)
+    name, row = _find(context, request, Permission.LOOK)
     store = context.gateway.store(key_partition_key(name))
-    has_input = _may(request, Right.READ, row.definition)
+    has_input = _may(request, Permission.READ, row.definition)
     return detail(store, name, row, request.get(RUNS), has_input=has_input)
 
 
 @ROUTES.add(
     "GET",
     f"{_AT}/{{schedule}}/next",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     routing=by_key("schedule"),
     query=(COUNT,),
@@ -213,7 +213,7 @@ async def get_schedule(context: Context, request: Request) -> ScheduleDetail:
 )
 async def get_next_times(context: Context, request: Request) -> NextTimes:
     """List a schedule's upcoming run times."""
-    _, row = _find(context, request, Right.LOOK)
+    _, row = _find(context, request, Permission.LOOK)
     now_ms = context.clock.now_ms()
     return NextTimes(_next(row.definition.times, now_ms, request.get(COUNT)))
 
@@ -221,7 +221,7 @@ async def get_next_times(context: Context, request: Request) -> NextTimes:
 @ROUTES.add(
     "POST",
     "/perdure/schedule-preview",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     body=ScheduleFields,
     query=(COUNT,),
@@ -244,7 +244,7 @@ def _next(times: Times, now_ms: int, count: int) -> list[Time]:
 @ROUTES.add(
     "PUT",
     f"{_AT}/{{schedule}}",
-    permission=Right.ACT,
+    permission=Permission.ACT,
     is_filtered=True,
     routing=by_key("schedule"),
     body=ScheduleFields,
@@ -258,7 +258,7 @@ async def put_schedule(context: Context, request: Request) -> ScheduleChange:
     _check_callable(context, request, definition)
     row = context.gateway.store(key_partition_key(name)).schedules.get(schedule_key(name))
     if row is not None:
-        _check(request, Right.ACT, row.definition)
+        _check(request, Permission.ACT, row.definition)
     change: Literal["created", "changed", "unchanged"] = "created"
     if row is not None:
         change = "unchanged" if row.definition == definition else "changed"
@@ -272,7 +272,7 @@ async def put_schedule(context: Context, request: Request) -> ScheduleChange:
 @ROUTES.add(
     "DELETE",
     f"{_AT}/{{schedule}}",
-    permission=Right.ACT,
+    permission=Permission.ACT,
     is_filtered=True,
     routing=by_key("schedule"),
     status=200,
@@ -280,7 +280,7 @@ async def put_schedule(context: Context, request: Request) -> ScheduleChange:
 )
 async def remove_schedule(context: Context, request: Request) -> None:
     """Remove a schedule and its history. Runs that have started continue."""
-    name, _ = _find(context, request, Right.ACT)
+    name, _ = _find(context, request, Permission.ACT)
     await _propose(context, name, RemoveSchedule(name, False))
     log.info("admin.schedule.changed", schedule=name, verb="removed")
 
@@ -288,7 +288,7 @@ async def remove_schedule(context: Context, request: Request) -> None:
 @ROUTES.add(
     "POST",
     f"{_AT}/{{schedule}}/pause",
-    permission=Right.ACT,
+    permission=Permission.ACT,
     is_filtered=True,
     routing=by_key("schedule"),
     status=200,
@@ -302,7 +302,7 @@ async def pause_schedule(context: Context, request: Request) -> None:
 @ROUTES.add(
     "POST",
     f"{_AT}/{{schedule}}/resume",
-    permission=Right.ACT,
+    permission=Permission.ACT,
     is_filtered=True,
     routing=by_key("schedule"),
     status=200,
@@ -314,7 +314,7 @@ async def resume_schedule(context: Context, request: Request) -> None:
 
 
 async def _set_pause(context: Context, request: Request, *, is_paused: bool) -> None:
-    name, _ = _find(context, request, Right.ACT)
+    name, _ = _find(context, request, Permission.ACT)
     reason = f"{PAUSED_BY}an operator" if is_paused else ""
     await _propose(context, name, PauseSchedule(name, is_paused, reason))
     verb = "paused" if is_paused else "resumed"
@@ -325,15 +325,15 @@ async def _set_pause(context: Context, request: Request, *, is_paused: bool) -> 
     "POST",
     f"{_AT}/{{schedule}}/trigger",
     body=TriggerRequest,
-    permission=Right.ACT,
+    permission=Permission.ACT,
     is_filtered=True,
     routing=by_key("schedule"),
     errors=_VERB_ERRORS,
 )
 async def trigger_schedule(context: Context, request: Request) -> Runs:
     """Run a schedule immediately, regardless of its timing."""
-    name, row = _find(context, request, Right.ACT)
-    _check(request, Right.CALL, row.definition)
+    name, row = _find(context, request, Permission.ACT)
+    _check(request, Permission.CALL, row.definition)
     body = request.json(TriggerRequest) if request.body else TriggerRequest()
     overlap = OVERLAPS[body.overlap] if body.overlap else row.definition.overlap
     runs = context.gateway.store(key_partition_key(name)).schedule_runs
@@ -347,15 +347,15 @@ async def trigger_schedule(context: Context, request: Request) -> Runs:
     "POST",
     f"{_AT}/{{schedule}}/backfill",
     body=BackfillRequest,
-    permission=Right.ACT,
+    permission=Permission.ACT,
     is_filtered=True,
     routing=by_key("schedule"),
     errors=_VERB_ERRORS,
 )
 async def backfill_schedule(context: Context, request: Request) -> Runs:
     """Backfill past runs that didn't take place, up to 1,000 per request."""
-    name, row = _find(context, request, Right.ACT)
-    _check(request, Right.CALL, row.definition)
+    name, row = _find(context, request, Permission.ACT)
+    _check(request, Permission.CALL, row.definition)
     body, times = request.json(BackfillRequest), row.definition.times
     planned: list[int] = []
     try:
@@ -408,7 +408,7 @@ def _changes(context: Context) -> ScheduleChanges:
     return ScheduleChanges(context.gateway, lambda: catalogue, *process, check_input)
 
 
-def _find(context: Context, request: Request, permission: Right) -> tuple[str, Schedule]:
+def _find(context: Context, request: Request, permission: Permission) -> tuple[str, Schedule]:
     """Returns the name and the row of the schedule in the path.
 
     Raises:
@@ -423,16 +423,16 @@ def _find(context: Context, request: Request, permission: Right) -> tuple[str, S
 def _check_callable(context: Context, request: Request, definition: Definition) -> None:
     """Checks that the handler exists, takes the input, and may be called by the caller."""
     _changes(context).check_callable(definition)
-    _check(request, Right.ACT, definition)
-    _check(request, Right.CALL, definition)
+    _check(request, Permission.ACT, definition)
+    _check(request, Permission.CALL, definition)
 
 
-def _check(request: Request, permission: Right, definition: Definition) -> None:
+def _check(request: Request, permission: Permission, definition: Definition) -> None:
     """Checks a right for the target of a schedule."""
     check_permission(request.caller, permission, *_target(definition))
 
 
-def _may(request: Request, permission: Right, definition: Definition) -> bool:
+def _may(request: Request, permission: Permission, definition: Definition) -> bool:
     return request.caller.may(permission, *_target(definition))
 
 

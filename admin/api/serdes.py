@@ -11,7 +11,7 @@ from perdure.core.errors import (
     ServiceNotFound,
     ServiceUnreachable,
 )
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.registry import discovery_protocol
 from perdure.node.registry.discovery_protocol import (
     HTTP_1,
@@ -52,7 +52,7 @@ for _path, _endpoint, _id in (
     ROUTES.add(
         "POST",
         f"/internal/services/{{service}}/serdes/{_path}",
-        permission=Right.READ,
+        permission=Permission.READ,
         has_raw_body=True,
         query=(DEPLOYMENT,),
         meaning="The converted payload.",

@@ -17,7 +17,7 @@ from perdure.admin.api.requests import Request, Response, check_deployment_id, j
 from perdure.core.durations import parse_duration
 from perdure.core.errors import BadRequest, ServiceNotFound, Unprocessable
 from perdure.core.structured_logging import logger
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.registry.edits import SettingsPatch, make_latest, patch_service
 from perdure.node.registry.model import Deployment, Registry, Service
 
@@ -41,19 +41,19 @@ class ServiceSettings(msgspec.Struct):
     abort_timeout: str | None = None
 
 
-@ROUTES.add("GET", "/services", permission=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/services", permission=Permission.LOOK, is_filtered=True)
 async def list_services(context: Context, request: Request) -> Services:
     """List the latest revision of every service, sorted by name."""
     registry = context.registry.registry
     services = [
         _latest(context, registry, name)
         for name in sorted(registry.latest)
-        if request.caller.may(Right.LOOK, name)
+        if request.caller.may(Permission.LOOK, name)
     ]
     return Services(services)
 
 
-@ROUTES.add("GET", "/services/{service}", permission=Right.LOOK, errors=(404,))
+@ROUTES.add("GET", "/services/{service}", permission=Permission.LOOK, errors=(404,))
 async def get_service(context: Context, request: Request) -> deployment_json.Service:
     """Get the latest revision of a service."""
     name = request.parameters["service"]
@@ -63,7 +63,7 @@ async def get_service(context: Context, request: Request) -> deployment_json.Ser
 @ROUTES.add(
     "PATCH",
     "/services/{service}",
-    permission=Right.DEPLOY,
+    permission=Permission.DEPLOY,
     body=ServiceSettings,
     errors=(400, 404, 409, 415, 422),
 )
@@ -83,7 +83,7 @@ async def update_service(context: Context, request: Request) -> deployment_json.
 @ROUTES.add(
     "PATCH",
     "/perdure/services/{service}/latest",
-    permission=Right.DEPLOY,
+    permission=Permission.DEPLOY,
     query=(DEPLOYMENT,),
     errors=(400, 404, 409),
 )
@@ -104,7 +104,11 @@ async def set_latest(context: Context, request: Request) -> deployment_json.Serv
 
 
 @ROUTES.add(
-    "GET", "/services/{service}/openapi", permission=Right.LOOK, returns=Document, errors=(404,)
+    "GET",
+    "/services/{service}/openapi",
+    permission=Permission.LOOK,
+    returns=Document,
+    errors=(404,),
 )
 async def get_service_openapi(context: Context, request: Request) -> Response:
     """Get an OpenAPI document for calling the service's handlers through the ingress."""
@@ -112,7 +116,7 @@ async def get_service_openapi(context: Context, request: Request) -> Response:
     return json_response(200, service_document(service, context.ingress_url))
 
 
-@ROUTES.add("GET", "/services/{service}/handlers", permission=Right.LOOK, errors=(404,))
+@ROUTES.add("GET", "/services/{service}/handlers", permission=Permission.LOOK, errors=(404,))
 async def list_handlers(context: Context, request: Request) -> Handlers:
     """List the handlers of a service's latest revision."""
     service, deployment = _find(context.registry.registry, request.parameters["service"])
@@ -120,7 +124,9 @@ async def list_handlers(context: Context, request: Request) -> Handlers:
     return Handlers(handlers)
 
 
-@ROUTES.add("GET", "/services/{service}/handlers/{handler}", permission=Right.LOOK, errors=(404,))
+@ROUTES.add(
+    "GET", "/services/{service}/handlers/{handler}", permission=Permission.LOOK, errors=(404,)
+)
 async def get_handler(context: Context, request: Request) -> Handler:
     """Get one of a service's handlers."""
     name = request.parameters["handler"]

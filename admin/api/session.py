@@ -18,18 +18,18 @@ from perdure.admin.maintenance.problems import problems
 from perdure.core.errors import CredentialsRefused, CrossSiteRequest, PerdureError
 from perdure.node.access.audit import REJECTED, AuditedRequest
 from perdure.node.access.caller import ANONYMOUS
-from perdure.node.access.rights import Entry, Right
+from perdure.node.access.rights import Permission, PublicAccess
 from perdure.node.access.sessions import cookie_header, find_sessions
 from perdure.node.config.enums import UiMode
 from perdure.node.config.values import Address
 
 Shown = Literal["invocations", "state", "payloads", "deployments", "cluster"]
-_NEEDED: dict[Shown, Right] = {
-    "invocations": Right.ACT,
-    "state": Right.EDIT,
-    "payloads": Right.READ,
-    "deployments": Right.DEPLOY,
-    "cluster": Right.RUN,
+_NEEDED: dict[Shown, Permission] = {
+    "invocations": Permission.ACT,
+    "state": Permission.EDIT,
+    "payloads": Permission.READ,
+    "deployments": Permission.DEPLOY,
+    "cluster": Permission.RUN,
 }
 _AT = "/perdure/session"
 _SIGNED_IN = 204
@@ -37,7 +37,7 @@ _SQL_LIBRARY = "datafusion"
 ROUTES = Routes("node")
 
 
-class OutwardLink(msgspec.Struct):
+class ExternalLink(msgspec.Struct):
     """A link to an external tool. Placeholders in braces are filled in by the current page."""
 
     name: str
@@ -68,7 +68,7 @@ class Session(msgspec.Struct, kw_only=True):
     mode: Literal["full", "read-only", "off"]
     label: Given[str] = UNSET
     colour: str
-    links: list[OutwardLink]
+    links: list[ExternalLink]
     decoder_url: Given[str] = UNSET
     features: Features
     ingress_url: str
@@ -82,7 +82,7 @@ class Session(msgspec.Struct, kw_only=True):
     problem: Given[Problem] = UNSET
 
 
-@ROUTES.add("GET", _AT, permission=Entry.ANY_CALLER)
+@ROUTES.add("GET", _AT, permission=PublicAccess.ANY_CALLER)
 async def get_session(context: Context, request: Request) -> Session:
     """Get the node's details, the user's permissions and the web UI settings."""
     config, ui = context.config, context.config.ui
@@ -101,7 +101,7 @@ async def get_session(context: Context, request: Request) -> Session:
         mode=ui.mode.value,
         label=given(ui.label),
         colour=ui.colour.value,
-        links=[OutwardLink(*link) for link in ui.links],
+        links=[ExternalLink(*link) for link in ui.links],
         decoder_url=given(ui.decoder_url),
         features=Features(sql=find_spec(_SQL_LIBRARY) is not None),
         ingress_url=context.ingress_url,
@@ -112,7 +112,9 @@ async def get_session(context: Context, request: Request) -> Session:
         user=caller.name,
         has_cookie=bool(_own_cookies(context, request)) and caller is not ANONYMOUS,
         node_time=format_time(context.clock.now_ms()),
-        problem=given(_critical_problem(context)) if Right.LOOK in caller.permissions else UNSET,
+        problem=given(_critical_problem(context))
+        if Permission.LOOK in caller.permissions
+        else UNSET,
     )
 
 
@@ -133,7 +135,7 @@ class SignIn(msgspec.Struct):
 @ROUTES.add(
     "POST",
     _AT,
-    permission=Entry.FREE,
+    permission=PublicAccess.FREE,
     body=SignIn,
     status=204,
     meaning="The response sets the session cookie.",
@@ -174,7 +176,7 @@ def note_rejection(context: Context, request: Request, error: PerdureError) -> N
 @ROUTES.add(
     "DELETE",
     _AT,
-    permission=Entry.FREE,
+    permission=PublicAccess.FREE,
     status=204,
     meaning="The response clears the session cookie.",
 )

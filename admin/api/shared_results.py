@@ -14,7 +14,7 @@ _KEPT_FACTOR = 200
 _KEPT_SECONDS_MAX = 10.0
 
 
-class _Made(NamedTuple):
+class _CacheEntry(NamedTuple):
     """A result. ``cpu_seconds``: work of the process while it was made."""
 
     result: Any
@@ -31,7 +31,7 @@ class SharedResults:
     """The latest result of each kind of work."""
 
     def __init__(self) -> None:
-        self._made: dict[str, _Made] = {}
+        self._made: dict[str, _CacheEntry] = {}
         self._tasks: dict[str, asyncio.Task[Any]] = {}
 
     async def get(self, name: str, seconds: float, make: Callable[[], Awaitable[T]]) -> T:
@@ -57,7 +57,7 @@ class SharedResults:
         self._made = {
             each: made for each, made in self._made.items() if made.fits(_KEPT_SECONDS_MAX, now)
         }
-        self._made[name] = _Made(result, started_at, process_time() - cpu_at)
+        self._made[name] = _CacheEntry(result, started_at, process_time() - cpu_at)
         return result
 
     def _on_done(self, name: str, task: asyncio.Task[Any]) -> None:

@@ -46,7 +46,7 @@ class Snapshots(msgspec.Struct, kw_only=True):
     writable_nodes: Given[list[str]] = UNSET
 
 
-class Taking(msgspec.Struct):
+class SnapshotStarted(msgspec.Struct):
     """Snapshots are being taken; `GET /perdure/snapshots` shows the result."""
 
     is_taking: bool

@@ -6,17 +6,17 @@ from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.json_types import given
 from perdure.admin.api.requests import Request, Response, json_response
 from perdure.admin.api.routes import Success
-from perdure.admin.api.snapshot_json import Snapshots, SnapshotSet, Taking, set_json
+from perdure.admin.api.snapshot_json import Snapshots, SnapshotSet, SnapshotStarted, set_json
 from perdure.core.errors import SnapshotsUnavailable
 from perdure.core.limits import SNAPSHOT_RESPONSE_MS
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.snapshots import snapshot_format
 from perdure.node.snapshots.scheduler import NO_DESTINATION
 
 ROUTES = Routes("node")
 
 
-@ROUTES.add("GET", "/perdure/snapshots", permission=Right.LOOK, is_filtered=True)
+@ROUTES.add("GET", "/perdure/snapshots", permission=Permission.LOOK, is_filtered=True)
 async def get_snapshots(context: Context, request: Request) -> Snapshots:
     """Get the snapshot destination, the restorable snapshot sets and the last failure."""
     scheduler = context.snapshotter
@@ -46,10 +46,10 @@ def _writable_nodes(context: Context) -> list[str]:
 @ROUTES.add(
     "POST",
     "/perdure/snapshots",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     returns=(
         Success(200, SnapshotSet, "The new snapshot set."),
-        Success(202, Taking, "The snapshots are still in progress."),
+        Success(202, SnapshotStarted, "The snapshots are still in progress."),
     ),
     errors=(409, 500, 503),
 )
@@ -61,7 +61,7 @@ async def create_snapshots(context: Context, request: Request) -> Response:
     taking.add_done_callback(_consume_failure)
     done, _ = await asyncio.wait([taking], timeout=SNAPSHOT_RESPONSE_MS / 1000)
     if not done:
-        return json_response(202, Taking(True))
+        return json_response(202, SnapshotStarted(True))
     return json_response(200, set_json(taking.result()))
 
 

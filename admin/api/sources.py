@@ -12,10 +12,14 @@ from perdure.admin.api.leader_forwarding import by_partition_parameter
 from perdure.admin.api.partition_parts import query_partitions
 from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
-from perdure.admin.api.subscriptions import PartOfSource, rule_problem, source_partition_json
+from perdure.admin.api.subscriptions import (
+    SourcePartitionDetail,
+    rule_problem,
+    source_partition_json,
+)
 from perdure.admin.api.table_scan import store_of
 from perdure.engine.tables.sources import split_source_partition_key
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.sources.settings import split_sink
 
 _AT = "/perdure/sources"
@@ -24,7 +28,7 @@ _WAITING_SHOWN = 20
 ROUTES = Routes("subscriptions")
 
 
-class WaitingPart(msgspec.Struct):
+class WaitingSourcePartition(msgspec.Struct):
     """A source partition that isn't being read, and why."""
 
     part: str
@@ -47,7 +51,7 @@ class SourceProgress(msgspec.Struct, kw_only=True):
     records: Count = 0
     parked: Count = 0
     lag: Given[Count] = UNSET
-    waiting: list[WaitingPart] = []
+    waiting: list[WaitingSourcePartition] = []
     parked_part: Given[str] = UNSET
 
     def add(self, other: "SourceProgress") -> None:
@@ -71,7 +75,7 @@ class Sources(msgspec.Struct, kw_only=True):
 @ROUTES.add(
     "GET",
     _AT,
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
     id="list_event_sources",
@@ -87,7 +91,7 @@ async def list_sources(context: Context, request: Request) -> Sources:
             problem=rule_problem(context, row),
         )
         for id, row in sorted(context.rule_store.ruleset.subscriptions.items())
-        if request.caller.may(Right.LOOK, *split_sink(row.sink))
+        if request.caller.may(Permission.LOOK, *split_sink(row.sink))
     }
 
     viewer = limited_viewer(request.caller)
@@ -125,12 +129,12 @@ async def _read(
     return progress
 
 
-def _progress(known: SourceProgress, part: PartOfSource) -> SourceProgress:
+def _progress(known: SourceProgress, part: SourcePartitionDetail) -> SourceProgress:
     return replace(
         known,
         records=part.records,
         parked=part.parked,
         lag=part.lag,
-        waiting=[WaitingPart(part.part, part.waits_for)] if part.waits_for else [],
+        waiting=[WaitingSourcePartition(part.part, part.waits_for)] if part.waits_for else [],
         parked_part=part.part if part.parked else UNSET,
     )

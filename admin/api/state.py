@@ -19,10 +19,10 @@ from perdure.engine.apply_version import FLOW_CONTROL
 from perdure.engine.commands import PatchState
 from perdure.engine.objects import state_entries, state_version
 from perdure.engine.scopes import ScopeError, check_scope
-from perdure.engine.tables.invocations import Flow
+from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.objects import StateEntry
 from perdure.node.access.gate import check_permission
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.registry.callee import find_long_key
 from perdure.node.registry.model import ServiceType
 
@@ -64,7 +64,7 @@ class StateEdit(msgspec.Struct):
 @ROUTES.add(
     "POST",
     "/services/{service}/state",
-    permission=Right.EDIT,
+    permission=Permission.EDIT,
     is_filtered=True,
     body=StateEdit,
     status=202,
@@ -79,7 +79,7 @@ async def edit_state(context: Context, request: Request) -> None:
     """
     name = request.parameters["service"]
     body = request.json(StateEdit)
-    check_permission(request.caller, Right.EDIT, name, None, body.object_key)
+    check_permission(request.caller, Permission.EDIT, name, None, body.object_key)
     service = context.registry.registry.service(name)
     # The state of a service that is gone may still be cleared.
     if service is None and body.new_state:
@@ -96,7 +96,7 @@ async def edit_state(context: Context, request: Request) -> None:
         except ScopeError as error:
             raise BadRequest(str(error)) from error
         context.gateway.check_version(FLOW_CONTROL, FEATURE)
-        flow = Flow(body.scope)
+        flow = FlowControl(body.scope)
     entries = tuple(
         (key.encode(), value.encode() if isinstance(value, str) else bytes(value))
         for key, value in sorted(body.new_state.items())
@@ -110,7 +110,7 @@ async def edit_state(context: Context, request: Request) -> None:
 @ROUTES.add(
     "GET",
     "/perdure/state/{service}/{key}",
-    permission=Right.READ,
+    permission=Permission.READ,
     routing=by_object,
     query=(SCOPE,),
     errors=(400,),

@@ -33,7 +33,7 @@ from perdure.engine.tables.keys import (
     state_suffix,
 )
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.ingress.stream_requests import PREFIX
 from perdure.node.ingress.subscription_requests import Rejection, SubscriptionBody, read_spec
 from perdure.node.registry.calls import HANDLER_PREFIX
@@ -165,7 +165,7 @@ _by_subscription = Routing(_subscription_partition)
 @ROUTES.add(
     "GET",
     _AT,
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     routing=by_partition_parameter,
     query=(STARTS_WITH, AFTER, LIMIT),
 )
@@ -194,7 +194,7 @@ async def list_stream_subscriptions(context: Context, request: Request) -> Strea
 
 def _visible(row: S, request: Request) -> S:
     """Hides the path of the worker's URL from callers that may not change it."""
-    if row.url and not request.caller.may(Right.RUN):
+    if row.url and not request.caller.may(Permission.RUN):
         shown = without_path(row.url)
         if row.problem:
             row.problem = row.problem.replace(row.url, shown)
@@ -231,7 +231,7 @@ def _group(name: str) -> bytes:
     return object_group(SERVICE, subscription_key(name))
 
 
-@ROUTES.add("GET", _ONE, permission=Right.LOOK, routing=_by_subscription, errors=(404,))
+@ROUTES.add("GET", _ONE, permission=Permission.LOOK, routing=_by_subscription, errors=(404,))
 async def get_stream_subscription(context: Context, request: Request) -> StreamSubscriptionDetail:
     """Get a stream subscription and its consumer's progress."""
     return await _detail(context, request)
@@ -342,7 +342,7 @@ def _time(at_ms: int) -> Given[Time]:
 @ROUTES.add(
     "PUT",
     _ONE,
-    permission=Right.RUN,
+    permission=Permission.RUN,
     routing=_by_subscription,
     body=SubscriptionBody,
     returns=(
@@ -388,14 +388,18 @@ async def put_stream_subscription(context: Context, request: Request) -> Respons
 
 
 @ROUTES.add(
-    "POST", f"{_ONE}/retry", permission=Right.RUN, routing=_by_subscription, errors=(404, 409, 503)
+    "POST",
+    f"{_ONE}/retry",
+    permission=Permission.RUN,
+    routing=_by_subscription,
+    errors=(404, 409, 503),
 )
 async def retry_stream_subscription(context: Context, request: Request) -> None:
     """Call the consumer immediately, instead of waiting for the retry delay."""
     await _change(context, request, "retry", Retry())
 
 
-@ROUTES.add("DELETE", _ONE, permission=Right.RUN, routing=_by_subscription, errors=(404, 503))
+@ROUTES.add("DELETE", _ONE, permission=Permission.RUN, routing=_by_subscription, errors=(404, 503))
 async def delete_stream_subscription(context: Context, request: Request) -> None:
     """Remove a subscription and its read positions. The streams are not deleted."""
     await _change(context, request, "remove", None)

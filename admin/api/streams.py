@@ -13,12 +13,12 @@ from perdure.admin.api.requests import Request, Response
 from perdure.admin.api.routes import Success
 from perdure.core import limits
 from perdure.core.errors import PerdureError
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.ingress import stream_responses
 from perdure.node.ingress.event_stream import COMMENT, is_text, next_cursor, to_events
 from perdure.node.ingress.stream_requests import parse_read
 from perdure.node.streams.offsets import parse_offset
-from perdure.node.streams.requests import START, Answer, Delete, Read, StreamSummary
+from perdure.node.streams.requests import START, Delete, Read, StreamResponse, StreamSummary
 from perdure.node.streams.stream_access import StreamAccess
 
 _SANDBOX = (b"content-security-policy", b"sandbox; default-src 'none'")
@@ -58,7 +58,7 @@ class StreamList(msgspec.Struct, kw_only=True):
     next: str | None = None
 
 
-@ROUTES.add("GET", "/perdure/streams", permission=Right.LOOK, query=(PREFIX, AFTER, LIMIT))
+@ROUTES.add("GET", "/perdure/streams", permission=Permission.LOOK, query=(PREFIX, AFTER, LIMIT))
 async def list_streams(context: Context, request: Request) -> StreamList:
     """List streams that don't belong to an invocation."""
     limit = request.get(LIMIT)
@@ -69,7 +69,7 @@ async def list_streams(context: Context, request: Request) -> StreamList:
 
 
 @ROUTES.add(
-    "GET", "/perdure/invocations/{id}/streams", permission=Right.LOOK, routing=by_invocation
+    "GET", "/perdure/invocations/{id}/streams", permission=Permission.LOOK, routing=by_invocation
 )
 async def list_invocation_streams(context: Context, request: Request) -> StreamList:
     """List the streams that an invocation has published."""
@@ -82,7 +82,7 @@ async def list_invocation_streams(context: Context, request: Request) -> StreamL
 @ROUTES.add(
     "GET",
     "/perdure/streams/{name}/text",
-    permission=Right.READ,
+    permission=Permission.READ,
     query=(OFFSET,),
     meaning="The content, with the stream's content type.",
     errors=_GONE,
@@ -103,7 +103,7 @@ async def read_stream(context: Context, request: Request) -> Response:
 @ROUTES.add(
     "GET",
     "/perdure/streams/{name}/events",
-    permission=Right.READ,
+    permission=Permission.READ,
     query=(OFFSET, REWIND),
     returns=(
         Success(200, meaning="A stream of events (`text/event-stream`)."),
@@ -135,7 +135,7 @@ async def follow_stream(context: Context, request: Request) -> Response:
 
 
 async def _events(
-    access: StreamAccess, request: Read, response: Answer, cursor: str
+    access: StreamAccess, request: Read, response: StreamResponse, cursor: str
 ) -> AsyncGenerator[bytes, None]:
     """Yields what is appended, and comments while nothing is."""
     loop = asyncio.get_running_loop()
@@ -156,7 +156,7 @@ async def _events(
 @ROUTES.add(
     "DELETE",
     "/perdure/streams/{name}",
-    permission=Right.EDIT,
+    permission=Permission.EDIT,
     returns=(Success(204),),
     errors=_GONE,
 )

@@ -33,7 +33,7 @@ from perdure.engine.tables.sources import (
     subscription_prefix,
 )
 from perdure.engine.tables.table_rows import Groups
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.sources import edits
 from perdure.node.sources.calls import RecordCalls, find_callee, unpark
 from perdure.node.sources.connectors import POSTGRES
@@ -50,7 +50,7 @@ ROUTES = Routes("subscriptions")
 _PARKED = f"{_AT}/parts/{{part}}/parked"
 
 
-class PartOfSource(msgspec.Struct, kw_only=True):
+class SourcePartitionDetail(msgspec.Struct, kw_only=True):
     """A source partition, such as a partition of a Kafka topic.
 
     `position` identifies the next record; for Kafka, it is the topic ID and an offset. `records`
@@ -81,7 +81,7 @@ class SubscriptionDetail(msgspec.Struct, kw_only=True):
     created_at: Time
     is_paused: bool
     problem: str
-    parts: list[PartOfSource]
+    parts: list[SourcePartitionDetail]
     missing: list[Count]
 
 
@@ -114,7 +114,7 @@ class ReleaseRequest(msgspec.Struct):
     numbers: list[int] | None = None
 
 
-class Refused(msgspec.Struct):
+class RejectedRecord(msgspec.Struct):
     """A record that stays parked, and why."""
 
     number: Count
@@ -125,7 +125,7 @@ class Released(msgspec.Struct):
     """The number of released records, and the records that remain parked."""
 
     count: Count
-    refused: list[Refused]
+    refused: list[RejectedRecord]
 
 
 def _part_partition(path: Mapping[str, str], _: Mapping[str, str], count: int) -> PartitionId:
@@ -138,7 +138,9 @@ _by_source_part = Routing(_part_partition)
 # --- Reading --------------------------------------------------------------------------------------
 
 
-@ROUTES.add("GET", _AT, permission=Right.LOOK, routing=by_partition_parameter, errors=(400, 404))
+@ROUTES.add(
+    "GET", _AT, permission=Permission.LOOK, routing=by_partition_parameter, errors=(400, 404)
+)
 async def describe_subscription(context: Context, request: Request) -> SubscriptionDetail:
     """Get a subscription and its progress in each partition of its source."""
     id = subscription_id(request)
@@ -150,7 +152,7 @@ async def describe_subscription(context: Context, request: Request) -> Subscript
     source_partitions = [
         source_partition
         for each in remote
-        for source_partition in msgspec.convert(each["parts"], list[PartOfSource])
+        for source_partition in msgspec.convert(each["parts"], list[SourcePartitionDetail])
     ]
     source_partitions += [
         each
@@ -182,12 +184,12 @@ def rule_problem(context: Context, row: Subscription) -> str:
 
 def _source_partitions(
     context: Context, partition: int, id: str, row: Subscription
-) -> list[PartOfSource]:
+) -> list[SourcePartitionDetail]:
     """Returns the parts that this node reads for a partition."""
     read_here = context.runtime.statistics().sources.parts
     statuses = {each.part: each for each in read_here if each.subscription == id}
     table, prefix = store_of(context, partition).sources, subscription_prefix(id)
-    source_partitions: list[PartOfSource] = []
+    source_partitions: list[SourcePartitionDetail] = []
     for key, source_partition in table.scan(prefix, _SCAN_COUNT):
         if not key.startswith(prefix):
             break
@@ -203,10 +205,10 @@ def source_partition_json(
     source_partition: SourcePartition,
     row: Subscription,
     status: SourcePartitionStatistics | None,
-) -> PartOfSource:
+) -> SourcePartitionDetail:
     """Returns a part of a subscription. ``status``: None if this node doesn't read it."""
     waits_for = source_partition.stop_reason if is_stopped(source_partition, row) else ""
-    return PartOfSource(
+    return SourcePartitionDetail(
         part=name,
         position=source_partition.position.decode(errors="replace"),
         records=source_partition.record_count,
@@ -220,7 +222,7 @@ def source_partition_json(
 @ROUTES.add(
     "GET",
     _PARKED,
-    permission=Right.READ,
+    permission=Permission.READ,
     routing=_by_source_part,
     query=(AFTER,),
     errors=(400, 404),
@@ -266,7 +268,7 @@ def _text(content: bytes | None) -> str | None:
 # --- Changing -------------------------------------------------------------------------------------
 
 
-@ROUTES.add("POST", f"{_AT}/pause", permission=Right.RUN, status=200, errors=(400, 404, 503))
+@ROUTES.add("POST", f"{_AT}/pause", permission=Permission.RUN, status=200, errors=(400, 404, 503))
 async def pause_subscription(context: Context, request: Request) -> None:
     """Pause a subscription. Invocations that have started continue."""
     id = subscription_id(request)
@@ -274,7 +276,7 @@ async def pause_subscription(context: Context, request: Request) -> None:
     _log_change(id, "paused")
 
 
-@ROUTES.add("POST", f"{_AT}/resume", permission=Right.RUN, status=200, errors=(400, 404, 503))
+@ROUTES.add("POST", f"{_AT}/resume", permission=Permission.RUN, status=200, errors=(400, 404, 503))
 async def resume_subscription(context: Context, request: Request) -> None:
     """Resume a subscription, even if it stopped automatically."""
     id = subscription_id(request)
@@ -285,7 +287,7 @@ async def resume_subscription(context: Context, request: Request) -> None:
 @ROUTES.add(
     "POST",
     f"{_AT}/seek",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     body=SeekRequest,
     status=200,
     errors=(400, 404, 415, 422, 503),
@@ -308,7 +310,7 @@ async def seek_subscription(context: Context, request: Request) -> None:
 @ROUTES.add(
     "POST",
     f"{_PARKED}/retry",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     routing=_by_source_part,
     body=ReleaseRequest,
     errors=(400, 404, 415, 422, 503),
@@ -316,7 +318,7 @@ async def seek_subscription(context: Context, request: Request) -> None:
 async def retry_parked(context: Context, request: Request) -> Released:
     """Retry delivery of parked records, up to 100 per request."""
     id, subscription, key = _find(context, request)
-    source_partition, rejected = request.parameters["part"], list[Refused]()
+    source_partition, rejected = request.parameters["part"], list[RejectedRecord]()
     service, handler = split_sink(subscription.sink)
     callee = find_callee(context.registry.catalogue, service, handler)
     if callee is None:
@@ -329,14 +331,14 @@ async def retry_parked(context: Context, request: Request) -> Released:
                 raise ValueError("the record was too large to store: seek to read it again")
             records.append((number, calls.make(callee, unpark(record), None)))
         except ValueError as error:
-            rejected.append(Refused(number, str(error)))
+            rejected.append(RejectedRecord(number, str(error)))
     return await _release(context, request, records, rejected)
 
 
 @ROUTES.add(
     "POST",
     f"{_PARKED}/drop",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     routing=_by_source_part,
     body=ReleaseRequest,
     errors=(400, 404, 415, 422, 503),
@@ -352,7 +354,7 @@ async def _release(
     context: Context,
     request: Request,
     records: list[tuple[int, Invoke | None]],
-    rejected: list[Refused],
+    rejected: list[RejectedRecord],
 ) -> Released:
     id, source_partition = subscription_id(request), request.parameters["part"]
     count = 0

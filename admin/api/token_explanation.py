@@ -4,12 +4,12 @@ from typing import Any
 
 import msgspec
 
-from perdure.admin.api.api_keys import Rights, permissions_json
+from perdure.admin.api.api_keys import GrantedPermissions, permissions_json
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.requests import Request
 from perdure.core.errors import Conflict, PerdureError
 from perdure.node.access.issuers import Issuers
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.access.rules import Claims, Issuer, Rule
 from perdure.node.access.tokens import read_unchecked
 
@@ -22,13 +22,13 @@ class Token(msgspec.Struct):
     token: str
 
 
-class RuleFit(msgspec.Struct, kw_only=True):
+class RuleMatch(msgspec.Struct, kw_only=True):
     """A rule and whether it matches. `missed` lists the claims that differ from `when`."""
 
     when: dict[str, Any]
     fits: bool
     missed: list[str]
-    rights: Rights
+    rights: GrantedPermissions
 
 
 class TokenExplanation(msgspec.Struct, kw_only=True):
@@ -41,13 +41,13 @@ class TokenExplanation(msgspec.Struct, kw_only=True):
     issuer: str | None
     problem: str | None
     claims: dict[str, Any]
-    rules: list[RuleFit]
+    rules: list[RuleMatch]
 
 
 @ROUTES.add(
     "POST",
     "/perdure/access/explain",
-    permission=Right.OWN,
+    permission=Permission.OWN,
     body=Token,
     errors=(400, 401, 409, 415, 422),
 )
@@ -79,8 +79,8 @@ def _explain(issuers: Issuers, known: dict[str, Issuer], token: str) -> TokenExp
     )
 
 
-def _fit(rule: Rule, claims: Claims) -> RuleFit:
+def _fit(rule: Rule, claims: Claims) -> RuleMatch:
     missed = rule.missed(claims)
-    return RuleFit(
+    return RuleMatch(
         when=rule.when, fits=not missed, missed=missed, rights=permissions_json(rule.grant)
     )

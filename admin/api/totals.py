@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.connected import ConnectedProcess, merge_workers
+from perdure.admin.api.connected import ConnectedWorker, merge_workers
 from perdure.admin.api.deployment_json import DeploymentTotal
 from perdure.admin.api.json_types import Count, Given, Time, format_time
 from perdure.admin.invocation_status import STATUSES, PublicStatus
@@ -100,12 +100,12 @@ class Totals(msgspec.Struct, kw_only=True):
     failures: list[FailureGroup]
     queues: list[KeyQueue]
     deadlocks: list[Deadlock] = []
-    processes: list[ConnectedProcess] = []
+    processes: list[ConnectedWorker] = []
     looked_at: Count = 0
     is_complete: bool = True
 
 
-class Seen(msgspec.Struct, frozen=True, kw_only=True):
+class CountedInvocation(msgspec.Struct, frozen=True, kw_only=True):
     """An unfinished invocation as the totals count it. ``failing_since_ms``: of ``failure``."""
 
     id: InvocationId
@@ -117,7 +117,7 @@ class Seen(msgspec.Struct, frozen=True, kw_only=True):
     failed_at_ms: int = 0
 
 
-class Tally:
+class TotalsAccumulator:
     """Counts the unfinished invocations of a partition."""
 
     def __init__(self) -> None:
@@ -131,7 +131,7 @@ class Tally:
         self.queues: dict[tuple[str, str], KeyQueue] = {}
         self.deadlocks: list[Deadlock] = []
 
-    def add(self, seen: Seen) -> None:
+    def add(self, seen: CountedInvocation) -> None:
         """Counts an invocation by its service and deployment, and its failure."""
         self.looked_at += 1
         service = seen.row.spec.target.service
@@ -194,7 +194,7 @@ class Tally:
             ]
         )
 
-    def _add_deployment(self, seen: Seen, id: str) -> None:
+    def _add_deployment(self, seen: CountedInvocation, id: str) -> None:
         total = self._deployments.get(id)
         if total is None:
             total = self._deployments[id] = DeploymentTotal(id=id)
@@ -204,7 +204,7 @@ class Tally:
         if total.oldest_at is UNSET or created_at < total.oldest_at:
             total.oldest_at, total.oldest = created_at, format_invocation_id(seen.id)
 
-    def _add_failure(self, seen: Seen, failure: AttemptFailure) -> None:
+    def _add_failure(self, seen: CountedInvocation, failure: AttemptFailure) -> None:
         target = seen.row.spec.target
         text = _beginning(failure.message)
         message = mask_numbers(text)
@@ -247,7 +247,7 @@ def merge(parts: Iterable[Totals]) -> Totals:
     failures: dict[tuple[object, ...], FailureGroup] = {}
     queues: list[KeyQueue] = []
     deadlocks: dict[tuple[str, ...], Deadlock] = {}
-    processes: list[ConnectedProcess] = []
+    processes: list[ConnectedWorker] = []
     looked_at, is_complete = 0, True
     for part in parts:
         looked_at += part.looked_at

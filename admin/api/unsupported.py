@@ -3,19 +3,24 @@
 from perdure.admin.api.context import Context, Routes
 from perdure.admin.api.requests import Request
 from perdure.core.errors import NotImplementedHere
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 ROUTES = Routes("not here")
 
 
 @ROUTES.add(
-    "POST", "/vqueues/{id}/pause", id="pause_queue", permission=Right.RUN, returns=(), errors=(501,)
+    "POST",
+    "/vqueues/{id}/pause",
+    id="pause_queue",
+    permission=Permission.RUN,
+    returns=(),
+    errors=(501,),
 )
 @ROUTES.add(
     "POST",
     "/vqueues/{id}/resume",
     id="resume_queue",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     returns=(),
     errors=(501,),
 )

@@ -4,7 +4,7 @@ import asyncio
 from functools import partial
 
 from perdure.admin.api.context import Context
-from perdure.admin.api.deployment_usage import DEPLOYMENTS_AT, DeploymentUses, count_uses
+from perdure.admin.api.deployment_usage import DEPLOYMENTS_AT, DeploymentUsage, count_uses
 from perdure.admin.api.partition_parts import query_partitions
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.ids import PartitionId
@@ -54,7 +54,7 @@ async def _deployments_in_use(context: Context) -> set[str]:
     """Returns the deployments that have pinned invocations, or workers connected to a leader."""
     count_local = partial(count_uses, context)
     parts = await query_partitions(
-        context, DEPLOYMENTS_AT, DeploymentUses, {}, read_local=count_local, wait_for_leader=True
+        context, DEPLOYMENTS_AT, DeploymentUsage, {}, read_local=count_local, wait_for_leader=True
     )
     parts.raise_if_missing()
     for partition, uses in parts.results.items():

@@ -10,7 +10,7 @@ from perdure.admin.api.requests import Request
 from perdure.cluster.metadata.register_store import MetadataStore, Versioned
 from perdure.core.errors import MetadataConflict, NotFound, Unprocessable
 from perdure.core.limits import SHARED_VIEW_CHARACTERS_MAX, SHARED_VIEWS_MAX
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 _REGISTER = "ui/views"
 _ATTEMPTS_MAX = 8
@@ -38,7 +38,7 @@ class Views(msgspec.Struct):
     views: list[View]
 
 
-@ROUTES.add("GET", "/perdure/views", permission=Right.LOOK, errors=(503,))
+@ROUTES.add("GET", "/perdure/views", permission=Permission.LOOK, errors=(503,))
 async def list_views(context: Context, request: Request) -> Views:
     """List shared views, sorted by name."""
     _, views = await _read(context.metadata)
@@ -48,7 +48,7 @@ async def list_views(context: Context, request: Request) -> Views:
 @ROUTES.add(
     "PUT",
     "/perdure/views/{view}",
-    permission=Right.ACT,
+    permission=Permission.ACT,
     body=ViewContent,
     errors=(409, 415, 422, 503),
 )
@@ -66,7 +66,7 @@ async def put_view(context: Context, request: Request) -> View:
 @ROUTES.add(
     "DELETE",
     "/perdure/views/{view}",
-    permission=Right.ACT,
+    permission=Permission.ACT,
     status=200,
     meaning="The view was deleted.",
     errors=(404, 409, 503),

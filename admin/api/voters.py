@@ -26,7 +26,7 @@ from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.membership import MemberState, NodeRole
 from perdure.core.errors import BadRequest, MembershipRefused, MetadataUnavailable
 from perdure.core.limits import FD_TICK_MS, QUORUM_MOVE_MS
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 NAMES = parameters.text("names", "The nodes, separated by commas.")
 AUTO = parameters.flag("auto", "Let the cluster replace failed or crowded voters afterwards.")
@@ -34,7 +34,11 @@ ROUTES = Routes("metadata")
 
 
 @ROUTES.add(
-    "GET", "/perdure/metadata/voters", permission=Right.LOOK, is_filtered=True, errors=(409, 503)
+    "GET",
+    "/perdure/metadata/voters",
+    permission=Permission.LOOK,
+    is_filtered=True,
+    errors=(409, 503),
 )
 async def get_voters(context: Context, request: Request) -> Voters:
     """List the metadata voters, and the nodes that the metadata is moving to."""
@@ -46,7 +50,7 @@ async def get_voters(context: Context, request: Request) -> Voters:
 @ROUTES.add(
     "PATCH",
     "/perdure/metadata/voters",
-    permission=Right.OWN,
+    permission=Permission.OWN,
     query=(NAMES, AUTO),
     returns=(
         Success(200, Voters, "These nodes are now the metadata voters."),

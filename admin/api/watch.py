@@ -20,7 +20,7 @@ from perdure.core.limits import (
 )
 from perdure.node.access.caller import Caller
 from perdure.node.access.gate import check_permission
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.partition.hints import ChangeFeed, PageSubscription, Topic
 
 _TOPICS_MAX = 100
@@ -47,7 +47,7 @@ ROUTES = Routes("reading")
 @ROUTES.add(
     "GET",
     "/perdure/watch",
-    permission=Right.LOOK,
+    permission=Permission.LOOK,
     is_filtered=True,
     query=(TOPICS,),
     meaning="A stream of events (`text/event-stream`).",
@@ -83,8 +83,8 @@ async def _visible(context: Context, caller: Caller, topics: list[Topic]) -> lis
         return topics
     ids = list[InvocationId]()
     for topic in topics:
-        if topic.topic == "service" and not caller.may_partly(Right.LOOK, topic.name):
-            check_permission(caller, Right.LOOK, topic.name)
+        if topic.topic == "service" and not caller.has_partial_access(Permission.LOOK, topic.name):
+            check_permission(caller, Permission.LOOK, topic.name)
         if topic.topic == "invocation":
             ids.append(parse_invocation(topic.name))
     known, _ = await read_by_id(context, ids, viewer)

@@ -12,7 +12,7 @@ from perdure.core.errors import Unprocessable
 from perdure.core.limits import WEBHOOKS_MAX
 from perdure.engine.apply_version import RULE_SET
 from perdure.engine.tables.ruleset import Webhook
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.ruleset.named_entries import find_entry, with_entry, without_entry
 from perdure.node.webhooks.inbound import WebhookSettings, make_webhook
 from perdure.node.webhooks.secrets import read_secret
@@ -37,14 +37,14 @@ class WebhookList(msgspec.Struct):
     webhooks: list[WebhookSummary]
 
 
-@ROUTES.add("GET", _AT, permission=Right.LOOK)
+@ROUTES.add("GET", _AT, permission=Permission.LOOK)
 async def list_webhooks(context: Context, request: Request) -> WebhookList:
     """List webhooks and their target handlers."""
     webhooks = sorted(context.rule_store.ruleset.webhooks.items())
     return WebhookList([_summary(context, *each) for each in webhooks])
 
 
-@ROUTES.add("GET", f"{_AT}/{{name}}", permission=Right.LOOK, errors=(404,))
+@ROUTES.add("GET", f"{_AT}/{{name}}", permission=Permission.LOOK, errors=(404,))
 async def get_webhook(context: Context, request: Request) -> WebhookSummary:
     """Get a webhook, including the URL to give to its sender."""
     name = request.parameters["name"]
@@ -55,7 +55,7 @@ async def get_webhook(context: Context, request: Request) -> WebhookSummary:
 @ROUTES.add(
     "PUT",
     f"{_AT}/{{name}}",
-    permission=Right.RUN,
+    permission=Permission.RUN,
     body=WebhookSettings,
     errors=(400, 415, 422, 501, 503),
 )
@@ -85,7 +85,7 @@ async def put_webhook(context: Context, request: Request) -> WebhookSummary:
     return _summary(context, name, ruleset.webhooks[name])
 
 
-@ROUTES.add("DELETE", f"{_AT}/{{name}}", permission=Right.RUN, errors=(404, 503))
+@ROUTES.add("DELETE", f"{_AT}/{{name}}", permission=Permission.RUN, errors=(404, 503))
 async def delete_webhook(context: Context, request: Request) -> None:
     """Remove a webhook. Further requests to it return 404."""
     name = request.parameters["name"]

@@ -10,7 +10,7 @@ from typing import Literal
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.awaited import Awaited, Waiting
+from perdure.admin.api.awaited import AwaitedStep, Waiting
 from perdure.admin.api.json_types import Count, Given, Time, format_time
 from perdure.admin.api.pool_wait import PoolWait
 from perdure.admin.api.running_steps import progress_of, report_of, worker_name
@@ -103,7 +103,7 @@ class Reason(msgspec.Struct, kw_only=True):
     sentence: str
     since: Time
     next_at: Given[Time] = UNSET
-    waits_for: Given[list[Awaited]] = UNSET
+    waits_for: Given[list[AwaitedStep]] = UNSET
     waits_for_count: Given[Count] = UNSET
     waits_for_all: Given[bool] = UNSET
     place: Given[Count] = UNSET
@@ -124,7 +124,7 @@ class Queue(msgspec.Struct, frozen=True):
     length: int
 
 
-class Facts(msgspec.Struct, frozen=True, kw_only=True):
+class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
     """An invocation as tables and invoker know it.
 
     ``last_event``: the last failure, pause or suspension. ``shows_progress``: the caller may read
@@ -146,7 +146,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     is_read_only: bool = False
 
 
-def reason_of(facts: Facts) -> Reason:
+def reason_of(facts: ReasonInputs) -> Reason:
     """Returns the reason for the state of an invocation."""
     match facts.row:
         case Scheduled() as row:
@@ -220,7 +220,7 @@ def _key_held(row: Inboxed, queue: Queue | None) -> Reason:
             f"{queue.place} of {queue.length}"
         ),
         since=since,
-        waits_for=[Awaited(kind="key", name=key, invocation=holder)],
+        waits_for=[AwaitedStep(kind="key", name=key, invocation=holder)],
         waits_for_count=1,
         place=queue.place,
     )
@@ -255,14 +255,14 @@ def _limited(wait: PoolWait, changed_at_ms: int) -> Reason:
         sentence=text,
         since=format_time(wait.since_ms or changed_at_ms),
         next_at=at,
-        waits_for=[Awaited(kind="pool", name=wait.pool)],
+        waits_for=[AwaitedStep(kind="pool", name=wait.pool)],
         waits_for_count=1,
         place=wait.place or UNSET,
         rule=wait.pattern or UNSET,
     )
 
 
-def _queued(row: Queued, facts: Facts) -> Reason:
+def _queued(row: Queued, facts: ReasonInputs) -> Reason:
     """Returns the reason of an invocation in a scope that has run before."""
     since_ms = row.progress.modified_at_ms
     if row.retry_at_ms:
@@ -283,7 +283,7 @@ def _queued(row: Queued, facts: Facts) -> Reason:
     return Reason(code="limited", short="next in line", sentence=text, since=format_time(since_ms))
 
 
-def _invoked(row: Invoked, facts: Facts) -> Reason:
+def _invoked(row: Invoked, facts: ReasonInputs) -> Reason:
     session = facts.session
     changed_at_ms = row.progress.modified_at_ms
     if session is not None and session.is_backing_off:
@@ -339,7 +339,7 @@ def _held_back(session: SessionStatistics, since: str) -> Reason:
 
 
 def _running_step(
-    session: SessionStatistics, worker: Worker, report: StepReport, facts: Facts
+    session: SessionStatistics, worker: Worker, report: StepReport, facts: ReasonInputs
 ) -> Reason:
     """Returns the reason of an invocation whose worker reports a running step."""
     since = format_time(report.since_ms)
@@ -409,7 +409,7 @@ def _no_worker(since: str) -> Reason:
     return Reason(code="no_process", short="no worker is connected", sentence=text, since=since)
 
 
-def _working(session: SessionStatistics, changed_at_ms: int, facts: Facts) -> Reason:
+def _working(session: SessionStatistics, changed_at_ms: int, facts: ReasonInputs) -> Reason:
     started = format_time(session.last_start_at_ms)
     step = next((f", step {each.name!r}" for each in facts.waiting.awaited), "")
     attempt = f"attempt {session.attempts} has been running since {started}{step}"
@@ -454,7 +454,7 @@ def _failing(session: SessionStatistics, changed_at_ms: int) -> Reason:
     )
 
 
-def _paused(row: Paused, facts: Facts) -> Reason:
+def _paused(row: Paused, facts: ReasonInputs) -> Reason:
     since = format_time(row.progress.modified_at_ms)
     event = facts.last_event
     if event is None or event.kind != EventKind.PAUSED or event.failure is None:
@@ -532,7 +532,7 @@ def waits(waiting: Waiting, since: Time) -> Reason:
     )
 
 
-def _alone(awaited: Awaited) -> tuple[str, str]:
+def _alone(awaited: AwaitedStep) -> tuple[str, str]:
     """Returns the short and the long text for the only thing that is awaited."""
     name = _name(awaited)
     match awaited.kind:
@@ -550,7 +550,7 @@ def _alone(awaited: Awaited) -> tuple[str, str]:
             return f"waiting for {name}", f"waiting for {name}"
 
 
-def _name(awaited: Awaited) -> str:
+def _name(awaited: AwaitedStep) -> str:
     match awaited.kind:
         case "timer":
             return f"a timer until {awaited.until}"
@@ -563,7 +563,7 @@ def _name(awaited: Awaited) -> str:
             return f"{kind} {awaited.name!r}"
 
 
-def _callee(awaited: Awaited) -> str:
+def _callee(awaited: AwaitedStep) -> str:
     return str(awaited.target or awaited.invocation or "another invocation")
 
 

@@ -11,7 +11,7 @@ from perdure.admin.api.json_types import Count
 from perdure.admin.api.requests import Request
 from perdure.core.errors import NoWorkers, ReloadFailed
 from perdure.core.limits import HANDLER_READY_MS, HANDLER_READY_MS_MAX
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.web.upgrade import UNIX, send_alone
 
 _PATH = "/perdure/workers/reload"
@@ -35,7 +35,7 @@ class ReloadedWorkers(msgspec.Struct):
     draining: list[Count]
 
 
-@ROUTES.add("POST", _PATH, permission=Right.DEPLOY, query=(TIMEOUT, ALONE), errors=(400, 409))
+@ROUTES.add("POST", _PATH, permission=Permission.DEPLOY, query=(TIMEOUT, ALONE), errors=(400, 409))
 async def reload_workers(context: Context, request: Request) -> ReloadedWorkers:
     """Replace this node's workers with new ones that load the program from disk."""
     timeout_s, is_alone = request.get(TIMEOUT), request.get(ALONE)

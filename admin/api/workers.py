@@ -13,7 +13,7 @@ from perdure.admin.api.leader_forwarding import ONE_PARTITION, on_receiving_node
 from perdure.admin.api.partition_parts import query_other_nodes
 from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.connected.processes import WorkerInfo
 from perdure.node.registry.model import Deployment
 from perdure.node.registry.versions import PROGRAM, VERSION
@@ -74,7 +74,7 @@ class WorkerList(msgspec.Struct):
     workers: list[ListedWorker]
 
 
-@ROUTES.add("GET", _AT, permission=Right.LOOK, is_filtered=True, routing=on_receiving_node)
+@ROUTES.add("GET", _AT, permission=Permission.LOOK, is_filtered=True, routing=on_receiving_node)
 async def list_workers(context: Context, request: Request) -> WorkerList:
     """List connected workers and the steps that they are running."""
     viewer, deployments = limited_viewer(request.caller), context.registry.registry.deployments

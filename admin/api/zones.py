@@ -13,7 +13,7 @@ from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.membership import ClusterMeta, MemberState
 from perdure.cluster.protocol.voter_placement import can_vote
 from perdure.core.errors import BadRequest, MembershipRefused, MetadataUnavailable
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 ZONE = parameters.text("zone", "The surviving zone.")
 ROUTES = Routes("cluster")
@@ -36,7 +36,7 @@ class ZoneContinued(msgspec.Struct):
     replication: Count
 
 
-@ROUTES.add("PATCH", f"{_AT}/enable", permission=Right.RUN, errors=(409, 503))
+@ROUTES.add("PATCH", f"{_AT}/enable", permission=Permission.RUN, errors=(409, 503))
 async def enable_zone_quorum(context: Context, request: Request) -> ZoneQuorumChanged:
     """Require two zones for each commit, even if losing one node could then stop writes."""
     plane = plane_of(context)
@@ -47,7 +47,7 @@ async def enable_zone_quorum(context: Context, request: Request) -> ZoneQuorumCh
     return _changed(context, changed)
 
 
-@ROUTES.add("PATCH", f"{_AT}/disable", permission=Right.OWN, errors=(409, 503))
+@ROUTES.add("PATCH", f"{_AT}/disable", permission=Permission.OWN, errors=(409, 503))
 async def disable_zone_quorum(context: Context, request: Request) -> ZoneQuorumChanged:
     """Allow commits within one zone. Losing a zone may then lose acknowledged records."""
     return _changed(context, await plane_of(context).membership.edit_cluster(zone_quorum.disable))
@@ -56,7 +56,7 @@ async def disable_zone_quorum(context: Context, request: Request) -> ZoneQuorumC
 @ROUTES.add(
     "PATCH",
     "/perdure/cluster/continue-in-zone",
-    permission=Right.OWN,
+    permission=Permission.OWN,
     query=(ZONE,),
     errors=(400, 409, 503),
 )

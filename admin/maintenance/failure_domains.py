@@ -20,7 +20,7 @@ from perdure.cluster.protocol.membership import (
     StorageState,
     ZoneQuorum,
 )
-from perdure.cluster.protocol.unsafe_close import is_lost_for_good
+from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 
 Level = Literal["zone", "host"]
 
@@ -153,7 +153,7 @@ class _Loss(msgspec.Struct, frozen=True):
             if segment.tail_lsn is not None and segment.tail_lsn - 1 <= saved_lsn:
                 continue  # tables elsewhere have all of its records
             rule = segment.rule
-            disks = {m.node for m in segment.nodeset if not is_lost_for_good(self.nodes, m)}
+            disks = {m.node for m in segment.nodeset if not is_permanently_lost(self.nodes, m)}
             running = disks & self.up
             # A record that was committed with a disk that is now lost has fewer copies left.
             if disks & self.lost and not rule.is_seal_quorum(disks - self.lost):

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
 from perdure.admin.maintenance.scrub_progress import find_stuck_scrubs
-from perdure.admin.maintenance.started_node import StartedNode
+from perdure.admin.maintenance.started_node import NodeComponents
 from perdure.core.durations import format_duration
 from perdure.core.limits import LONG_JOURNAL_ENTRIES, SLOW_QUEUE_MS
 from perdure.node.connected.processes import WorkerInfo
@@ -33,20 +33,20 @@ _WORKER_LABELS = {
 }
 
 
-class Part(NamedTuple):
+class Component(NamedTuple):
     """A part of a node.
 
     ``find`` returns what doesn't work now. It gets the statistics of the node's runtime, too.
     ``what`` names it, and has a place for the names. ``advice`` is the next step.
     """
 
-    find: Callable[[StartedNode, RuntimeStatistics], Failing]
+    find: Callable[[NodeComponents, RuntimeStatistics], Failing]
     what: str
     advice: str
     severity: Severity = Severity.WARNING
 
 
-def find_failing(node: StartedNode) -> dict[str, Failing]:
+def find_failing(node: NodeComponents) -> dict[str, Failing]:
     """Returns what doesn't work in each part that has a problem."""
     running = node.runtime.statistics()  # they read a row for each part of a source
     by_part = {name: part.find(node, running) for name, part in PARTS.items()}
@@ -69,7 +69,7 @@ def count_worker_problems(by_part: Mapping[str, Failing]) -> dict[str, int]:
     return {label: len(by_part.get(part, ())) for part, label in _WORKER_LABELS.items()}
 
 
-def _sources(node: StartedNode, running: RuntimeStatistics) -> Failing:
+def _sources(node: NodeComponents, running: RuntimeStatistics) -> Failing:
     parts = running.sources.parts
     failing = {
         _name(each.source, each.subscription): each.waits_for for each in parts if each.is_failing
@@ -83,7 +83,7 @@ def _sources(node: StartedNode, running: RuntimeStatistics) -> Failing:
     return failing
 
 
-def _parked(_: StartedNode, running: RuntimeStatistics) -> Failing:
+def _parked(_: NodeComponents, running: RuntimeStatistics) -> Failing:
     counts = Counter[str]()
     for part in running.sources.parts:
         counts[_name(part.source, part.subscription)] += part.parked_count
@@ -94,7 +94,7 @@ def _name(source: str, subscription: str) -> str:
     return f"{source} ({subscription})"
 
 
-def _hooks(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _hooks(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     failing, hooks = node.webhooks.delivery.failing(), node.rule_store.ruleset.hooks
     for name, reason in failing.items():
         url = hooks[name].to  # its path often is a secret
@@ -105,7 +105,7 @@ def _hooks(node: StartedNode, _: RuntimeStatistics) -> Failing:
     return failing
 
 
-def _webhooks(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _webhooks(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     failing = node.webhooks.receiver.failing()
     for name, webhook in node.rule_store.ruleset.webhooks.items():
         if not webhook.to.startswith(AWAKEABLE) and not webhook.disabled:
@@ -114,23 +114,23 @@ def _webhooks(node: StartedNode, _: RuntimeStatistics) -> Failing:
 
 
 def _check_handler(
-    node: StartedNode, failing: dict[str, str], name: str, service: str, handler: str
+    node: NodeComponents, failing: dict[str, str], name: str, service: str, handler: str
 ) -> None:
     if node.registry.catalogue.latest(service, handler) is None:
         failing[name] = f"the handler {service}/{handler} isn't registered"
 
 
-def _schedules(_: StartedNode, running: RuntimeStatistics) -> Failing:
+def _schedules(_: NodeComponents, running: RuntimeStatistics) -> Failing:
     return running.schedules.failing
 
 
-def _stream_workers(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _stream_workers(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     streams = node.ingress.statistics().streams
     failing = streams.backlog.failing if streams is not None else {}
     return {id_of(key): problem for key, problem in failing.items()}
 
 
-def _workers(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _workers(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     # An idle worker that freezes loses its connection, so only its supervisor still knows it.
     own = group.workers if (group := node.worker_group()) is not None else []
     frozen = [(socket.gethostname(), each.child.pid) for each in own if each.is_unresponsive]
@@ -138,11 +138,11 @@ def _workers(node: StartedNode, _: RuntimeStatistics) -> Failing:
     return {f"{machine} (pid {pid})": "it isn't answering pings" for machine, pid in frozen}
 
 
-def _crash_loops(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _crash_loops(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     return node.crash_loops()
 
 
-def _abandoned_steps(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _abandoned_steps(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     return {
         _worker_name(worker): f"{list_names(steps)} didn't stop after a cancellation or timeout"
         for worker, status in node.workers.statuses()
@@ -150,7 +150,7 @@ def _abandoned_steps(node: StartedNode, _: RuntimeStatistics) -> Failing:
     }
 
 
-def _blocked_slots(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _blocked_slots(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     return {
         _worker_name(worker): f"all slots of {list_names(status.blocked_limits)} are held by steps "
         f"that are waiting for other invocations ({list_names(status.blocking_steps)})"
@@ -159,7 +159,7 @@ def _blocked_slots(node: StartedNode, _: RuntimeStatistics) -> Failing:
     }
 
 
-def _long_journals(_: StartedNode, running: RuntimeStatistics) -> Failing:
+def _long_journals(_: NodeComponents, running: RuntimeStatistics) -> Failing:
     return {
         handler: f"{id} has {LONG_JOURNAL_ENTRIES:,} entries or more"
         for partition in running.partitions
@@ -167,7 +167,7 @@ def _long_journals(_: StartedNode, running: RuntimeStatistics) -> Failing:
     }
 
 
-def _slow_queues(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _slow_queues(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     return {
         handler: f"some have waited for more than {format_duration(SLOW_QUEUE_MS)}"
         for local in node.runtime.partitions
@@ -180,161 +180,161 @@ def _worker_name(worker: WorkerInfo) -> str:
     return f"{worker.machine} (pid {worker.pid})"
 
 
-def _issuers(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _issuers(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     issuers = node.authenticators.issuers
     statuses = issuers.status() if issuers is not None else []
     return {each.name: each.failure for each in statuses if each.failure is not None}
 
 
-def _access_file(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _access_file(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     problem = node.authenticators.store.file_problem
     return {str(node.config.auth.access_file): problem} if problem else {}
 
 
-def _audit_log(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _audit_log(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     audit = node.audit
     return {str(audit.folder): audit.problem} if audit is not None and audit.problem else {}
 
 
-def _audit_head(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _audit_head(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     audit = node.audit
     if audit is None or not audit.publish_problem:
         return {}
     return {str(audit.folder): audit.publish_problem}
 
 
-def _traces(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _traces(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     problem = node.tracing.problem if node.tracing is not None else ""
     return {without_path(node.config.tracing_endpoint or ""): problem} if problem else {}
 
 
-def _compaction(node: StartedNode, running: RuntimeStatistics) -> Failing:
+def _compaction(node: NodeComponents, running: RuntimeStatistics) -> Failing:
     failing = running.disk.compactor.failing
     return {f"{each} on {node.config.node_name}": reason for each, reason in failing.items()}
 
 
-def _scrubs(node: StartedNode, _: RuntimeStatistics) -> Failing:
+def _scrubs(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     stuck = find_stuck_scrubs(node)
     return {f"the {place} of {node.config.node_name}": reason for place, reason in stuck.items()}
 
 
-def _read_only(node: StartedNode, running: RuntimeStatistics) -> Failing:
+def _read_only(node: NodeComponents, running: RuntimeStatistics) -> Failing:
     reason = "its partitions reject calls and run nothing"
     return {node.config.node_name: reason} if node.config.read_only else {}
 
 
 PARTS = {
-    "read-only": Part(
+    "read-only": Component(
         _read_only,
         "{} is in read-only mode",
         "once you have inspected the data or taken the final snapshot, restart the node without "
         "the `read-only` setting",
     ),
-    "sources": Part(
+    "sources": Component(
         _sources,
         "{} can't be read",
         "reading resumes automatically once the cause is fixed. `perdure subscriptions describe "
         "ID` shows the progress",
     ),
-    "parked": Part(
+    "parked": Component(
         _parked,
         "records of {} can't be turned into invocations and have been parked",
         "run `perdure subscriptions parked ID` to see why, then use --retry or --drop",
     ),
-    "hooks": Part(
+    "hooks": Component(
         _hooks,
         "the hook {} can't reach its receiver",
         "fix the receiver or the hook; deliveries are retried automatically. See `perdure hooks "
         "describe NAME`",
     ),
-    "webhooks": Part(
+    "webhooks": Component(
         _webhooks,
         "the webhook {} rejected its last request",
         "compare its settings (`perdure webhooks describe NAME`) with the sender's, then resend "
         "the event. This clears when a request is accepted, or after a day",
     ),
-    "schedules": Part(
+    "schedules": Component(
         _schedules,
         "the schedule {} is failing",
         "`perdure schedules describe NAME` shows its runs and why they failed",
     ),
-    "stream workers": Part(
+    "stream workers": Component(
         _stream_workers,
         "the consumer of the stream subscription {} can't be called",
         "fix the consumer. Calls are retried automatically; to retry now, run `perdure streams "
         "subscriptions retry NAME`",
     ),
-    "workers": Part(
+    "workers": Component(
         _workers,
         "worker {} is frozen",
         "look for blocking code in an async handler or step, for example with `py-spy dump --pid "
         "PID`. If the worker doesn't recover, kill it: its invocations continue on another worker",
     ),
-    "crash loops": Part(
+    "crash loops": Component(
         _crash_loops,
         "worker {} keeps crashing",
         "check its output for a traceback, and the system log for out-of-memory kills. This clears "
         "two minutes after the last crash",
     ),
-    "abandoned steps": Part(
+    "abandoned steps": Component(
         _abandoned_steps,
         "worker {} is still running abandoned steps",
         "make the step check `current_step().is_cancelled`, or give it process=True. A supervised "
         "worker is replaced once its other steps have finished. Restart any other worker",
     ),
-    "blocked slots": Part(
+    "blocked slots": Component(
         _blocked_slots,
         "worker {} may be deadlocked",
         "make those calls from the handler, which holds no slot while it waits. To break a "
         "deadlock now, cancel the invocations of those steps",
     ),
-    "long journals": Part(
+    "long journals": Component(
         _long_journals,
         "an invocation of {} has a very long journal",
         "every attempt replays the whole journal. Call continue_as_new() in the handler instead "
         "of looping forever, or split a large batch into several invocations",
     ),
-    "slow queues": Part(
+    "slow queues": Component(
         _slow_queues,
         "invocations of {} are queuing for a slot",
         "`perdure invocations list --status ready` shows what they are waiting for. Add workers, "
         "raise their concurrency or invoker.concurrent-invocations-max, or fix the invocations "
         "that are stuck or failing ahead of them",
     ),
-    "issuers": Part(
+    "issuers": Component(
         _issuers,
         "the keys of the issuer {} can't be fetched, so its users may be unable to authenticate",
         "check the issuer, and see `perdure auth status`",
     ),
-    "access file": Part(
+    "access file": Component(
         _access_file,
         "the access file {} can't be used",
         "fix the file: it is reloaded within ten seconds",
     ),
-    "traces": Part(
+    "traces": Component(
         _traces,
         "traces can't be exported to {}",
         "start the collector, or correct tracing-endpoint. Spans are dropped in the meantime",
     ),
-    "compaction": Part(
+    "compaction": Component(
         _compaction,
         "partition {} can't be compacted",
         "purge completed invocations, free some space, or check the disk. The node retries "
         "automatically; see `perdure disk status`",
     ),
-    "scrubs": Part(
+    "scrubs": Component(
         _scrubs,
         "erased data is still in {}",
         "check the free space, the snapshots and worker.durability-mode, and that all nodes are "
         "up. The node retries automatically; see `perdure erase --status`",
     ),
-    "audit head": Part(
+    "audit head": Component(
         _audit_head,
         "the end of the audit log in {} can't be recorded in the metadata",
         "fix the cause, for example by raising the limit on open files. No lines are lost, and the "
         "node retries every minute",
     ),
-    "audit log": Part(
+    "audit log": Component(
         _audit_log,
         "the audit log in {} can't be written, so the admin API rejects all changes",
         "free some space, or check the directory and the disk. The node retries within a minute",

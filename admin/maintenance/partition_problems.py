@@ -10,7 +10,7 @@ from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.segment_chain import open_segment
 from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.table_digests import TablesComparison
-from perdure.cluster.protocol.unsafe_close import is_lost_for_good
+from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.core.durations import format_duration
 from perdure.core.errors import HistoryForsaken
 from perdure.core.limits import CHAIN_SEGMENTS_WARNING, REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
@@ -83,7 +83,7 @@ def _of_waiting(status: ClusterStatus, partition: int, waiting: Wait) -> Problem
     awaited = [
         status.name_of(member.node)
         for member in waiting.members
-        if not is_lost_for_good(known, member)
+        if not is_permanently_lost(known, member)
     ]
     names = awaited or [status.name_of(member.node) for member in waiting.members]
     what = (

@@ -1,6 +1,6 @@
 """Estimates when erased data leaves a node's files, and finds scrubs that fail or are overdue."""
 
-from perdure.admin.maintenance.started_node import StartedNode
+from perdure.admin.maintenance.started_node import NodeComponents
 from perdure.cluster.protocol.trim_policy import DurabilityMode
 from perdure.core.durations import format_duration
 from perdure.core.limits import SCRUB_DELAY_MS, SCRUB_OVERDUE_MS, SCRUB_PAUSE_MS_MAX
@@ -15,7 +15,7 @@ _CAUSES: dict[ScrubTarget, str] = {
 
 
 def estimate_wait_ms(
-    node: StartedNode, scrub_target: ScrubTarget, *, is_forced: bool = False
+    node: NodeComponents, scrub_target: ScrubTarget, *, is_forced: bool = False
 ) -> int | None:
     """Returns how long a place waits for snapshots and trimming after a scrub is due, if known."""
     if scrub_target == "tables" or (scrub_target == "log" and not node.config.is_clustered):
@@ -33,7 +33,7 @@ def estimate_wait_ms(
     return wait_ms + (snapshots.retain + 1) * (snapshots.interval_ms + SCRUB_PAUSE_MS_MAX)
 
 
-def find_stuck_scrubs(node: StartedNode) -> dict[ScrubTarget, str]:
+def find_stuck_scrubs(node: NodeComponents) -> dict[ScrubTarget, str]:
     """Returns the reason for each place whose scrub fails, or takes much longer than estimated."""
     overdue = dict[ScrubTarget, str]()
     for scrub_target, began_ms in node.scrubber.began_ms.items():

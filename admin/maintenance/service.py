@@ -18,7 +18,7 @@ from perdure.admin.maintenance.handler_problems import HandlerFindings
 from perdure.admin.maintenance.log_maintenance import CompareTables, LogMaintenance
 from perdure.admin.maintenance.metadata_inspection import MetadataInspector
 from perdure.admin.maintenance.part_problems import find_failing
-from perdure.admin.maintenance.started_node import StartedNode
+from perdure.admin.maintenance.started_node import NodeComponents
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import Addresses
 from perdure.cluster.protocol.segment_chain import PartitionMeta
@@ -31,7 +31,7 @@ from perdure.node.runtime.base import Runtime
 class MaintenanceService:
     """Owns the checks of metadata and logs. Call ``start`` when it is used."""
 
-    def __init__(self, node: StartedNode, read_handlers: Callable[[], HandlerFindings]) -> None:
+    def __init__(self, node: NodeComponents, read_handlers: Callable[[], HandlerFindings]) -> None:
         runtime, transport = node.runtime, node.transport
         config, clock = node.config, node.machine_clock
         self._node = node

@@ -16,7 +16,7 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.access.audit_log import AuditLog
-from perdure.node.access.doors import Doors
+from perdure.node.access.doors import PortAuthenticators
 from perdure.node.config.model import Config
 from perdure.node.connected.processes import WorkerInfo
 from perdure.node.ingress.application import IngressApplication
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from perdure.node.tracing.export import Tracing
 
 
-class StartedNode(msgspec.Struct, frozen=True, kw_only=True):
+class NodeComponents(msgspec.Struct, frozen=True, kw_only=True):
     """The result of startup, as the admin API and maintenance see it."""
 
     config: Config
@@ -67,7 +67,7 @@ class StartedNode(msgspec.Struct, frozen=True, kw_only=True):
     transport: Transport | None
     client: HttpClient
     discovery: Discovery
-    authenticators: Doors
+    authenticators: PortAuthenticators
     ingress: IngressApplication
     ingress_url: str
     snapshotter: SnapshotScheduler | None

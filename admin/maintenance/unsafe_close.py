@@ -17,7 +17,11 @@ from perdure.cluster.protocol.log_messages import GetSegmentStates
 from perdure.cluster.protocol.log_types import Member, NodeId, SegmentState
 from perdure.cluster.protocol.membership import Nodes
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
-from perdure.cluster.protocol.unsafe_close import Examination, examine, is_lost_for_good
+from perdure.cluster.protocol.unsafe_close import (
+    UnsafeCloseAssessment,
+    examine,
+    is_permanently_lost,
+)
 from perdure.cluster.transport.interface import Transport
 from perdure.core.clock import Clock
 from perdure.core.errors import UnsafeCloseRefused
@@ -40,7 +44,7 @@ class UnsafeCloser:
 
     async def examine(
         self, partition: int, meta: PartitionMeta, nodes: Nodes, tables: Mapping[NodeId, int]
-    ) -> Examination:
+    ) -> UnsafeCloseAssessment:
         """Finds out what is left of the partition's open segment.
 
         ``tables`` has the last applied LSN of each living node.
@@ -52,7 +56,7 @@ class UnsafeCloser:
         if opened is None:
             raise UnsafeCloseRefused(f"partition {partition} has no open segment")
         states = await self._request_states(partition, opened)
-        given_up = {member for member in opened.nodeset if is_lost_for_good(nodes, member)}
+        given_up = {member for member in opened.nodeset if is_permanently_lost(nodes, member)}
         is_short = not opened.rule.is_seal_quorum([m.node for m in states.keys() - given_up])
         holes = await self._find_holes(partition, meta, nodes) if is_short else []
         if is_short and meta.witnesses:  # completing the chain may have moved the log's start
@@ -60,7 +64,7 @@ class UnsafeCloser:
         return examine(opened, states, given_up, tables, holes)
 
     async def allow(
-        self, membership: Membership, partition: int, examined: Examination, by: str
+        self, membership: Membership, partition: int, examined: UnsafeCloseAssessment, by: str
     ) -> PartitionMeta:
         """Allows the next leader to close the segment as examined. Returns the changed register.
 
@@ -129,6 +133,6 @@ class UnsafeCloser:
         return [
             (hole.lower, hole.upper)
             for report in reports
-            if all(is_lost_for_good(nodes, member) for member in report.absent)
+            if all(is_permanently_lost(nodes, member) for member in report.absent)
             for hole in report.missing
         ]

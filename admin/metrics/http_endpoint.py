@@ -16,9 +16,9 @@ from perdure.core.errors import BodyTooLarge, MethodNotAllowed, NotFound, Perdur
 from perdure.core.executor import Executor
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.core.structured_logging import logger
-from perdure.core.task_supervisor import run_for_good
-from perdure.node.access.gate import Gate, check_permission, rejection_headers
-from perdure.node.access.rights import Right
+from perdure.core.task_supervisor import spawn_critical
+from perdure.node.access.gate import Authenticator, check_permission, rejection_headers
+from perdure.node.access.rights import Permission
 from perdure.node.ingress.node_health import NodeHealth
 from perdure.web.server import Exchange
 
@@ -55,7 +55,7 @@ class MetricsEndpoint:
         self._covers_machine = covers_machine
         self._scraped_sockets = sibling_sockets if covers_machine else ()
         self._statistics: Callable[[], NodeStatistics] | None = None
-        self._gate: Gate | None = None
+        self._gate: Authenticator | None = None
         self._scrapes: set[asyncio.Task[None]] = set()
         self._starting: dict[str, object] = {
             "status": "StartingUp",
@@ -63,7 +63,9 @@ class MetricsEndpoint:
             "cluster_name": cluster_name,
         }
 
-    def serve_metrics(self, statistics: "Callable[[], NodeStatistics]", gate: Gate | None) -> None:
+    def serve_metrics(
+        self, statistics: "Callable[[], NodeStatistics]", gate: Authenticator | None
+    ) -> None:
         """Starts to serve the statistics of a started node. Without a gate, they are public."""
         self._statistics, self._gate = statistics, gate
 
@@ -88,7 +90,7 @@ class MetricsEndpoint:
             exchange.respond(503, [_JSON], msgspec.json.encode(self._starting))
         elif self._may_scrape(exchange):
             if self._scraped_sockets:
-                task = run_for_good(self._scrape_machine(exchange), "metrics.scrape")
+                task = spawn_critical(self._scrape_machine(exchange), "metrics.scrape")
                 self._scrapes.add(task)
                 task.add_done_callback(self._scrapes.discard)
             else:
@@ -115,7 +117,7 @@ class MetricsEndpoint:
         """Returns whether the caller may read metrics. Otherwise it has got its response."""
         try:
             if self._gate is not None:
-                check_permission(self._gate.admit(exchange), Right.LOOK)
+                check_permission(self._gate.admit(exchange), Permission.LOOK)
         except PerdureError as error:
             self._reject(exchange, error)
             return False

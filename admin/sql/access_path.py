@@ -12,9 +12,9 @@ from perdure.admin.sql.key_ranges import (
     ALWAYS,
     KEY_COLUMN,
     SERVICE_COLUMN,
-    Need,
     Range,
     Restriction,
+    ScanRequirements,
     invocation_ranges,
     partitions_of,
     whole_tables,
@@ -44,7 +44,7 @@ from perdure.engine.tables.partition_store import TableId
 _OBJECTS_MAX = 256
 
 
-def access_ranges(names: StatusNames, need: Need, count: int) -> list[Range]:
+def access_ranges(names: StatusNames, need: ScanRequirements, count: int) -> list[Range]:
     """Returns the key ranges to read, all of the same table."""
     if _is_search_by_key(names, need):
         partitions = partitions_of(need.scans[0], count, KEY_COLUMN)
@@ -68,7 +68,7 @@ def table_of(ranges: list[Range]) -> TableId:
 
 
 def invocation_rows(
-    names: StatusNames, view: ReadView, need: Need, ranges: list[Range]
+    names: StatusNames, view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[InvocationRow]]:
     """Yields the rows in ranges, in the order of creation if the statement needs one."""
     if _is_search_by_key(names, need):
@@ -86,7 +86,7 @@ def invocation_rows(
         yield [row for row in rows if row is not None]
 
 
-def _is_search_by_key(names: StatusNames, need: Need) -> bool:
+def _is_search_by_key(names: StatusNames, need: ScanRequirements) -> bool:
     """True if a statement names the key of an object, and not its service, its id or its status."""
     scan = need.scans[0]
     return (
@@ -97,7 +97,7 @@ def _is_search_by_key(names: StatusNames, need: Need) -> bool:
 
 
 def _find_by_key(
-    names: StatusNames, view: ReadView, need: Need, ranges: list[Range]
+    names: StatusNames, view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> list[Range]:
     """Returns the ranges of the objects with the keys that a statement names.
 
@@ -112,7 +112,7 @@ def _find_by_key(
     return [object_range(partition, group, span) for partition, group in groups]
 
 
-def _table_for(names: StatusNames, need: Need, scan: Restriction) -> TableId:
+def _table_for(names: StatusNames, need: ScanRequirements, scan: Restriction) -> TableId:
     """Chooses the table or index that probably reads the fewest rows for a scan.
 
     An object usually has few invocations, and few invocations of all are unfinished. A service
@@ -137,7 +137,7 @@ def _table_for(names: StatusNames, need: Need, scan: Restriction) -> TableId:
 
 
 def _split_by_object(
-    names: StatusNames, view: ReadView, need: Need, ranges: list[Range]
+    names: StatusNames, view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> list[Range]:
     """Returns one range per object of a service, if the statement has an order or a time span.
 
@@ -156,7 +156,7 @@ def _split_by_object(
     return [object_range(partition, group, span) for partition, group in groups]
 
 
-def _is_covered(key_columns: frozenset[str], need: Need) -> bool:
+def _is_covered(key_columns: frozenset[str], need: ScanRequirements) -> bool:
     """True if an index's keys contain all columns that the statement needs."""
     return need.columns is not None and need.columns <= key_columns
 
@@ -166,7 +166,7 @@ def _is_covered(key_columns: frozenset[str], need: Need) -> bool:
 _RowReader = Callable[[ReadView, RawRow], InvocationRow | None]
 
 
-def _row_reader(table: TableId, need: Need) -> _RowReader:
+def _row_reader(table: TableId, need: ScanRequirements) -> _RowReader:
     if table is TableId.STATUSES:
         return _row_from_status_key if _is_covered(STATUS_KEY_COLUMNS, need) else read_by_status
     if table is TableId.LABELS:

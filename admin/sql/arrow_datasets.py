@@ -11,7 +11,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from perdure.admin.sql.arrow_ipc import pack_condition, unpack_batches
-from perdure.admin.sql.key_ranges import Need, Order
+from perdure.admin.sql.key_ranges import Order, ScanRequirements
 from perdure.admin.sql.lazy_imports import arrow, dataset
 from perdure.admin.sql.read_view import ReadView, RemoteScan, ScanRequest
 from perdure.admin.sql.schema import PAYLOADS, TABLES, Kind
@@ -48,7 +48,7 @@ class Table:
         self.has_payloads = has_payloads
         self._hidden = frozenset[str]() if has_payloads else PAYLOADS.get(name, frozenset())
         self.partition_count = partition_count
-        self.need = Need()
+        self.need = ScanRequirements()
         self.filter_columns: frozenset[str] = frozenset()
         self.limits: Any = None
         self.view: ReadView | None = None

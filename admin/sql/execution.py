@@ -12,7 +12,7 @@ from typing import Any
 
 from perdure.admin.sql import json_operators, row_limits
 from perdure.admin.sql.arrow_datasets import Table, TableDataset
-from perdure.admin.sql.key_ranges import Need
+from perdure.admin.sql.key_ranges import ScanRequirements
 from perdure.admin.sql.lazy_imports import arrow, datafusion
 from perdure.admin.sql.pushdown import Scan, scans
 from perdure.admin.sql.read_view import ReadView
@@ -114,7 +114,7 @@ def plan(
         order = same[0].order
         if len(same) > 1 or not table.source.can_order(same[0].restriction):
             order = None  # other scans of the table may need more rows
-        table.need = Need(tuple(other.restriction for other in same), order=order)
+        table.need = ScanRequirements(tuple(other.restriction for other in same), order=order)
         if any(other.filter_columns is None for other in same):
             table.filter_columns = frozenset(TABLES[scan.table])
         else:

@@ -17,7 +17,7 @@ from perdure.core.ids import (
     partition_key_of,
     partition_of,
 )
-from perdure.engine.tables.invocations import Flow, filed_service
+from perdure.engine.tables.invocations import FlowControl, filed_service
 from perdure.engine.tables.keys import (
     after_prefix,
     index_suffix,
@@ -68,7 +68,7 @@ class Order(NamedTuple):
     is_descending: bool
 
 
-class Need(msgspec.Struct, frozen=True):
+class ScanRequirements(msgspec.Struct, frozen=True):
     """The rows that a statement needs of a table. ``columns``: all that it uses; None: unknown."""
 
     scans: Restrictions = ALL_ROWS
@@ -93,7 +93,7 @@ class Range(NamedTuple):
 
 
 def invocation_ranges(
-    table: TableId, need: Need, count: int, key_column: str | None = None
+    table: TableId, need: ScanRequirements, count: int, key_column: str | None = None
 ) -> list[Range]:
     """Returns the ranges to read of a table that is sorted by invocation id.
 
@@ -131,7 +131,7 @@ def partitions_of(scan: Restriction, count: int, key_column: str | None = None) 
     return {partition_of(key_partition_key(each), count) for each in hashed}
 
 
-def object_ranges(table: TableId, need: Need, count: int) -> list[Range]:
+def object_ranges(table: TableId, need: ScanRequirements, count: int) -> list[Range]:
     """Returns the ranges to read of a table that is sorted by service and object key.
 
     Objects in scopes are filed under other names, in the partition of their scope.
@@ -185,10 +185,10 @@ def _ranges_of_prefixes(
 
 
 def _prefix_in_scope(scope: str, service: str) -> bytes:
-    return service_prefix(filed_service(service, Flow(scope)))
+    return service_prefix(filed_service(service, FlowControl(scope)))
 
 
-def requested_ids(need: Need, column: str = "id") -> list[InvocationId] | None:
+def requested_ids(need: ScanRequirements, column: str = "id") -> list[InvocationId] | None:
     """Returns the invocation ids that a statement names; None if it doesn't filter by id."""
     ids: list[InvocationId] = []
     for scan in need.scans:

@@ -6,7 +6,7 @@ a scope in the filters, any partition can have the object. Pure.
 
 from collections.abc import Iterable, Sequence
 
-from perdure.admin.sql.key_ranges import Need, Range, texts_in
+from perdure.admin.sql.key_ranges import Range, ScanRequirements, texts_in
 from perdure.admin.sql.read_view import ReadView
 from perdure.engine.tables.keys import (
     after_prefix,
@@ -19,7 +19,7 @@ from perdure.engine.tables.keys import (
 _GROUPS_MAX = 256
 
 
-def searched_keys(need: Need, service_column: str, key_column: str) -> list[str] | None:
+def searched_keys(need: ScanRequirements, service_column: str, key_column: str) -> list[str] | None:
     """Returns the keys if a statement names keys and no services, in its only scan."""
     if len(need.scans) > 1:
         return None

@@ -17,7 +17,7 @@ from perdure.storage.kv_store import Snapshot
 log = logger("query")
 
 
-class Opened(NamedTuple):
+class LocalSnapshot(NamedTuple):
     """Snapshots by partition, running sessions by invocation, and rules by pattern."""
 
     snapshots: dict[int, Snapshot]
@@ -40,7 +40,7 @@ class LocalTables:
         """True if statements read the partition on this node."""
         return self._is_single_node or self._partitions[partition].leader.is_leading
 
-    async def open(self, tables: Sequence[int], session_partitions: Sequence[int]) -> Opened:
+    async def open(self, tables: Sequence[int], session_partitions: Sequence[int]) -> LocalSnapshot:
         """Opens tables and captures sessions. They include everything that was acknowledged before.
 
         Raises:
@@ -63,7 +63,7 @@ class LocalTables:
             for snapshot in snapshots.values():
                 snapshot.close()
             raise
-        return Opened(snapshots, sessions, self._rules())
+        return LocalSnapshot(snapshots, sessions, self._rules())
 
     def _rules(self) -> Mapping[str, Rule]:
         """Returns the present rules of the cluster, which partitions may not have adopted yet."""

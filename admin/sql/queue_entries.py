@@ -13,9 +13,9 @@ from perdure.admin.sql.access_path import read_by_status
 from perdure.admin.sql.invocation_columns import STATUS, InvocationRow, stored_row
 from perdure.admin.sql.key_ranges import (
     ALWAYS,
-    Need,
     Range,
     Restriction,
+    ScanRequirements,
     ids_in,
     invocation_ranges,
     merged,
@@ -31,7 +31,7 @@ from perdure.core.ids import format_edit_id, format_invocation_id, format_queue_
 from perdure.engine.endings import outcome_of
 from perdure.engine.tables.invocations import (
     Completed,
-    Flow,
+    FlowControl,
     HandlerKind,
     Queued,
     Status,
@@ -77,16 +77,16 @@ class StateEdit(NamedTuple):
         name = self.group
         if self.scope is not None:
             target = Target(self.service, "", self.key, HandlerKind.EXCLUSIVE)
-            name = queue_of(Flow(self.scope), target)
+            name = queue_of(FlowControl(self.scope), target)
         return format_queue_id(self.partition_key, name)
 
 
-def entry_ranges(need: Need, count: int) -> list[Range]:
+def entry_ranges(need: ScanRequirements, count: int) -> list[Range]:
     """Returns the ranges of invocations, or of their index by status, and of inboxes."""
     statuses = [_statuses_of(scan) for scan in need.scans]
     if any(Status.COMPLETED in each for each in statuses):
         scans = tuple(Restriction(_with_id(scan)) for scan in need.scans)
-        ranges = invocation_ranges(TableId.INVOCATIONS, Need(scans), count)
+        ranges = invocation_ranges(TableId.INVOCATIONS, ScanRequirements(scans), count)
     else:
         ranges = []
         for scan, scan_statuses in zip(need.scans, statuses, strict=True):
@@ -98,7 +98,7 @@ def entry_ranges(need: Need, count: int) -> list[Range]:
 
 
 def entry_rows(
-    view: ReadView, need: Need, ranges: list[Range]
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[InvocationRow | StateEdit]]:
     """Yields the entries in ranges."""
     for key_range in ranges:

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from perdure.admin.sql.access_path import read_by_status
 from perdure.admin.sql.invocation_columns import STATUS
-from perdure.admin.sql.key_ranges import ALWAYS, Need, Range
+from perdure.admin.sql.key_ranges import ALWAYS, Range, ScanRequirements
 from perdure.admin.sql.queue_tables import QUEUES, Queue, queue_ranges, queues
 from perdure.admin.sql.read_view import ReadView
 from perdure.admin.sql.status_index import ranges_of_statuses
@@ -33,7 +33,7 @@ class StagedQueue(NamedTuple):
     counts: Mapping[Status, int]
 
 
-def staged_ranges(need: Need, count: int) -> list[Range]:
+def staged_ranges(need: ScanRequirements, count: int) -> list[Range]:
     """Returns the ranges of the tables that have queues, and of the invocations to be counted."""
     statuses = {
         status for name, status in _COUNTED.items() if need.columns is None or name in need.columns
@@ -41,7 +41,9 @@ def staged_ranges(need: Need, count: int) -> list[Range]:
     return queue_ranges(need, count) + ranges_of_statuses(statuses, ALWAYS, range(count))
 
 
-def staged_queues(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[StagedQueue]]:
+def staged_queues(
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
+) -> Iterator[list[StagedQueue]]:
     """Yields the queues in which something waits."""
     waiting = [each for each in ranges if each.lower[0] != TableId.STATUSES]
     all_queues = list(chain.from_iterable(queues(view, need, waiting)))

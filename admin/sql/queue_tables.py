@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from perdure.admin.sql.key_ranges import Need, Range, whole_tables
+from perdure.admin.sql.key_ranges import Range, ScanRequirements, whole_tables
 from perdure.admin.sql.read_view import ReadView
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import InvocationId, format_invocation_id, format_queue_id
@@ -79,17 +79,17 @@ class Queue(NamedTuple):
 # --- Rules and limits -----------------------------------------------------------------------------
 
 
-def rules(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[Any]]:
+def rules(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Iterator[list[Any]]:
     """Yields all rules with their patterns."""
     yield sorted(view.rules.items())
 
 
-def pool_ranges(need: Need, count: int) -> list[Range]:
+def pool_ranges(need: ScanRequirements, count: int) -> list[Range]:
     """Returns the ranges of the table ``pools``."""
     return whole_tables(TableId.POOLS, range(count))
 
 
-def limits(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[Limit]]:
+def limits(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Iterator[list[Limit]]:
     """Yields the scopes and limit keys that are in use."""
     for key_range in ranges:
         pools = _pools(view, key_range)
@@ -114,12 +114,12 @@ def limits(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[Lim
 # --- Queues ---------------------------------------------------------------------------------------
 
 
-def queue_ranges(need: Need, count: int) -> list[Range]:
+def queue_ranges(need: ScanRequirements, count: int) -> list[Range]:
     """Returns the ranges of the tables that have queues."""
     return pool_ranges(need, count) + whole_tables(TableId.LOCKS, range(count))
 
 
-def queues(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[Queue]]:
+def queues(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Iterator[list[Queue]]:
     """Yields the queues in which something waits."""
     for key_range in ranges:
         if key_range.lower[0] == TableId.POOLS:

@@ -10,7 +10,7 @@ from heapq import merge
 from itertools import islice
 from typing import NamedTuple, Protocol
 
-from perdure.admin.sql.key_ranges import Need, Order, Range
+from perdure.admin.sql.key_ranges import Order, Range, ScanRequirements
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError, QueryTooLarge
 from perdure.core.ids import InvocationId
@@ -40,7 +40,7 @@ class ScanRequest(NamedTuple):
     table: str
     columns: tuple[str, ...]
     filter_columns: frozenset[str]
-    need: Need
+    need: ScanRequirements
     condition: bytes | None
     has_payloads: bool
 

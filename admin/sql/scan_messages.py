@@ -6,7 +6,7 @@ The reading node chooses the numbers: ``ticket`` identifies a statement, ``scan`
 
 import msgspec
 
-from perdure.admin.sql.key_ranges import ALWAYS, Need, Order, Restriction, Span, Values
+from perdure.admin.sql.key_ranges import ALWAYS, Order, Restriction, ScanRequirements, Span, Values
 from perdure.cluster.protocol.message_codec import Message, Request
 
 _Values = dict[str, tuple[str, ...]]  # as JSON
@@ -88,7 +88,7 @@ class CloseReadView(Message, frozen=True, tag=0x0607):
     ticket: int
 
 
-def pack_scans(need: Need) -> tuple[Conditions, ...]:
+def pack_scans(need: ScanRequirements) -> tuple[Conditions, ...]:
     """Returns a need's restrictions in the form for messages."""
     return tuple(
         Conditions(
@@ -103,7 +103,7 @@ def pack_scans(need: Need) -> tuple[Conditions, ...]:
     )
 
 
-def unpack_need(request: OpenScan) -> Need:
+def unpack_need(request: OpenScan) -> ScanRequirements:
     """Returns the need of a request. Its columns are those of the scan."""
     scans = tuple(
         Restriction(
@@ -116,7 +116,9 @@ def unpack_need(request: OpenScan) -> Need:
         )
         for scan in request.scans
     )
-    return Need(scans, order=Order(*request.order) if request.order is not None else None)
+    return ScanRequirements(
+        scans, order=Order(*request.order) if request.order is not None else None
+    )
 
 
 def _pack_values(values: Values) -> _Values:

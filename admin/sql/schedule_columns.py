@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from perdure.admin.sql.key_ranges import Need, Range, merged, texts_in, whole_tables
+from perdure.admin.sql.key_ranges import Range, ScanRequirements, merged, texts_in, whole_tables
 from perdure.admin.sql.read_view import ReadView
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import format_invocation_id, partition_of
@@ -44,7 +44,7 @@ class RunRow(NamedTuple):
     run: ScheduleRun
 
 
-def schedule_ranges(table: TableId, need: Need, count: int) -> list[Range]:
+def schedule_ranges(table: TableId, need: ScanRequirements, count: int) -> list[Range]:
     """Returns the ranges to read of a table that is sorted by schedule."""
     ranges: list[Range] = []
     for scan in need.scans:
@@ -57,13 +57,15 @@ def schedule_ranges(table: TableId, need: Need, count: int) -> list[Range]:
     return merged(ranges)
 
 
-def schedule_rows(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[ScheduleRow]]:
+def schedule_rows(
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
+) -> Iterator[list[ScheduleRow]]:
     """Yields schedules in batches."""
     for batch in view.scan(ranges):
         yield [ScheduleRow(split_schedule_key(raw.key), _SCHEDULE(raw.value)) for raw in batch]
 
 
-def run_rows(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[RunRow]]:
+def run_rows(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Iterator[list[RunRow]]:
     """Yields runs in batches."""
     for batch in view.scan(ranges):
         yield [

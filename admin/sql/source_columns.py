@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from perdure.admin.sql.key_ranges import Need, Range
+from perdure.admin.sql.key_ranges import Range, ScanRequirements
 from perdure.admin.sql.read_view import ReadView
 from perdure.engine.tables.sources import (
     ParkedRecord,
@@ -33,7 +33,7 @@ class ParkedRow(NamedTuple):
 
 
 def source_partition_rows(
-    view: ReadView, need: Need, ranges: list[Range]
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[SourcePartitionRow]]:
     """Yields parts in batches."""
     for batch in view.scan(ranges):
@@ -43,7 +43,9 @@ def source_partition_rows(
         ]
 
 
-def parked_rows(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[ParkedRow]]:
+def parked_rows(
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
+) -> Iterator[list[ParkedRow]]:
     """Yields parked records in batches."""
     for batch in view.scan(ranges):
         yield [

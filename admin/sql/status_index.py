@@ -9,9 +9,9 @@ from collections.abc import Iterable, Mapping
 from perdure.admin.sql.key_ranges import (
     ALWAYS,
     KEY_COLUMN,
-    Need,
     Range,
     Restriction,
+    ScanRequirements,
     Span,
     merged,
     partitions_of,
@@ -46,7 +46,7 @@ STATUS_KEY_COLUMNS = frozenset({"partition_key", "id", "status", "created_at"})
 _CREATION_COLUMNS = ("created_at", "scheduled_at")
 
 
-def status_ranges(names: StatusNames, need: Need, count: int) -> list[Range]:
+def status_ranges(names: StatusNames, need: ScanRequirements, count: int) -> list[Range]:
     """Returns the ranges of the index that contain the rows for all scans."""
     ranges: list[Range] = []
     for scan in need.scans:

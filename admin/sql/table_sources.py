@@ -19,9 +19,9 @@ from perdure.admin.sql import (
 from perdure.admin.sql.access_path import access_ranges, can_order, invocation_rows
 from perdure.admin.sql.invocation_columns import INVOCATION, STATE, STATUS
 from perdure.admin.sql.key_ranges import (
-    Need,
     Range,
     Restriction,
+    ScanRequirements,
     invocation_ranges,
     object_ranges,
     requested_ids,
@@ -85,11 +85,11 @@ from perdure.node.streams.subscription_state import MAIN, Subscription, decode_s
 Column = Callable[[Any], Any]
 
 
-def _no_ranges(need: Need, partition_count: int) -> list[Range]:
+def _no_ranges(need: ScanRequirements, partition_count: int) -> list[Range]:
     return []
 
 
-def _all_of(table: TableId) -> Callable[[Need, int], list[Range]]:
+def _all_of(table: TableId) -> Callable[[ScanRequirements, int], list[Range]]:
     """Has all rows of a table read, whatever is needed."""
     return lambda need, partition_count: whole_tables(table, range(partition_count))
 
@@ -107,13 +107,13 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     columns: Mapping[str, Column]
-    rows: Callable[[ReadView, Need, list[Range]], Iterator[list[Any]]]
-    ranges: Callable[[Need, int], list[Range]] = msgspec.field(default=_no_ranges)
+    rows: Callable[[ReadView, ScanRequirements, list[Range]], Iterator[list[Any]]]
+    ranges: Callable[[ScanRequirements, int], list[Range]] = msgspec.field(default=_no_ranges)
     can_order: Callable[[Restriction], bool] = msgspec.field(default=_never)
     needs_sessions: bool = False
-    session_partitions: Callable[[Need, int], set[int]] | None = None
+    session_partitions: Callable[[ScanRequirements, int], set[int]] | None = None
 
-    def partitions(self, need: Need, partition_count: int) -> set[int]:
+    def partitions(self, need: ScanRequirements, partition_count: int) -> set[int]:
         """Returns the partitions that can have needed rows; empty for the registry, which all
         nodes have."""
         if self.session_partitions is not None:
@@ -124,7 +124,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
 # --- Sessions -------------------------------------------------------------------------------------
 
 
-def _sessions(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[Any]]:
+def _sessions(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Iterator[list[Any]]:
     ids = requested_ids(need)
     chosen = (
         sorted(view.sessions) if ids is None else [each for each in ids if each in view.sessions]
@@ -133,7 +133,7 @@ def _sessions(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[
         yield [(each, view.sessions[each]) for each in chosen[start : start + QUERY_SCAN_ROWS]]
 
 
-def _session_partitions(need: Need, partition_count: int) -> set[int]:
+def _session_partitions(need: ScanRequirements, partition_count: int) -> set[int]:
     ids = requested_ids(need)
     if ids is None:
         return set(range(partition_count))
@@ -159,7 +159,9 @@ _CHUNK = msgspec.msgpack.Decoder(bytes).decode
 _EVENT = msgspec.msgpack.Decoder(Event).decode
 
 
-def _journal(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[_JournalRow]]:
+def _journal(
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
+) -> Iterator[list[_JournalRow]]:
     for batch in view.scan(ranges):
         rows: list[_JournalRow] = []
         size = 0
@@ -180,7 +182,9 @@ def _chunk(view: ReadView, partition: int, key: bytes) -> bytes | None:
     return None if raw is None else _CHUNK(raw)
 
 
-def _events(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[_EventRow]]:
+def _events(
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
+) -> Iterator[list[_EventRow]]:
     for batch in view.scan(ranges):
         yield [_EventRow(split_invocation_key(raw.key), _EVENT(raw.value)) for raw in batch]
 
@@ -231,10 +235,14 @@ class _ObjectRow(NamedTuple):
 _NAMES = msgspec.msgpack.Decoder(ObjectNames).decode
 
 
-def _objects(decoder: Any) -> Callable[[ReadView, Need, list[Range]], Iterator[list[_ObjectRow]]]:
+def _objects(
+    decoder: Any,
+) -> Callable[[ReadView, ScanRequirements, list[Range]], Iterator[list[_ObjectRow]]]:
     decode = decoder.decode
 
-    def rows(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[_ObjectRow]]:
+    def rows(
+        view: ReadView, need: ScanRequirements, ranges: list[Range]
+    ) -> Iterator[list[_ObjectRow]]:
         keys = searched_keys(need, "service_name", "service_key")
         for batch in view.scan(ranges if keys is None else narrowed(view, ranges, keys)):
             rows = (_object_row(view, raw, decode) for raw in batch)
@@ -283,13 +291,17 @@ def _promise_text(row: _ObjectRow) -> str | None:
     return _text_or_none(value) if value is not None else None
 
 
-def _inbox(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[_ObjectRow]]:
+def _inbox(
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
+) -> Iterator[list[_ObjectRow]]:
     for rows in _objects(msgspec.msgpack.Decoder(Waiting))(view, need, ranges):
         # The queue also contains waiting edits of state, which are not invocations.
         yield [row for row in rows if isinstance(row.stored, WaitingInvocation)]
 
 
-def _unscoped_locks(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[_ObjectRow]]:
+def _unscoped_locks(
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
+) -> Iterator[list[_ObjectRow]]:
     """Leaves out the locks of scopes, for which this table of former releases has no column."""
     for rows in _objects(msgspec.msgpack.Decoder(Lock))(view, need, ranges):
         yield [row for row in rows if row.scope is None]
@@ -345,7 +357,7 @@ _TYPES = {
 
 
 def _services(
-    view: ReadView, need: Need, ranges: list[Range]
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[tuple[Service, str]]]:
     registry = view.registry
     yield [
@@ -354,7 +366,9 @@ def _services(
     ]
 
 
-def _deployments(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[Deployment]]:
+def _deployments(
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
+) -> Iterator[list[Deployment]]:
     yield sorted(view.registry.deployments.values(), key=lambda each: each.id)
 
 
@@ -382,7 +396,7 @@ _STREAM = msgspec.msgpack.Decoder(Stream).decode
 _SHOWN_STATES = (StreamState.OPEN, StreamState.CLOSED)
 
 
-def _streams(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[Stream]]:
+def _streams(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Iterator[list[Stream]]:
     """Yields the streams, without forks that are being made and streams that were deleted."""
     for batch in view.scan(ranges):
         streams = (_STREAM(raw.value) for raw in batch)
@@ -421,7 +435,7 @@ class _SubscriptionRow(NamedTuple):
     found: Subscription
 
 
-def _subscription_ranges(need: Need, partition_count: int) -> list[Range]:
+def _subscription_ranges(need: ScanRequirements, partition_count: int) -> list[Range]:
     """Returns the state of the service in each partition."""
     table = bytes([TableId.STATE])
     lower, upper = key_range(SERVICE, "")
@@ -436,7 +450,7 @@ def _subscription_row(key: str, entry: StateEntry) -> _SubscriptionRow | None:
 
 
 def _subscriptions(
-    view: ReadView, need: Need, ranges: list[Range]
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[_SubscriptionRow]]:
     for rows in _objects(msgspec.msgpack.Decoder(StateEntry))(view, need, ranges):
         decoded = (_subscription_row(row.key, row.stored) for row in rows)
@@ -482,7 +496,9 @@ _SUBSCRIPTIONS: dict[str, Column] = {
 _RULE_ROW = msgspec.msgpack.Decoder(RuleRow).decode
 
 
-def _hooks(view: ReadView, need: Need, ranges: list[Range]) -> Iterator[list[tuple[str, Hook]]]:
+def _hooks(
+    view: ReadView, need: ScanRequirements, ranges: list[Range]
+) -> Iterator[list[tuple[str, Hook]]]:
     """Yields all hooks with their names."""
     for batch in view.scan(ranges):
         yield list(hooks_in({raw.key.decode(): _RULE_ROW(raw.value) for raw in batch}).items())

@@ -10,9 +10,9 @@ from perdure.admin.sql.key_ranges import (
     ALWAYS,
     KEY_COLUMN,
     SERVICE_COLUMN,
-    Need,
     Range,
     Restriction,
+    ScanRequirements,
     Span,
     merged,
     partitions_of,
@@ -26,7 +26,7 @@ TARGET_KEY_COLUMNS = frozenset({"partition_key", "id", "created_at", SERVICE_COL
 _TABLE = bytes((TableId.TARGETS,))
 
 
-def target_ranges(need: Need, count: int) -> list[Range]:
+def target_ranges(need: ScanRequirements, count: int) -> list[Range]:
     """Returns the ranges of the index that contain the rows for all scans; each scan names
     services."""
     ranges: list[Range] = []

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from perdure.core.errors import CrossSiteRequest
-from perdure.node.access.register import Door
+from perdure.node.access.register import AuthMode
 from perdure.node.config.enums import UiMode
 from perdure.node.config.model import Config
 from perdure.web.codec_interface import Headers
@@ -83,7 +83,7 @@ def browser_guard(config: Config) -> BrowserGuard:
     return BrowserGuard(
         hosts=frozenset(name.lower() for name in (*config.ui.hosts, advertised or "") if name),
         is_local=config.admin.bind_address.is_loopback,
-        is_open=config.admin.access is Door.OPEN,
+        is_open=config.admin.access is AuthMode.OPEN,
         is_read_only=config.ui.mode is UiMode.READ_ONLY,
     )
 

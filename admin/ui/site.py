@@ -56,7 +56,7 @@ _DATA = re.compile(r'useData\("([^"]+)"')
 _PAGE_HEADERS: Headers = [(b"content-type", _TYPES[".html"]), (b"cache-control", b"no-cache")]
 
 
-class Answer(msgspec.Struct, frozen=True):
+class StaticResponse(msgspec.Struct, frozen=True):
     """A response without length and date."""
 
     status: int
@@ -94,7 +94,7 @@ class Site:
         self._files: _Files | None = None
         self._compressed: dict[str, bytes] = {}
 
-    def answer(self, path: str, headers: Headers) -> Answer | None:
+    def answer(self, path: str, headers: Headers) -> StaticResponse | None:
         """Returns the response to a GET request; None if the path isn't the UI's."""
         if path == "/":
             accepted = next((value for name, value in headers if name == b"accept"), b"")
@@ -109,7 +109,7 @@ class Site:
             return _manual_page(_MANUAL / page[1], headers)
         return self._page(path.removeprefix(ROOT), headers) if path.startswith(ROOT) else None
 
-    def _page(self, location: str, headers: Headers) -> Answer:
+    def _page(self, location: str, headers: Headers) -> StaticResponse:
         """Returns the one page, whose script shows what the address names.
 
         It lists all files and data for that, so that the browser loads them at once.
@@ -134,7 +134,7 @@ class Site:
         page = page.replace("{base}", base).replace("{digest}", self._files.digest)
         return _compressible(page.encode(), self._page_headers, headers)
 
-    def _file(self, name: str, headers: Headers) -> Answer:
+    def _file(self, name: str, headers: Headers) -> StaticResponse:
         if self._files is None:
             self._page("", [])
         assert self._files is not None
@@ -147,7 +147,7 @@ class Site:
         kind = _TYPES[Path(path).suffix]
         kept = (b"cache-control", b"public, max-age=31536000, immutable")
         if not _accepts_gzip(headers):
-            return Answer(200, [(b"content-type", kind), kept, *_SAFETY], content)
+            return StaticResponse(200, [(b"content-type", kind), kept, *_SAFETY], content)
         if path not in self._compressed:
             self._compressed[path] = gzip.compress(content, mtime=0)
         return _encoded(self._compressed[path], [(b"content-type", kind), kept])
@@ -208,7 +208,7 @@ def _shown_module(
     return []
 
 
-def _manual_pages(headers: Headers) -> Answer:
+def _manual_pages(headers: Headers) -> StaticResponse:
     """Returns all pages of the manual, each as Markdown by its name. The search reads them."""
     pages = {
         path.relative_to(_MANUAL).with_suffix("").as_posix(): path.read_text()
@@ -218,7 +218,7 @@ def _manual_pages(headers: Headers) -> Answer:
     return _compressible(msgspec.json.encode(pages), own, headers)
 
 
-def _manual_page(path: Path, headers: Headers) -> Answer:
+def _manual_page(path: Path, headers: Headers) -> StaticResponse:
     """Returns a page of the manual as Markdown, which the pages of the UI read."""
     try:
         text = path.read_bytes()
@@ -228,24 +228,24 @@ def _manual_page(path: Path, headers: Headers) -> Answer:
     return _compressible(text, [kind, (b"cache-control", b"no-cache")], headers)
 
 
-def _compressible(body: bytes, own: Headers, request_headers: Headers) -> Answer:
+def _compressible(body: bytes, own: Headers, request_headers: Headers) -> StaticResponse:
     if _accepts_gzip(request_headers):
         return _encoded(gzip.compress(body, mtime=0), own)
-    return Answer(200, [*own, *_SAFETY], body)
+    return StaticResponse(200, [*own, *_SAFETY], body)
 
 
-def _encoded(body: bytes, own: Headers) -> Answer:
+def _encoded(body: bytes, own: Headers) -> StaticResponse:
     encoding = [(b"content-encoding", b"gzip"), (b"vary", b"accept-encoding")]
-    return Answer(200, [*own, *encoding, *_SAFETY], body)
+    return StaticResponse(200, [*own, *encoding, *_SAFETY], body)
 
 
 def _accepts_gzip(headers: Headers) -> bool:
     return any(name == b"accept-encoding" and b"gzip" in value for name, value in headers)
 
 
-def _redirect(location: str) -> Answer:
-    return Answer(302, [(b"location", location.encode()), (b"cache-control", b"no-store")])
+def _redirect(location: str) -> StaticResponse:
+    return StaticResponse(302, [(b"location", location.encode()), (b"cache-control", b"no-store")])
 
 
-def _text(status: int, message: bytes) -> Answer:
-    return Answer(status, [(b"content-type", b"text/plain"), *_SAFETY], message + b"\n")
+def _text(status: int, message: bytes) -> StaticResponse:
+    return StaticResponse(status, [(b"content-type", b"text/plain"), *_SAFETY], message + b"\n")

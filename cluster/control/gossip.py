@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Callable
 
 from perdure.cluster.protocol.failure_detector import (
+    AnnouncedState,
     Effect,
     FailureDetector,
     Gossip,
-    Intention,
     NodeChanged,
     Replaced,
     SendGossip,
@@ -66,7 +66,7 @@ class Gossiper:
 
     def stopping(self) -> None:
         """Announces that this node hands over its partitions and takes no new ones."""
-        self.detector.intention = Intention.STOPPING
+        self.detector.intention = AnnouncedState.STOPPING
         self.detector.send_report_soon()
 
     def farewell(self) -> None:

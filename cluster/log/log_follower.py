@@ -71,7 +71,7 @@ class FollowerPorts(msgspec.Struct, frozen=True, kw_only=True):
     delay_factor: float = 1
 
 
-class _News:
+class _Wakeup:
     """Wakes a follower: a little after new records, so that it applies several together, or now."""
 
     def __init__(self, delay_s: float) -> None:
@@ -134,7 +134,7 @@ class Follower:
         self._ports = ports
         self._core = ReaderCore(partition, next_lsn, ports.server.member, epoch)
         self._meta: PartitionMeta
-        self._news = _News(ports.delay_factor * READER_BATCH_MS / 1000)
+        self._news = _Wakeup(ports.delay_factor * READER_BATCH_MS / 1000)
         self._watching: tuple[SegmentKey, Callable[[], object]] | None = None
         self._polled = 0
         # The local replica hears nothing of records that it missed long ago, unless more follow.

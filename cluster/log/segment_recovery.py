@@ -13,9 +13,9 @@ from perdure.cluster.protocol.log_types import Member, SealOk, SegmentParams
 from perdure.cluster.protocol.message_codec import Request
 from perdure.cluster.protocol.segment_recovery import (
     Copy,
-    Permissions,
     Recovered,
     RecoveryCore,
+    RecoveryOverrides,
     Repair,
     Seal,
     Wait,
@@ -30,7 +30,7 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 
-CheckClaim = Callable[[], Awaitable[Permissions]]
+CheckClaim = Callable[[], Awaitable[RecoveryOverrides]]
 """Raises if another node has claimed the partition. Returns the present permissions."""
 
 _TIMEOUT_S = RECOVERY_REQUEST_MS / 1000
@@ -53,7 +53,7 @@ class Recoverer:
         self._server = server
         self._sender = sender
 
-    async def run(self, check_claim: CheckClaim, permissions: Permissions) -> Recovered:
+    async def run(self, check_claim: CheckClaim, permissions: RecoveryOverrides) -> Recovered:
         """Seals the replicas, finds the tail and repairs.
 
         ``permissions`` is the latest result of ``check_claim``, which is called again after each
@@ -64,7 +64,7 @@ class Recoverer:
         finally:
             self._on_waiting(None)
 
-    async def _run(self, check_claim: CheckClaim, permissions: Permissions) -> Recovered:
+    async def _run(self, check_claim: CheckClaim, permissions: RecoveryOverrides) -> Recovered:
         core = RecoveryCore(self._params, permissions)
         logged: Wait | None = None
         logged_at = 0.0

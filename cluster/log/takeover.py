@@ -21,7 +21,7 @@ from perdure.cluster.protocol import segment_chain, stale_chain
 from perdure.cluster.protocol.log_messages import CloseSegment
 from perdure.cluster.protocol.log_types import Member, SegmentParams, Writer
 from perdure.cluster.protocol.segment_chain import Claim, PartitionMeta, SegmentMeta, UnsafeClose
-from perdure.cluster.protocol.segment_recovery import Permissions, Recovered, Survivors, Wait
+from perdure.cluster.protocol.segment_recovery import Recovered, RecoveryOverrides, Survivors, Wait
 from perdure.core.errors import (
     HistoryForsaken,
     MetadataConflict,
@@ -166,7 +166,7 @@ class _ChainRegister:
         if self.meta.epoch == plan.seen_epoch:
             self._found = plan.known
         self._unsafe: UnsafeClose | None = None  # permitted for the old segment
-        self._sightings: list[stale_chain.Sighting] = []
+        self._sightings: list[stale_chain.WitnessedSegment] = []
         self._lost_witnesses: list[Member] = []
 
     async def claim(self, writer: Writer, opens_at: int, above_epoch: int) -> Claim:
@@ -309,7 +309,7 @@ class _ChainRegister:
                 closing = CloseSegment(self._partition, segment.index, tail, version, is_unsafe)
                 self._plan.sender.broadcast(segment.nodeset, closing)
 
-    async def _check_claim(self, own_claim: Claim) -> Permissions:
+    async def _check_claim(self, own_claim: Claim) -> RecoveryOverrides:
         """Returns what recovery may do now. Raises MetadataConflict if the claim was overtaken."""
         register = await self._metadata.get(self._key)
         self._remember(register, decode_meta(register))
@@ -317,8 +317,8 @@ class _ChainRegister:
             raise self._overtaken(self.meta)
         return self._permissions()
 
-    def _permissions(self) -> Permissions:
-        return Permissions(self._plan.lacks_disks(), self._find_survivors())
+    def _permissions(self) -> RecoveryOverrides:
+        return RecoveryOverrides(self._plan.lacks_disks(), self._find_survivors())
 
     def _find_survivors(self) -> Survivors | None:
         """Returns the old segment's surviving replicas, if an operator permits an unsafe close."""

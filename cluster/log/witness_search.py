@@ -12,7 +12,7 @@ from perdure.cluster.protocol.log_messages import (
     SealSegment,
 )
 from perdure.cluster.protocol.log_types import Member, SegmentRef, SegmentState
-from perdure.cluster.protocol.stale_chain import Sighting, collect_sightings
+from perdure.cluster.protocol.stale_chain import WitnessedSegment, collect_sightings
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import Unreachable
 from perdure.core.limits import RECOVERY_REQUEST_MS
@@ -29,7 +29,7 @@ class WitnessSearch:
 
     async def list_segments(
         self, partition: int, witnesses: list[Member]
-    ) -> tuple[list[Sighting], tuple[Member, ...]]:
+    ) -> tuple[list[WitnessedSegment], tuple[Member, ...]]:
         """Returns the partition's segments on the witnesses, and the witnesses that are silent."""
         request = GetSegmentStates(())
         requests = (
@@ -42,7 +42,7 @@ class WitnessSearch:
         silent = tuple(member for member in witnesses if member not in states)
         return collect_sightings(partition, states), silent
 
-    async def find_base_lsn(self, sighting: Sighting) -> int | None:
+    async def find_base_lsn(self, sighting: WitnessedSegment) -> int | None:
         """Returns the first LSN of a segment, or None if no witness still has one of its records.
 
         Raises:

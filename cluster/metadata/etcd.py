@@ -41,7 +41,7 @@ from perdure.core.limits import (
 )
 from perdure.core.secret import Secret
 from perdure.core.structured_logging import logger
-from perdure.core.task_supervisor import run_for_good
+from perdure.core.task_supervisor import spawn_critical
 from perdure.proto import etcd_pb2 as pb
 
 log = logger("metadata")
@@ -155,7 +155,7 @@ class EtcdMetadata:
 
     def watch(self, prefix: str, on_change: Callable[[str], None]) -> Callable[[], None]:
         if self._watcher is None:
-            self._watcher = run_for_good(self._watch_registers(), "metadata-watch")
+            self._watcher = spawn_critical(self._watch_registers(), "metadata-watch")
         return self._watchers.add(prefix, on_change)
 
     # --- For operators ----------------------------------------------------------------------------

@@ -30,7 +30,7 @@ from perdure.core.limits import (
 )
 
 
-class Intention(IntEnum):
+class AnnouncedState(IntEnum):
     """A node's announcement about itself.
 
     ``FAILING_OVER``: others should take over its partitions. ``GONE``: this run of the process has
@@ -99,18 +99,18 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     is_read_only: bool = False
 
 
-class Beat(msgspec.Struct, frozen=True, array_like=True):
+class HeartbeatCounter(msgspec.Struct, frozen=True, array_like=True):
     """The highest count that the sender knows of one run of a node."""
 
     writer: Writer
     count: int
-    intention: Intention
+    intention: AnnouncedState
 
 
 class Gossip(Message, frozen=True, tag=0x0201):
     """Heartbeats: the sender's own one first, then those that it knows of other nodes."""
 
-    beats: tuple[Beat, ...]
+    beats: tuple[HeartbeatCounter, ...]
     report: Report | None = None
 
 
@@ -149,7 +149,7 @@ class _Peer(msgspec.Struct):
 
     writer: Writer | None = None
     count: int = 0
-    intention: Intention = Intention.WELL
+    intention: AnnouncedState = AnnouncedState.WELL
     silent_ticks: int = 0
     state: NodeState = NodeState.SUSPECT
     suspect_ticks_left: int = 0
@@ -173,7 +173,7 @@ class FailureDetector:
 
     def __init__(self, me: Writer, members: Iterable[NodeId]) -> None:
         self.me = me
-        self.intention = Intention.WELL
+        self.intention = AnnouncedState.WELL
         self.conflicts = 0
         self.clocks = ClockComparison(me.node)
         self._own = _Peer(me)
@@ -235,7 +235,7 @@ class FailureDetector:
     def alive(self) -> list[NodeId]:
         """Returns the nodes that may get work, by id. This node is included if it is well."""
         nodes = [node for node, peer in self._peers.items() if peer.state is NodeState.ALIVE]
-        if self._own_intention() is Intention.WELL:
+        if self._own_intention() is AnnouncedState.WELL:
             nodes.append(self.me.node)
         return sorted(nodes)
 
@@ -328,7 +328,7 @@ class FailureDetector:
 
     def leave(self) -> list[Effect]:
         """Returns the last messages of a process that ends cleanly."""
-        self.intention = Intention.GONE
+        self.intention = AnnouncedState.GONE
         self._count += 1
         return [SendGossip(node, Gossip((self._own_beat(),))) for node in sorted(self._peers)]
 
@@ -337,7 +337,9 @@ class FailureDetector:
     def _find(self, node: NodeId) -> _Peer:
         return self._own if node == self.me.node else self._peers.get(node, _UNKNOWN)
 
-    def _merge_beat(self, beat: Beat, *, is_direct: bool, effects: list[Effect]) -> bool:
+    def _merge_beat(
+        self, beat: HeartbeatCounter, *, is_direct: bool, effects: list[Effect]
+    ) -> bool:
         """Returns True if the beat is at least as recent as the known one."""
         node = beat.writer.node
         if node == self.me.node:
@@ -376,7 +378,7 @@ class FailureDetector:
         self._update_state(node, peer, effects, is_changed=is_new_run or known is None)
         return True
 
-    def _merge_own_beat(self, beat: Beat, effects: list[Effect]) -> None:
+    def _merge_own_beat(self, beat: HeartbeatCounter, effects: list[Effect]) -> None:
         if beat.writer == self.me:
             self._echoed_count = max(self._echoed_count, beat.count)
         elif beat.writer.generation >= self.me.generation:
@@ -390,9 +392,9 @@ class FailureDetector:
             timeout_ticks = FD_PORT_CLOSED_TICKS
         if not peer.has_heartbeat:
             timeout_ticks = FD_ISOLATED_TICKS  # new nodes may need this long to connect
-        if peer.intention is Intention.GONE or peer.silent_ticks >= timeout_ticks:
+        if peer.intention is AnnouncedState.GONE or peer.silent_ticks >= timeout_ticks:
             state = NodeState.DEAD
-        elif peer.intention is Intention.FAILING_OVER:
+        elif peer.intention is AnnouncedState.FAILING_OVER:
             state = NodeState.FAILING_OVER
         elif peer.suspect_ticks_left > 0 or not peer.has_heartbeat:
             state = NodeState.SUSPECT
@@ -402,19 +404,23 @@ class FailureDetector:
             peer.state = state
             effects.append(NodeChanged(node, peer.writer, state))
 
-    def _own_intention(self) -> Intention:
-        if self.intention is Intention.WELL and self.is_isolated:
-            return Intention.FAILING_OVER
+    def _own_intention(self) -> AnnouncedState:
+        if self.intention is AnnouncedState.WELL and self.is_isolated:
+            return AnnouncedState.FAILING_OVER
         return self.intention
 
-    def _own_beat(self) -> Beat:
-        return Beat(self.me, self._count, self._own_intention())
+    def _own_beat(self) -> HeartbeatCounter:
+        return HeartbeatCounter(self.me, self._count, self._own_intention())
 
-    def _beats(self) -> tuple[Beat, ...]:
+    def _beats(self) -> tuple[HeartbeatCounter, ...]:
         known = sorted(self._peers.items())
         return (
             self._own_beat(),
-            *(Beat(p.writer, p.count, p.intention) for _, p in known if p.writer is not None),
+            *(
+                HeartbeatCounter(p.writer, p.count, p.intention)
+                for _, p in known
+                if p.writer is not None
+            ),
         )
 
     def _due_report(self, to: NodeId) -> Report | None:
@@ -439,8 +445,8 @@ class FailureDetector:
 
 
 _STATES = {
-    Intention.WELL: NodeState.ALIVE,
-    Intention.STOPPING: NodeState.STOPPING,
-    Intention.FAILING_OVER: NodeState.FAILING_OVER,
-    Intention.GONE: NodeState.DEAD,
+    AnnouncedState.WELL: NodeState.ALIVE,
+    AnnouncedState.STOPPING: NodeState.STOPPING,
+    AnnouncedState.FAILING_OVER: NodeState.FAILING_OVER,
+    AnnouncedState.GONE: NodeState.DEAD,
 }

@@ -62,7 +62,7 @@ class Survivors(msgspec.Struct, frozen=True):
     tail_min: int
 
 
-class Permissions(msgspec.Struct, frozen=True):
+class RecoveryOverrides(msgspec.Struct, frozen=True):
     """Exceptions from the rules of recovery, because disks are lost for good.
 
     ``is_degraded_allowed``: close the segment although its last records have too few copies.
@@ -91,7 +91,7 @@ Step = Seal | Copy | Wait | Recovered
 class RecoveryCore:
     """Recovers one segment, once."""
 
-    def __init__(self, params: SegmentParams, permissions: Permissions) -> None:
+    def __init__(self, params: SegmentParams, permissions: RecoveryOverrides) -> None:
         self._rule = rule_of(params)
         self._survivors = survivors = permissions.survivors
         self._members = params.nodeset if survivors is None else survivors.members

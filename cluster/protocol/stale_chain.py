@@ -22,7 +22,7 @@ from perdure.core.errors import MetadataRegressed
 _EPOCHS_SINCE = 50_000
 
 
-class Sighting(msgspec.Struct, frozen=True):
+class WitnessedSegment(msgspec.Struct, frozen=True):
     """A segment, and its state on each witness that has it."""
 
     ref: SegmentRef
@@ -46,17 +46,21 @@ def mark_stale(meta: PartitionMeta, witnesses: Iterable[Member]) -> PartitionMet
 
 def collect_sightings(
     partition: int, responses: Mapping[Member, Iterable[SegmentState | None]]
-) -> list[Sighting]:
+) -> list[WitnessedSegment]:
     """Returns the partition's segments on the witnesses, oldest first."""
-    sightings: dict[SegmentRef, Sighting] = {}
+    sightings: dict[SegmentRef, WitnessedSegment] = {}
     for member, states in responses.items():
         for state in states:
             if state is not None and state.ref.partition == partition:
-                sightings.setdefault(state.ref, Sighting(state.ref, {})).states[member] = state
+                sightings.setdefault(state.ref, WitnessedSegment(state.ref, {})).states[member] = (
+                    state
+                )
     return sorted(sightings.values(), key=lambda sighting: sighting.ref.segment)
 
 
-def missing_segments(meta: PartitionMeta, sightings: Sequence[Sighting]) -> list[Sighting]:
+def missing_segments(
+    meta: PartitionMeta, sightings: Sequence[WitnessedSegment]
+) -> list[WitnessedSegment]:
     """Returns the segments with records that the chain should list, but doesn't."""
     listed = set(map(_identity, meta.chain))
     first = meta.chain[0].index if meta.chain else 0
@@ -71,7 +75,7 @@ def missing_segments(meta: PartitionMeta, sightings: Sequence[Sighting]) -> list
 
 def complete(
     meta: PartitionMeta,
-    sightings: Sequence[Sighting],
+    sightings: Sequence[WitnessedSegment],
     base_lsns: Mapping[SegmentRef, int],
     lost: Sequence[Member] = (),
 ) -> PartitionMeta:
@@ -96,7 +100,7 @@ def complete(
     return replace(completed, chain=(*closed, opened))
 
 
-def known_tail(opened: SegmentMeta, sightings: Sequence[Sighting]) -> int | None:
+def known_tail(opened: SegmentMeta, sightings: Sequence[WitnessedSegment]) -> int | None:
     """Returns where the open segment of a completed chain ends, or None if it must be recovered."""
     for sighting in sightings:
         if _ref_identity(sighting.ref) == _identity(opened):
@@ -107,7 +111,7 @@ def known_tail(opened: SegmentMeta, sightings: Sequence[Sighting]) -> int | None
 
 
 def finish(
-    meta: PartitionMeta, sightings: Sequence[Sighting], lost: Sequence[Member] = ()
+    meta: PartitionMeta, sightings: Sequence[WitnessedSegment], lost: Sequence[Member] = ()
 ) -> PartitionMeta:
     """Gives the segment that was just opened an index that no witness has, and ends the search."""
     opened = meta.chain[-1]
@@ -119,7 +123,7 @@ def finish(
 
 def _append_missing(
     meta: PartitionMeta,
-    sightings: Sequence[Sighting],
+    sightings: Sequence[WitnessedSegment],
     base_lsns: Mapping[SegmentRef, int],
     *,
     is_witness_lost: bool,

@@ -24,7 +24,7 @@ class SurvivingReplica(msgspec.Struct, frozen=True):
     tail_lsn: int
 
 
-class Examination(msgspec.Struct, frozen=True, kw_only=True):
+class UnsafeCloseAssessment(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a segment that lost disks. Any ``needed`` replicas allow a regular takeover.
 
     ``unreachable`` replicas may still return, ``lost`` ones don't. Everything below ``known_lsn``
@@ -57,7 +57,7 @@ class Examination(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-def is_lost_for_good(nodes: Nodes, member: Member) -> bool:
+def is_permanently_lost(nodes: Nodes, member: Member) -> bool:
     """True if the disk never counts again: marked lost, replaced, or its node removed."""
     known = nodes.get(member.node)
     if known is None or known.is_removed:
@@ -72,7 +72,7 @@ def examine(
     lost: Collection[Member],
     tables: Mapping[NodeId, int],
     holes: Iterable[tuple[int, int]],
-) -> Examination:
+) -> UnsafeCloseAssessment:
     """Examines an open segment.
 
     ``states`` has the state of each replica that responds and may vote, or None if it has nothing
@@ -95,7 +95,7 @@ def examine(
     ends = [end for _, end in holes]
     if known_lsn > max(committed, held):
         ends.append(known_lsn)
-    examination = Examination(
+    examination = UnsafeCloseAssessment(
         segment=segment,
         needed=len(segment.nodeset) - segment.replication + 1,
         counted=counted,
@@ -117,7 +117,7 @@ def _replica(member: Member, base_lsn: int, state: SegmentState | None) -> Survi
     )
 
 
-def _with_rejection(report: Examination, applied_lsn: int) -> Examination:
+def _with_rejection(report: UnsafeCloseAssessment, applied_lsn: int) -> UnsafeCloseAssessment:
     rejection: str | None = None
     count = len(report.counted)
     if report.segment.rule.is_seal_quorum([replica.member.node for replica in report.counted]):

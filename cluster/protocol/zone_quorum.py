@@ -35,7 +35,7 @@ from perdure.cluster.protocol.nodesets import (
 )
 from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.cluster.protocol.segment_chain import open_segment
-from perdure.cluster.protocol.unsafe_close import is_lost_for_good
+from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.core.errors import MembershipRefused
 
 # Heartbeats identify a release by its apply version. Release 0.6.0 introduced the zone quorum.
@@ -189,7 +189,7 @@ def check_zone_has_log(nodes: Nodes, partitions: Partitions, zone: str) -> None:
     for partition, meta in sorted(partitions.items()):
         if (opened := open_segment(meta)) is None:
             continue
-        disks = [member for member in opened.nodeset if not is_lost_for_good(nodes, member)]
+        disks = [member for member in opened.nodeset if not is_permanently_lost(nodes, member)]
         if not opened.rule.is_seal_quorum([m.node for m in disks if nodes[m.node].zone == zone]):
             raise MembershipRefused(
                 f"partition {partition} may have acknowledged records that zone {zone!r} lacks: "

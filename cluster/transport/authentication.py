@@ -51,7 +51,7 @@ class TlsFiles(msgspec.Struct, frozen=True, kw_only=True):
         return self.server_name or host
 
 
-class MadeCertificates(msgspec.Struct, frozen=True, kw_only=True):
+class DerivedCertificates(msgspec.Struct, frozen=True, kw_only=True):
     """A key and certificates that were made from the cluster secret, as PEM.
 
     ``password``: that of the key, because Python reads keys from files only.

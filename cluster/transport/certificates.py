@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from perdure.cluster.transport.authentication import NODE_NAME, MadeCertificates
+from perdure.cluster.transport.authentication import NODE_NAME, DerivedCertificates
 from perdure.core.secret import Secret
 
 _PURPOSE = b"perdure node authority 1"
@@ -31,7 +31,7 @@ def make_certificates(
     *,
     password: str = "",
     verbatim: Secret[bytes] | None = None,
-) -> MadeCertificates:
+) -> DerivedCertificates:
     """Returns a new key and its certificate, made from the cluster secret.
 
     The authorities of ``others`` are trusted, too, so that a secret can be replaced without a stop.
@@ -58,7 +58,7 @@ def make_certificates(
     key_pem = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption
     )
-    return MadeCertificates(
+    return DerivedCertificates(
         key=key_pem.decode(),
         password=password,
         certificate=_pem(_sign(key.public_key(), authority, authority_key)) + link,

@@ -9,7 +9,7 @@ from perdure.cluster.protocol.handshake import ClusterIdentity
 from perdure.cluster.transport.authentication import (
     Certificates,
     ClusterSecret,
-    MadeCertificates,
+    DerivedCertificates,
     TlsFiles,
     check_exposure,
     make_context,
@@ -33,7 +33,7 @@ class PortSecurity(msgspec.Struct, frozen=True, kw_only=True):
     secret_file: str | None = None
     other_secret_file: str | None = None
     tls: TlsFiles | None = None
-    made: MadeCertificates | None = None
+    made: DerivedCertificates | None = None
     is_encrypted: bool = True
     is_insecure: bool = False
 

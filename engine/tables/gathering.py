@@ -15,7 +15,7 @@ from perdure.core.ids import InvocationId
 from perdure.engine.tables.invocations import CallerSink
 
 
-class Gather(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Settings with which a call gathers with the others of its group.
 
     - ``group``: a digest of the handler and of what calls have in common.
@@ -41,7 +41,7 @@ class Gather(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class CoalescingRow(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="gathering"):
     """Settings of a handler that gathers calls: a row of the rules, by ``Service/handler``.
 
-    ``by``: a template, which separates groups. For the other fields see ``Gather``. Calls don't
+    ``by``: a template, which separates groups. For the other fields see ``CoalescingOptions``. Calls don't
     gather if ``wait_ms`` is 0. ``apply`` doesn't use it: it is here so that snapshots have it.
     """
 

@@ -125,7 +125,7 @@ PRIORITY_DEFAULT = 3
 PRIORITY_LOWEST = 7
 
 
-class Flow(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class FlowControl(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The properties that determine when an invocation may run.
 
     Attributes:
@@ -147,9 +147,11 @@ class Flow(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return PRIORITY_DEFAULT + self.lateness
 
 
-def make_flow(scope: str, limit_key: str, priority: int, pools: tuple[str, ...] = ()) -> Flow:
+def make_flow(
+    scope: str, limit_key: str, priority: int, pools: tuple[str, ...] = ()
+) -> FlowControl:
     """Builds a flow from an absolute priority."""
-    return Flow(scope, limit_key, priority - PRIORITY_DEFAULT, pools)
+    return FlowControl(scope, limit_key, priority - PRIORITY_DEFAULT, pools)
 
 
 class Pin(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -195,7 +197,7 @@ class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     journal_retention_ms: int
     prefix: Prefix | None = None
     random_seed: int = 0
-    flow: Flow | None = None
+    flow: FlowControl | None = None
     labels: Labels = ()
     deadline_ms: int = 0
     run: Run | None = None  # None in the first run
@@ -416,7 +418,7 @@ def split_status_key(key: bytes) -> tuple[Status, int, InvocationId]:
     return _STATUSES[key[0]], int.from_bytes(key[1:9]), InvocationId(key[9:])
 
 
-def filed_service(service: str, flow: Flow | None) -> str:
+def filed_service(service: str, flow: FlowControl | None) -> str:
     """Returns the service name under which an object's rows are stored.
 
     Each scope has its own objects and workflows. Service names can't contain the separator.

@@ -15,8 +15,8 @@ import msgspec
 from perdure.core.ids import InvocationId
 from perdure.core.labels import Labels
 from perdure.engine.tables.futures import Future
-from perdure.engine.tables.gathering import Gather
-from perdure.engine.tables.invocations import Flow
+from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.keys import text_suffix
 
 _RUN = b"r"
@@ -37,8 +37,8 @@ class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
     completion_retention_ms: int
     journal_retention_ms: int
     traceparent: str | None = None
-    coalescing: Gather | None = None
-    flow: Flow | None = None
+    coalescing: CoalescingOptions | None = None
+    flow: FlowControl | None = None
     labels: Labels = ()
     deadline_ms: int = 0
 

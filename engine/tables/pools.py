@@ -28,7 +28,7 @@ import msgspec
 from perdure.core.hashing import key_partition_key
 from perdure.engine.tables.invocations import (
     PRIORITY_LOWEST,
-    Flow,
+    FlowControl,
     HandlerKind,
     Target,
     filed_service,
@@ -42,7 +42,7 @@ invocations that ran before. These need no start of a rate."""
 _QUEUE_MARK = b"//"  # no pool's name has it, because no part is empty
 
 
-class Line(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class FifoRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """First come, first served: positions ``[head, tail)``, of which ``count`` are taken."""
 
     number: int
@@ -68,7 +68,7 @@ class Pool(msgspec.Struct, frozen=True, array_like=True):
 
     usage: int = 0
     waiting: int = 0
-    lines: tuple[Line, ...] = ()
+    lines: tuple[FifoRange, ...] = ()
     turn: int = 0
     is_parked: bool = False
     turns: tuple[tuple[int, int], ...] = ()
@@ -94,11 +94,11 @@ class PoolTicket(msgspec.Struct, frozen=True, array_like=True, gc=False):
     may_reject: bool = False
     order: tuple[str, ...] = ()
 
-    def pools(self, flow: Flow) -> tuple[str, ...]:
+    def pools(self, flow: FlowControl) -> tuple[str, ...]:
         """Returns the shared pools in the order in which the invocation asks. ``flow``: its own."""
         return self.order or flow.pools
 
-    def pool_at_hand(self, flow: Flow) -> str | None:
+    def current_pool(self, flow: FlowControl) -> str | None:
         """Returns the pool that it asks now. None if it has all places."""
         pools = self.pools(flow)
         return pools[self.granted] if self.granted < len(pools) else None
@@ -122,7 +122,7 @@ EMPTY = Pool()
 
 
 @lru_cache(maxsize=4096)
-def pools_of(flow: Flow) -> tuple[bytes, ...]:
+def pools_of(flow: FlowControl) -> tuple[bytes, ...]:
     """Returns the keys of the pools that an invocation counts in, from the scope down."""
     return path_of(f"{flow.scope}/{flow.limit_key}" if flow.limit_key else flow.scope)
 
@@ -155,12 +155,12 @@ def member_key(root: bytes, invocation: bytes) -> bytes:
     return root + b"/" + invocation
 
 
-def queue_of(flow: Flow, target: Target) -> bytes:
+def queue_of(flow: FlowControl, target: Target) -> bytes:
     """Returns the key of the queue in which an invocation waits."""
     return pools_of(flow)[-1] + _QUEUE_MARK + _queue_name(flow, target)
 
 
-def line_of(flow: Flow, is_new: bool) -> int:
+def line_of(flow: FlowControl, is_new: bool) -> int:
     """Returns the number of the queue's line for an invocation. ``is_new``: it hasn't started."""
     return 2 * flow.priority + is_new
 
@@ -170,7 +170,7 @@ def branch_line(line: int) -> int:
     return line >> 1 if line & 1 else (line >> 1) + STARTED
 
 
-def _queue_name(flow: Flow, target: Target) -> bytes:
+def _queue_name(flow: FlowControl, target: Target) -> bytes:
     if target.kind == HandlerKind.EXCLUSIVE:
         return object_group(filed_service(target.service, flow), target.key or "")
     return target.service.encode()

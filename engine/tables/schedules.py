@@ -16,7 +16,7 @@ import msgspec
 
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId, make_invocation_id
-from perdure.engine.tables.invocations import Flow
+from perdure.engine.tables.invocations import FlowControl
 
 
 class Overlap(IntEnum):
@@ -93,7 +93,7 @@ class Definition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     catch_up_most: int = 1
     pause_on_failure: int = 0
     is_from_code: bool = False
-    flow: Flow | None = None
+    flow: FlowControl | None = None
 
 
 class Schedule(msgspec.Struct, frozen=True, array_like=True, gc=False):

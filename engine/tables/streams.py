@@ -39,7 +39,7 @@ ITEM_OVERHEAD_BYTES = 32
 """Bytes that an item counts besides its payload."""
 
 
-class Break(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class StreamRewrite(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A change of text that was there already: it begins at ``position``.
 
     Numbers grow with time, also from one stream to a later one of the same name. The first break of
@@ -65,7 +65,7 @@ class ForkOrigin(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
 
     source: str
-    at: Break | None
+    at: StreamRewrite | None
     further: int
 
 
@@ -106,7 +106,7 @@ class Stream(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
 
     spec: StreamSpec
-    breaks: tuple[Break, ...]
+    breaks: tuple[StreamRewrite, ...]
     first: int
     tail: int
     size: int

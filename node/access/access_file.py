@@ -16,7 +16,7 @@ from perdure.core.errors import InvalidConfiguration, UnreadableConfiguration
 from perdure.core.limits import ACCESS_FILE_BYTES_MAX
 from perdure.core.text_files import explain_unreadable, read_text
 from perdure.node.access.keys import parse_digest
-from perdure.node.access.register import Access, ApiKey, Door, KeyDigest, check_name
+from perdure.node.access.register import Access, ApiKey, AuthMode, KeyDigest, check_name
 from perdure.node.access.rights import make_grant
 from perdure.node.access.rules import (
     Issuer,
@@ -28,8 +28,8 @@ from perdure.node.access.rules import (
 
 
 class _AuthModes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    ingress: Door = Door.AUTO
-    admin: Door = Door.AUTO
+    ingress: AuthMode = AuthMode.AUTO
+    admin: AuthMode = AuthMode.AUTO
 
 
 class _Key(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

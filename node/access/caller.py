@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from perdure.node.access.rights import Grant, Right
+from perdure.node.access.rights import Grant, Permission
 
 
 class Limits(msgspec.Struct, frozen=True):
@@ -39,7 +39,7 @@ class Caller:
 
     def may(
         self,
-        permission: Right,
+        permission: Permission,
         service: str | None = None,
         handler: str | None = None,
         key: str | None = None,
@@ -54,7 +54,7 @@ class Caller:
             for permissions, grant in self._limited
         )
 
-    def may_partly(self, permission: Right, service: str) -> bool:
+    def has_partial_access(self, permission: Permission, service: str) -> bool:
         """Returns whether the caller has a right for some handler and object of a service."""
         return permission in self._everywhere or any(
             permission in permissions and grant.reaches_part(service)
@@ -65,11 +65,11 @@ class Caller:
         return f"Caller({self.name})"
 
 
-def _union(grants: Iterable[Grant]) -> frozenset[Right]:
+def _union(grants: Iterable[Grant]) -> frozenset[Permission]:
     return frozenset(permission for grant in grants for permission in grant.all_permissions())
 
 
-EVERYTHING = Grant(rights=tuple(sorted(set(Right) - {Right.SPEAK})))
+EVERYTHING = Grant(rights=tuple(sorted(set(Permission) - {Permission.SPEAK})))
 ANONYMOUS = Caller("anonymous", [EVERYTHING])
 """A caller without credentials at an open port."""
 UNAUTHENTICATED = Caller("anonymous", ())

@@ -6,9 +6,9 @@ Rights are sent one by one: releases may differ in what they put into roles.
 import msgspec
 
 from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.rights import Grant, Right
+from perdure.node.access.rights import Grant, Permission
 
-_KNOWN = frozenset(Right)
+_KNOWN = frozenset(Permission)
 
 
 class GrantMessage(msgspec.Struct, frozen=True):
@@ -49,7 +49,7 @@ def from_message(message: CallerMessage | None) -> Caller:
         (
             Grant(
                 rights=tuple(
-                    Right(permission) for permission in grant.rights if permission in _KNOWN
+                    Permission(permission) for permission in grant.rights if permission in _KNOWN
                 ),
                 services=grant.services,
                 handlers=grant.handlers,

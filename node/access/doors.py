@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from perdure.core.limits import REJECTED_NOTED, REJECTED_NOTED_MS
-from perdure.node.access.gate import Gate, PortStatistics
+from perdure.node.access.gate import Authenticator, PortStatistics
 from perdure.node.access.key_use import KeyUse
 from perdure.node.access.lazy_identities import LazyIdentities
 from perdure.node.access.recorded_headers import RecordedHeaders
@@ -17,7 +17,7 @@ if TYPE_CHECKING:  # imported with the first issuer
     from perdure.node.access.issuers import Issuers
 
 
-class Doors(msgspec.Struct, frozen=True):
+class PortAuthenticators(msgspec.Struct, frozen=True):
     """The doors and keys of a cluster, and the gates of this node's ports.
 
     ``use``: when keys were last used. ``headers``: those of calls that are recorded. ``metrics``:
@@ -26,11 +26,11 @@ class Doors(msgspec.Struct, frozen=True):
 
     store: AccessStore
     use: KeyUse
-    ingress: Gate
-    admin: Gate
+    ingress: Authenticator
+    admin: Authenticator
     identities: LazyIdentities
     headers: RecordedHeaders
-    metrics: Gate | None = None
+    metrics: Authenticator | None = None
 
     @property
     def issuers(self) -> "Issuers | None":
@@ -51,5 +51,5 @@ class Doors(msgspec.Struct, frozen=True):
         return tuple(gate.statistics() for gate in (*self.gates, *others))
 
     @property
-    def gates(self) -> Sequence[Gate]:
+    def gates(self) -> Sequence[Authenticator]:
         return (self.ingress, self.admin)

@@ -20,9 +20,9 @@ from perdure.core.errors import (
 )
 from perdure.core.limits import SESSION_MS
 from perdure.node.access.caller import ANONYMOUS, NO_LIMITS, Caller, Limits
-from perdure.node.access.keys import DIGEST_BYTES, LENGTH, PREFIX, digest_of, is_whole
-from perdure.node.access.register import Access, Door, Port
-from perdure.node.access.rights import ROLE_PERMISSIONS, Right, Role
+from perdure.node.access.keys import DIGEST_BYTES, LENGTH, PREFIX, digest_of, has_valid_checksum
+from perdure.node.access.register import Access, AuthMode, Port
+from perdure.node.access.rights import ROLE_PERMISSIONS, Permission, Role
 from perdure.node.access.sessions import (
     Sessions,
     find_sessions,
@@ -70,7 +70,7 @@ OnHead = Callable[[Exchange], None]
 
 
 class Identities(Protocol):
-    """Identifies callers without an API key. Errors are those of ``Gate.admit``."""
+    """Identifies callers without an API key. Errors are those of ``Authenticator.admit``."""
 
     def hold(self, token: str, exchange: Exchange, on_head: OnHead) -> bool: ...
 
@@ -117,14 +117,14 @@ def compile_access(access: Access) -> AccessTable:
 
 
 class PortStatistics(msgspec.Struct, frozen=True):
-    """``is_exposed``: as in ``Gate``. ``refused``: requests with wrong credentials."""
+    """``is_exposed``: as in ``Authenticator``. ``refused``: requests with wrong credentials."""
 
     port: Port
     is_exposed: bool
     refused: int
 
 
-class Gate:
+class Authenticator:
     """The door of one port.
 
     ``setting`` is that of the node, and wins over the register unless it is ``AUTO``. ``is_local``:
@@ -137,7 +137,7 @@ class Gate:
     def __init__(
         self,
         port: Port,
-        setting: Door,
+        setting: AuthMode,
         table: Callable[[], AccessTable],
         clock: Clock,
         *,
@@ -162,16 +162,16 @@ class Gate:
     def is_closed(self) -> bool:
         """True if callers need credentials."""
         auth_mode = self.setting
-        if auth_mode is Door.AUTO:
+        if auth_mode is AuthMode.AUTO:
             auth_mode = self._table().access.auth_mode(self.port)
-        if auth_mode is Door.AUTO:
+        if auth_mode is AuthMode.AUTO:
             return self.port is Port.ADMIN and not self.is_local
-        return auth_mode is Door.CLOSED
+        return auth_mode is AuthMode.CLOSED
 
     @property
     def is_exposed(self) -> bool:
         """True if other machines need no credentials, and no setting of the node says so."""
-        return self.setting is Door.AUTO and not self.is_local and not self.is_closed
+        return self.setting is AuthMode.AUTO and not self.is_local and not self.is_closed
 
     def has_key(self, name: str) -> bool:
         """Returns whether an API key with this name exists and hasn't expired."""
@@ -208,7 +208,7 @@ class Gate:
                 raise
         else:  # the port knows its callers, as a socket does
             caller, is_token = exchange.caller, False
-        if self.identities is not None and Right.SPEAK in caller.permissions:
+        if self.identities is not None and Permission.SPEAK in caller.permissions:
             caller = self.identities.behind_proxy(caller, exchange)
         if caller.limits is not NO_LIMITS:
             self.throttle.count(caller)
@@ -321,7 +321,7 @@ class Gate:
         digest = digest_of(key)
         known = self._table().by_digest.get(digest)
         if known is None:
-            if is_whole(key):
+            if has_valid_checksum(key):
                 raise CredentialsRefused(
                     "this API key is not recognized: it was removed, or belongs to another cluster"
                 )
@@ -386,7 +386,7 @@ def rejection_headers(error: PerdureError) -> Headers:
 
 def check_permission(
     caller: Caller,
-    permission: Right,
+    permission: Permission,
     service: str | None = None,
     handler: str | None = None,
     key: str | None = None,
@@ -398,7 +398,7 @@ def check_permission(
     """
     if caller.may(permission, service, handler, key):
         return
-    check_somewhere(caller, permission)
+    require_any_target(caller, permission)
     where = "/".join(part for part in (service, key, handler) if part is not None)
     raise RightMissing(
         f"{caller.name} has the permission {permission.value!r} only for some services, handlers "
@@ -406,7 +406,7 @@ def check_permission(
     )
 
 
-def check_somewhere(caller: Caller, permission: Right) -> None:
+def require_any_target(caller: Caller, permission: Permission) -> None:
     """Checks that a caller has a right for at least some target.
 
     Raises:

@@ -35,8 +35,8 @@ from perdure.node.access.rules import Issuer, find_grants
 from perdure.node.access.tokens import (
     Claims,
     KeySet,
-    Unchecked,
     UnknownKey,
+    UnverifiedToken,
     check_claims,
     check_token,
     is_older,
@@ -83,7 +83,7 @@ class _Source:
         pause_ms = ISSUER_RETRY_MS if is_soon else ISSUER_KEYS_FRESH_MS
         return self.tried_at + pause_ms / 1000 - now
 
-    def has_key(self, unchecked: Unchecked, now: float) -> bool:
+    def has_key(self, unchecked: UnverifiedToken, now: float) -> bool:
         """Returns whether the key of a token is known, and fresh enough."""
         if self.keys is None or (now - self.fetched_at) * 1000 >= ISSUER_KEYS_USED_MS:
             return False

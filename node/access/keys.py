@@ -27,7 +27,7 @@ def make_key(secret: int) -> str:
     return body + _check(body)
 
 
-def is_whole(key: str) -> bool:
+def has_valid_checksum(key: str) -> bool:
     """Returns whether the checksum of a key fits: it was copied completely."""
     return (
         len(key) == LENGTH

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
-from perdure.node.access.gate import Gate
+from perdure.node.access.gate import Authenticator
 from perdure.node.access.register import Access
 
 if TYPE_CHECKING:  # loaded with the first rules
@@ -24,7 +24,9 @@ class LazyIdentities:
     ``start`` runs the task that fetches the keys of issuers.
     """
 
-    def __init__(self, gates: Sequence[Gate], clock: Clock, entropy: Entropy, start: Start) -> None:
+    def __init__(
+        self, gates: Sequence[Authenticator], clock: Clock, entropy: Entropy, start: Start
+    ) -> None:
         self._gates = gates
         self._clock = clock
         self._entropy = entropy

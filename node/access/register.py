@@ -24,7 +24,7 @@ KEY = "access"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]*", re.ASCII)
 
 
-class Door(StrEnum):
+class AuthMode(StrEnum):
     """State of a port: it serves callers without credentials, or it doesn't.
 
     ``AUTO``: open, but for the admin port of a node that listens on a network.
@@ -78,14 +78,14 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     ``issuers``, ``certificates`` and ``proxy`` identify callers without an API key.
     """
 
-    ingress: Door = Door.AUTO
-    admin: Door = Door.AUTO
+    ingress: AuthMode = AuthMode.AUTO
+    admin: AuthMode = AuthMode.AUTO
     keys: dict[str, ApiKey] = {}
     issuers: dict[str, Issuer] = {}
     certificates: tuple[Rule, ...] = ()
     proxy: Proxy | None = None
 
-    def auth_mode(self, port: Port) -> Door:
+    def auth_mode(self, port: Port) -> AuthMode:
         return self.ingress if port is Port.INGRESS else self.admin
 
     @property
@@ -94,7 +94,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
         return bool(self.issuers or self.certificates or self.proxy)
 
 
-LEGACY_ACCESS = Access(admin=Door.OPEN)
+LEGACY_ACCESS = Access(admin=AuthMode.OPEN)
 """Stands for the missing register of a cluster that an earlier release has made: an upgrade closes
 no door."""
 
@@ -117,8 +117,8 @@ def overlay(register: Access, file: Access) -> Access:
     """Returns doors and keys of both. Those of the access file win."""
     return replace(
         register,
-        ingress=file.ingress if file.ingress is not Door.AUTO else register.ingress,
-        admin=file.admin if file.admin is not Door.AUTO else register.admin,
+        ingress=file.ingress if file.ingress is not AuthMode.AUTO else register.ingress,
+        admin=file.admin if file.admin is not AuthMode.AUTO else register.admin,
         keys={**register.keys, **file.keys},
         issuers={**register.issuers, **file.issuers},
         certificates=(*register.certificates, *file.certificates),
@@ -126,7 +126,7 @@ def overlay(register: Access, file: Access) -> Access:
     )
 
 
-def set_auth_mode(access: Access, port: Port, auth_mode: Door) -> Access:
+def set_auth_mode(access: Access, port: Port, auth_mode: AuthMode) -> Access:
     """Returns the register with another state of a door."""
     return replace(access, **{port.value: auth_mode})
 

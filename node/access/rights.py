@@ -16,7 +16,7 @@ W = TypeVar("W", bound=StrEnum)
 _WILDCARD = "*"
 
 
-class Right(StrEnum):
+class Permission(StrEnum):
     """One kind of request. docs/security.md has the table of rights and roles."""
 
     CALL = "call"
@@ -32,7 +32,7 @@ class Right(StrEnum):
     SPEAK = "speak"
 
 
-class Entry(StrEnum):
+class PublicAccess(StrEnum):
     """Stands in for a right where a request needs none.
 
     ``FREE``: callers needn't identify themselves. ``ANY_CALLER``: every identified caller may.
@@ -54,17 +54,18 @@ class Role(StrEnum):
     ADMIN = "admin"
 
 
-UNLIMITED_ONLY = frozenset({Right.RUN, Right.OWN, Right.SPEAK})
+UNLIMITED_ONLY = frozenset({Permission.RUN, Permission.OWN, Permission.SPEAK})
 """Rights that concern the whole cluster. A grant with limits never includes them."""
 
-ROLE_PERMISSIONS: dict[Role, frozenset[Right]] = {
-    Role.CALLER: frozenset({Right.CALL, Right.COMPLETE}),
-    Role.COMPLETER: frozenset({Right.COMPLETE}),
-    Role.VIEWER: frozenset({Right.LOOK}),
-    Role.SERVICE: frozenset({Right.CONNECT}),
-    Role.DEPLOYER: frozenset({Right.LOOK, Right.DEPLOY, Right.CONNECT}),
-    Role.OPERATOR: frozenset(Right) - {Right.DEPLOY, Right.CONNECT, Right.OWN, Right.SPEAK},
-    Role.ADMIN: frozenset(Right) - {Right.SPEAK},
+ROLE_PERMISSIONS: dict[Role, frozenset[Permission]] = {
+    Role.CALLER: frozenset({Permission.CALL, Permission.COMPLETE}),
+    Role.COMPLETER: frozenset({Permission.COMPLETE}),
+    Role.VIEWER: frozenset({Permission.LOOK}),
+    Role.SERVICE: frozenset({Permission.CONNECT}),
+    Role.DEPLOYER: frozenset({Permission.LOOK, Permission.DEPLOY, Permission.CONNECT}),
+    Role.OPERATOR: frozenset(Permission)
+    - {Permission.DEPLOY, Permission.CONNECT, Permission.OWN, Permission.SPEAK},
+    Role.ADMIN: frozenset(Permission) - {Permission.SPEAK},
 }
 
 
@@ -76,7 +77,7 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
 
     role: Role | None = None
-    rights: tuple[Right, ...] = ()
+    rights: tuple[Permission, ...] = ()
     services: tuple[str, ...] = ()
     handlers: tuple[str, ...] = ()
     keys: tuple[str, ...] = ()
@@ -85,7 +86,7 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def is_limited(self) -> bool:
         return bool(self.services or self.handlers or self.keys)
 
-    def all_permissions(self) -> frozenset[Right]:
+    def all_permissions(self) -> frozenset[Permission]:
         """Returns the rights that the grant gives, at least for some target."""
         permissions = frozenset(self.rights) | (
             ROLE_PERMISSIONS[self.role] if self.role else frozenset()
@@ -123,14 +124,14 @@ def make_grant(
     """
     grant = Grant(
         role=_word(Role, "role", role) if role is not None else None,
-        rights=tuple(sorted({_word(Right, "right", name) for name in permissions})),
+        rights=tuple(sorted({_word(Permission, "right", name) for name in permissions})),
         services=_patterns("services", services),
         handlers=_patterns("handlers", handlers),
         keys=_limits("keys", keys),
     )
     if grant.role is None and not grant.rights:
         raise ValueError(
-            f"specify a role ({', '.join(Role)}) or a list of permissions ({', '.join(Right)})"
+            f"specify a role ({', '.join(Role)}) or a list of permissions ({', '.join(Permission)})"
         )
     if grant.is_limited and (wide := UNLIMITED_ONLY.intersection(grant.rights)):
         raise ValueError(

@@ -18,7 +18,7 @@ from perdure.core.structured_logging import logger
 from perdure.node.access import sessions
 from perdure.node.access.file_digests import FileDigests
 from perdure.node.access.gate import AccessTable, compile_access
-from perdure.node.access.register import KEY, LEGACY_ACCESS, Access, Door, Port, overlay
+from perdure.node.access.register import KEY, LEGACY_ACCESS, Access, AuthMode, Port, overlay
 from perdure.node.access.sessions import Sessions
 
 if TYPE_CHECKING:  # few nodes have an access file
@@ -176,20 +176,20 @@ class AccessStore(WatchedRegister[Access]):
         """Applies new content. An empty file is usually an accident, so it opens no port."""
         assert self._file is not None
         if self._file.is_empty:
-            closed = {port.value: Door.CLOSED for port in self._closed_by_file}
+            closed = {port.value: AuthMode.CLOSED for port in self._closed_by_file}
             access = msgspec.structs.replace(access, **closed)
             log.warning("access.file.empty", reason=self.file_problem)
         else:
             self._closed_by_file = tuple(
-                p for p in _AUTH_PORTS if access.auth_mode(p) is Door.CLOSED
+                p for p in _AUTH_PORTS if access.auth_mode(p) is AuthMode.CLOSED
             )
             log.info("access.file.read", keys=len(access.keys))
         before, self._from_file = self.table.access, access
         self._compile()
         self._notify_listeners()
         for port in _AUTH_PORTS:
-            was_closed = before.auth_mode(port) is Door.CLOSED
-            if was_closed and self.table.access.auth_mode(port) is not Door.CLOSED:
+            was_closed = before.auth_mode(port) is AuthMode.CLOSED
+            if was_closed and self.table.access.auth_mode(port) is not AuthMode.CLOSED:
                 log.warning("access.file.opened", port=port.value)
         self.on_file_change(access)
 

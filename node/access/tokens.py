@@ -63,7 +63,7 @@ class KeySet:
         return self._loaded[chosen]
 
 
-class Unchecked(msgspec.Struct, frozen=True):
+class UnverifiedToken(msgspec.Struct, frozen=True):
     """A token before the check of its signature: anyone can have written this."""
 
     algorithm: str
@@ -88,7 +88,7 @@ def read_key_set(document: bytes) -> KeySet:
     return key_set
 
 
-def read_unchecked(token: str) -> Unchecked:
+def read_unchecked(token: str) -> UnverifiedToken:
     """Returns how to check a token.
 
     Raises:
@@ -110,10 +110,10 @@ def read_unchecked(token: str) -> Unchecked:
         raise CredentialsRefused("this token has a `crit` header, which is not supported")
     if not isinstance(issuer, str):
         raise CredentialsRefused("this token doesn't specify an issuer")
-    return Unchecked(algorithm, header.get("kid"), issuer, claims)
+    return UnverifiedToken(algorithm, header.get("kid"), issuer, claims)
 
 
-def check_token(token: str, unchecked: Unchecked, keys: KeySet) -> Claims:
+def check_token(token: str, unchecked: UnverifiedToken, keys: KeySet) -> Claims:
     """Returns the claims of a token whose signature is right.
 
     Raises:
@@ -153,7 +153,7 @@ def check_claims(claims: Claims, issuer: str, audience: str, now_s: float) -> No
         )
 
 
-def is_older(token: Unchecked, time_s: float) -> bool:
+def is_older(token: UnverifiedToken, time_s: float) -> bool:
     """Returns whether a token says that it was issued before a time, by more than clocks differ."""
     issued = token.claims.get("iat")
     return isinstance(issued, int | float) and issued + TOKEN_LEEWAY_S < time_s

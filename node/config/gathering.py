@@ -22,7 +22,7 @@ METADATA = "perdure.gather."
 COUNT_MIN = 2
 
 
-class GatherSettings(
+class CoalescingSettings(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
 ):
     """Settings with which calls of a handler gather.
@@ -42,14 +42,14 @@ class GatherSettings(
     off: bool = False
 
 
-def read_settings(settings: GatherSettings) -> CoalescingRow:
+def read_settings(settings: CoalescingSettings) -> CoalescingRow:
     """Returns the settings as they are stored.
 
     Raises:
         BadRequest: they contradict each other, or exceed a limit.
     """
     if settings.off:
-        if settings != GatherSettings(off=True):
+        if settings != CoalescingSettings(off=True):
             raise BadRequest("off: can't be combined with other settings")
         return CoalescingRow()
     Template(settings.by)
@@ -82,15 +82,15 @@ def read_settings(settings: GatherSettings) -> CoalescingRow:
     )
 
 
-def show_settings(row: CoalescingRow) -> GatherSettings:
+def show_settings(row: CoalescingRow) -> CoalescingSettings:
     """Returns stored settings in the form that people write."""
     if row.is_off:
-        return GatherSettings(off=True)
+        return CoalescingSettings(off=True)
     wait = format_duration(row.wait_ms)
     if not row.count:
         quiet = format_duration(row.quiet_ms)
-        return GatherSettings(by=row.by, quiet=quiet, at_most=wait)
-    return GatherSettings(by=row.by, count=row.count, within=wait, lists=row.takes_lists)
+        return CoalescingSettings(by=row.by, quiet=quiet, at_most=wait)
+    return CoalescingSettings(by=row.by, count=row.count, within=wait, lists=row.takes_lists)
 
 
 def check_handler(service: Service, handler: Handler, row: CoalescingRow) -> None:
@@ -124,7 +124,7 @@ def declared_settings(handler: Handler) -> CoalescingRow | None:
         return None
     fields = {name.replace("-", "_"): text for name, text in settings.items()}
     try:
-        return read_settings(msgspec.convert(fields, GatherSettings, strict=False))
+        return read_settings(msgspec.convert(fields, CoalescingSettings, strict=False))
     except msgspec.ValidationError as error:
         raise BadRequest(f"{METADATA}*: {error}") from error
 

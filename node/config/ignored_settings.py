@@ -7,7 +7,7 @@ import msgspec
 from perdure.core.errors import InvalidConfiguration
 from perdure.node.config.model import Config, Setting
 from perdure.node.config.modes import MODE_PHRASES, Mode, Risk, describe_conditions
-from perdure.node.config.resolution import Loaded
+from perdure.node.config.resolution import ResolvedConfig
 
 _EMPTY = (None, (), False)
 
@@ -32,7 +32,9 @@ def server_mode(config: Config) -> Mode:
     return Mode.PROCESSES if config.engine_processes > 1 else Mode.SINGLE
 
 
-def find_ignored(loaded: Loaded, mode: Mode, *, has_program: bool = False) -> Iterator[Ignored]:
+def find_ignored(
+    loaded: ResolvedConfig, mode: Mode, *, has_program: bool = False
+) -> Iterator[Ignored]:
     """Yields the given settings that have no effect. Those that ask for nothing don't count."""
     rows = list(loaded.rows())
     texts = {each.key: each.kind.show(value) for each, value, _ in rows if value not in _EMPTY}
@@ -47,7 +49,7 @@ def find_ignored(loaded: Loaded, mode: Mode, *, has_program: bool = False) -> It
 
 
 def check_ignored(
-    loaded: Loaded, mode: Mode, exposure: Risk, *, has_program: bool = False
+    loaded: ResolvedConfig, mode: Mode, exposure: Risk, *, has_program: bool = False
 ) -> list[str]:
     """Returns all notices for the start of a node.
 
@@ -67,7 +69,9 @@ def check_ignored(
     return [*loaded.notices, *(each.notice for each in ignored)]
 
 
-def find_too_late(loaded: Loaded, fixed: Mapping[str, str], mode: Mode) -> Iterator[Ignored]:
+def find_too_late(
+    loaded: ResolvedConfig, fixed: Mapping[str, str], mode: Mode
+) -> Iterator[Ignored]:
     """Yields the given settings that differ from the ``fixed`` values of existing data."""
     for setting, value, source in loaded.rows():
         actual = fixed.get(setting.key)

@@ -12,7 +12,7 @@ from perdure.node.config.resolution import (
     FOREIGN_PREFIX,
     OWN_PREFIX,
     File,
-    Loaded,
+    ResolvedConfig,
     SourceKind,
     ValueSource,
     resolve,
@@ -30,7 +30,7 @@ def load(
     environment: Mapping[str, str] | None = None,
     *,
     is_lenient: bool = False,
-) -> Loaded:
+) -> ResolvedConfig:
     """Returns the effective configuration.
 
     Without ``config_file``, ``PERDURE_CONFIG`` or else ``RESTATE_CONFIG`` names the file.
@@ -78,7 +78,7 @@ def read_file(path: Path) -> File:
         raise UnreadableConfiguration(f"{path} {explain_unreadable(error)}") from error
 
 
-def _apply_zone_file(loaded: Loaded) -> Loaded:
+def _apply_zone_file(loaded: ResolvedConfig) -> ResolvedConfig:
     """Takes ``cluster.zone`` from ``cluster.zone-file``, unless it is set."""
     cluster = loaded.config.cluster
     if cluster.zone_file is None:

@@ -29,7 +29,7 @@ from perdure.core.limits import (
     SNAPSHOTS_RETAINED_MAX,
 )
 from perdure.core.secret import Secret
-from perdure.node.access.register import Door
+from perdure.node.access.register import AuthMode
 from perdure.node.config.cluster_settings import ClusterConfig, EtcdConfig
 from perdure.node.config.enums import (
     AuditDestination,
@@ -144,9 +144,9 @@ class IngressConfig(msgspec.Struct, frozen=True, kw_only=True):
         "Allow cross-origin requests (CORS) to the ingress from any origin, including requests "
         "with credentials.",
     )
-    access: Door = setting(
-        Door.AUTO,
-        choice(Door),
+    access: AuthMode = setting(
+        AuthMode.AUTO,
+        choice(AuthMode),
         ALL_NODES.guarding(Risk.INGRESS),
         "Whether the ingress requires authentication. With `closed`, callers need an API key; "
         "with `open`, they don't. With `auto`, the ingress is open until you run `perdure auth "
@@ -184,9 +184,9 @@ class AdminConfig(msgspec.Struct, frozen=True, kw_only=True):
         ALL_NODES,
         "Maximum number of concurrent requests. Additional requests are rejected with status 429.",
     )
-    access: Door = setting(
-        Door.AUTO,
-        choice(Door),
+    access: AuthMode = setting(
+        AuthMode.AUTO,
+        choice(AuthMode),
         ALL_NODES.guarding(Risk.ADMIN),
         "Whether the admin API requires authentication. With `closed`, callers need an API key; "
         "with `open`, anyone who can connect has full access. With `auto`, the API is open on a "

@@ -78,7 +78,7 @@ class File(msgspec.Struct, frozen=True):
     document: Mapping[str, object]
 
 
-class Loaded(msgspec.Struct, frozen=True):
+class ResolvedConfig(msgspec.Struct, frozen=True):
     """The configuration with the source of each value, and ``notices`` to log at the start.
 
     ``given`` has the keys that were set directly, rather than derived from another setting.
@@ -146,7 +146,7 @@ def resolve(
     flags: Mapping[KeyPath, tuple[str, str]],
     *,
     is_lenient: bool = False,
-) -> Loaded:
+) -> ResolvedConfig:
     """Returns the effective configuration. ``flags``: value and name of each flag, by key path.
 
     With ``is_lenient``, an invalid variable or key of the file is only a notice, unless ignoring it
@@ -168,7 +168,9 @@ def resolve(
         _apply_platform_port(layers, environment.get(PLATFORM_PORT, "").strip())
     if not is_lenient:  # only a server opens all of these ports
         _check_listeners(layers)
-    return Loaded(build_config(layers.values), layers.sources, tuple(layers.notices), given=given)
+    return ResolvedConfig(
+        build_config(layers.values), layers.sources, tuple(layers.notices), given=given
+    )
 
 
 # --- File ---------------------------------------------------------------------------------------

@@ -23,7 +23,7 @@ NODE, NODES = b"x-perdure-node", b"x-perdure-nodes"
 """Headers that name the node that uses a connection, and all that a process should reach."""
 
 
-class TakeProcess(Request[PipeExpected], frozen=True, tag=0x0423):
+class RelayWorker(Request[PipeExpected], frozen=True, tag=0x0423):
     """Asks a node to use a connection of a process, whose credentials the sender has checked.
 
     ``is_local``: the process runs as the user of the sender's node, and has none. ``is_reserve``:
@@ -61,7 +61,7 @@ class OtherNodes:
         self._membership = membership
         self._accept = accept
         self._relay = Relay(clock)
-        transport.serve(TakeProcess, self._on_request)
+        transport.serve(RelayWorker, self._on_request)
         transport.on_session(self._on_session)
 
     def headers(self) -> Headers:
@@ -87,7 +87,7 @@ class OtherNodes:
         Raises:
             PerdureError: the other node can't be reached, or doesn't take it.
         """
-        request = TakeProcess(
+        request = RelayWorker(
             deployment=worker.deployment,
             process=worker.id,
             machine=worker.machine,
@@ -127,7 +127,7 @@ class OtherNodes:
         roles = {node: membership.nodes[node].roles for node in membership.members()}
         return [node for node, node_roles in roles.items() if NodeRole.WORKER in node_roles]
 
-    def _on_request(self, peer: Peer, request: TakeProcess, respond: Respond) -> None:
+    def _on_request(self, peer: Peer, request: RelayWorker, respond: Respond) -> None:
         relay = self._membership().nodes.get(peer.node)
         worker = WorkerInfo(
             id=request.process,

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from perdure.core.errors import Conflict
 from perdure.node.access.caller import Caller
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.registry.model import Deployment, Registry
 from perdure.node.registry.versions import PROGRAM
 
@@ -37,8 +37,8 @@ class Claimant:
         if owner is None or owner == self.name or self._is_vacant(owner):
             return True
         # Credentials that are limited to certain services were issued for exactly this purpose.
-        is_limited = not self._caller.may(Right.CONNECT)
-        return is_limited or all(self._caller.may(Right.DEPLOY, each) for each in services)
+        is_limited = not self._caller.may(Permission.CONNECT)
+        return is_limited or all(self._caller.may(Permission.DEPLOY, each) for each in services)
 
     def check(self, deployment: Deployment) -> None:
         """Checks that this caller may connect a worker to a deployment.

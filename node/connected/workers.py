@@ -29,7 +29,7 @@ from perdure.core.timer import Timer
 from perdure.engine.tables.invocations import Worker
 from perdure.node.invoker.concurrency_limiter import QueuedStart, WaitingStarts
 from perdure.node.invoker.interfaces import OnClaims, WorkerState
-from perdure.node.invoker.suspects import IsolatedWorker, Suspects
+from perdure.node.invoker.suspects import IsolatedWorker, PoisonDetector
 from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.catalogue import Catalogue, Route, locate
 from perdure.proto.step_reports import CLAIMS_PATH, STOP_PATH
@@ -58,7 +58,7 @@ class Workers:
     ) -> None:
         self.processes: ConnectedWorkers | None = None
         self.is_node_dead: Callable[[int], bool] = lambda node: False
-        self.suspects = Suspects(self._isolate)
+        self.suspects = PoisonDetector(self._isolate)
         self._client = client
         self._catalogue = catalogue
         self._clock = clock

@@ -36,9 +36,9 @@ from perdure.engine.command_versions import needed_version
 from perdure.engine.commands import Command, Invoke
 from perdure.engine.tables.invocations import Result, Target
 from perdure.node.access.caller import ANONYMOUS, UNAUTHENTICATED, Caller
-from perdure.node.access.gate import Gate, check_permission, check_somewhere
+from perdure.node.access.gate import Authenticator, check_permission, require_any_target
 from perdure.node.access.recorded_headers import RecordedHeaders
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.ingress import responses
 from perdure.node.ingress.awakeables import make_signal, read_value
 from perdure.node.ingress.free_requests import CONNECT, READ, WEBHOOKS, is_free
@@ -117,7 +117,7 @@ class IngressApplication:
         clock: Clock,
         entropy: Entropy,
         options: IngressOptions,
-        gate: Gate,
+        gate: Authenticator,
         recorded: RecordedHeaders,
         tracer: Tracer | None = None,
         streams: StreamAccess | None = None,
@@ -317,8 +317,8 @@ class IngressApplication:
 
         def type_of(name: str) -> ServiceType | None:
             # Checked before the lookup, so that a denied caller can't learn which services exist.
-            if not caller.may_partly(Right.CALL, name):
-                check_permission(caller, Right.CALL, name)
+            if not caller.has_partial_access(Permission.CALL, name):
+                check_permission(caller, Permission.CALL, name)
             service = catalogue.service(name)
             # An unknown service may belong to the workers that haven't connected yet.
             if service is None and self._health.missing_workers_reason():
@@ -328,20 +328,22 @@ class IngressApplication:
         request: Request = parse_path(exchange.target, type_of)
         match request:
             case Call():
-                check_permission(caller, Right.CALL, request.service, request.handler, request.key)
+                check_permission(
+                    caller, Permission.CALL, request.service, request.handler, request.key
+                )
                 self._known_calls.add(exchange.target, request)
                 self._call(exchange, request, catalogue)
             case Fetch():
                 check_method(exchange.method, *READ)
-                check_somewhere(caller, Right.CALL)
+                require_any_target(caller, Permission.CALL)
                 self._fetch(exchange, request.id, request.verb)
             case FetchByBody():
                 check_method(exchange.method, "POST")
-                check_somewhere(caller, Right.CALL)
+                require_any_target(caller, Permission.CALL)
                 self._fetch(exchange, parse_target(exchange.body), request.verb)
             case CompleteAwakeable():
                 check_method(exchange.method, "POST")
-                check_somewhere(caller, Right.COMPLETE)
+                require_any_target(caller, Permission.COMPLETE)
                 self._complete(exchange, request)
             case Health():
                 check_method(exchange.method, *READ)
@@ -442,7 +444,7 @@ class IngressApplication:
         if isinstance(lookup, PerdureError):
             pending.reject(lookup)
             return
-        if lookup is None or not _may(pending.exchange, Right.CALL, lookup.target):
+        if lookup is None or not _may(pending.exchange, Permission.CALL, lookup.target):
             pending.respond_not_found(invocation, verb)
             return
         pending.service = lookup.target.service
@@ -479,14 +481,14 @@ class IngressApplication:
         def on_looked_up(lookup: FoundInvocation | PerdureError | None) -> None:
             if isinstance(lookup, PerdureError):
                 pending.reject(lookup)
-            elif lookup is None or not _may(exchange, Right.COMPLETE, lookup.target):
+            elif lookup is None or not _may(exchange, Permission.COMPLETE, lookup.target):
                 pending.reject(
                     NotFound("there is no such awakeable, or its invocation has completed")
                 )
             else:
                 self._propose(command, invocation, pending, pending.on_applied)
 
-        if exchange.caller.may(Right.COMPLETE):
+        if exchange.caller.may(Permission.COMPLETE):
             self._propose(command, invocation, pending, pending.on_applied)
         else:  # the caller's permission is limited to some services, so find out which one this is
             self._gateway.look_up(invocation, on_looked_up)
@@ -565,6 +567,6 @@ class IngressApplication:
         exchange.respond(response.status, headers, response.body)
 
 
-def _may(exchange: Exchange, permission: Right, target: Target) -> bool:
+def _may(exchange: Exchange, permission: Permission, target: Target) -> bool:
     caller: Caller = exchange.caller
     return caller.may(permission, target.service, target.handler, target.key)

@@ -29,9 +29,9 @@ from perdure.engine.apply_version import STEP_OWNERS
 from perdure.node.access.audit import AuditedRequest
 from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.gate import Gate, check_permission
+from perdure.node.access.gate import Authenticator, check_permission
 from perdure.node.access.local_user import local_user
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.connected.announcement import Announced, Announcement
 from perdure.node.connected.ownership import Claimant
 from perdure.node.connected.processes import ConnectedWorkers, WorkerInfo
@@ -87,7 +87,7 @@ class ConnectEndpoint:
         self._audited: dict[str, None] = {}  # processes, oldest first
         self._tasks = TaskSet()
 
-    def on_exchange(self, exchange: Exchange, gate: Gate) -> None:
+    def on_exchange(self, exchange: Exchange, gate: Authenticator) -> None:
         """Handles a complete request below ``CONNECT``, which has passed the gate.
 
         Raises:
@@ -120,7 +120,7 @@ class ConnectEndpoint:
 
         self._tasks.start(respond(), name="handlers.connect")
 
-    def _reject_unauthenticated(self, exchange: Exchange, gate: Gate) -> None:
+    def _reject_unauthenticated(self, exchange: Exchange, gate: Authenticator) -> None:
         """Asks for a key. On this machine, its user can use the node's socket instead."""
         error = CredentialsMissing(
             "workers need an API key with the `connect` permission: set PERDURE_AUTH_TOKEN"
@@ -139,7 +139,7 @@ class ConnectEndpoint:
         announced = await self._announce(announcement, exchange.caller)
         exchange.respond(200, [_JSON], msgspec.json.encode(announced))
 
-    def _take(self, exchange: Exchange, gate: Gate) -> None:
+    def _take(self, exchange: Exchange, gate: Authenticator) -> None:
         """Uses the connection of a process, or passes it on to the node that the process names."""
         socket_path = urlsplit(exchange.target)
         deployment = self._find(unquote(socket_path.path.removeprefix(CONNECT).strip("/")))
@@ -170,7 +170,9 @@ class ConnectEndpoint:
         elif (transport := upgrade(others.headers() if others is not None else [])) is not None:
             self._use(worker, deployment, transport, None if is_local else gate)
 
-    def accept(self, worker: WorkerInfo, gate: Gate | None) -> Callable[[asyncio.Transport], None]:
+    def accept(
+        self, worker: WorkerInfo, gate: Authenticator | None
+    ) -> Callable[[asyncio.Transport], None]:
         """Returns what uses the connection of a process that another node passes on.
 
         Raises:
@@ -190,7 +192,7 @@ class ConnectEndpoint:
         worker: WorkerInfo,
         deployment: Deployment,
         transport: asyncio.Transport,
-        gate: Gate | None,
+        gate: Authenticator | None,
     ) -> None:
         """Lets this node call a process. ``gate``: checks its credentials again and again."""
 
@@ -237,7 +239,7 @@ def check_connect(caller: Caller, services: Iterable[str]) -> None:
         RightMissing: it may not.
     """
     for service in services:
-        check_permission(caller, Right.CONNECT, service)
+        check_permission(caller, Permission.CONNECT, service)
 
 
 def _negotiate(

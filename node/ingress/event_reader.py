@@ -10,7 +10,7 @@ from perdure.core import limits
 from perdure.core.errors import OutcomeUnknown, PerdureError
 from perdure.engine.stream_commands import StreamResult
 from perdure.node.ingress.event_stream import COMMENT, to_events
-from perdure.node.streams.requests import Answer, Read
+from perdure.node.streams.requests import Read, StreamResponse
 from perdure.node.streams.stream_access import StreamAccess
 from perdure.node.streams.stream_readers import Cancel, is_empty
 from perdure.web.exchange import Exchange
@@ -37,7 +37,7 @@ class EventReader:
         "_timer",
     )
 
-    _latest: ClassVar[tuple[Answer, str, bytes] | None] = None
+    _latest: ClassVar[tuple[StreamResponse, str, bytes] | None] = None
     """The answer and the cursor that were encoded last, and their events."""
 
     def __init__(
@@ -60,7 +60,7 @@ class EventReader:
         self._sent_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
-    def start(self, response: Answer) -> None:
+    def start(self, response: StreamResponse) -> None:
         """Sends the first events, and goes on."""
         self._exchange.on_disconnect = self._stop
         self._exchange.on_writable = self._on_writable
@@ -84,7 +84,7 @@ class EventReader:
             self._cancel()
             self._cancel = None
 
-    def _take(self, response: Answer | PerdureError) -> bool:
+    def _take(self, response: StreamResponse | PerdureError) -> bool:
         """Sends text. Returns whether there may be more, and the client keeps up."""
         exchange = self._exchange
         if exchange.is_finished:
@@ -108,7 +108,7 @@ class EventReader:
             return False
         return True
 
-    def _encode(self, response: Answer) -> bytes:
+    def _encode(self, response: StreamResponse) -> bytes:
         """Returns the events for an answer. The readers of a stream get it one after the other."""
         latest = EventReader._latest
         if latest is None or latest[0] is not response or latest[1] != self._cursor:
@@ -137,13 +137,13 @@ class EventReader:
         if self._cancel is _nothing:  # not answered yet
             self._cancel = cancel
 
-    def _on_response(self, response: Answer | PerdureError) -> None:
+    def _on_response(self, response: StreamResponse | PerdureError) -> None:
         self._cancel = None
-        if isinstance(response, Answer) and is_empty(response):
+        if isinstance(response, StreamResponse) and is_empty(response):
             if not self._exchange.is_finished:
                 self._next(is_pause=False)
         elif self._take(response):
-            assert isinstance(response, Answer)
+            assert isinstance(response, StreamResponse)
             self._next(is_pause=response.is_end)
 
     def _arm(self) -> None:

@@ -8,7 +8,7 @@ import msgspec
 from perdure.core.entropy import Entropy
 from perdure.engine.tables.streams import JSON, media_type
 from perdure.node.streams.offsets import format_offset
-from perdure.node.streams.requests import Answer
+from perdure.node.streams.requests import StreamResponse
 
 COMMENT = b":\n\n"
 """Shows a reader that the connection is alive."""
@@ -37,7 +37,7 @@ def is_text(content_type: str) -> bool:
     return kind == JSON or kind.startswith("text/")
 
 
-def to_events(response: Answer, cursor: str) -> bytes:
+def to_events(response: StreamResponse, cursor: str) -> bytes:
     """Returns the events for what a reader gets next.
 
     Each has the offset after it as its id, so that an ``EventSource`` continues there.
@@ -59,7 +59,7 @@ def to_events(response: Answer, cursor: str) -> bytes:
     return b"%bid:%b\n%bevent: control\ndata:%b\n\n" % events
 
 
-def _data_lines(response: Answer) -> bytes:
+def _data_lines(response: StreamResponse) -> bytes:
     """Returns the text as lines of an event. A line end in it can't end the event."""
     text = response.payload
     if response.content_type == JSON:

@@ -15,8 +15,8 @@ from perdure.engine.commands import Cancel, Command, Signal
 from perdure.node.access.audit import AuditedRequest
 from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.gate import Gate, check_somewhere
-from perdure.node.access.rights import Right
+from perdure.node.access.gate import Authenticator, require_any_target
+from perdure.node.access.rights import Permission
 from perdure.node.ingress.awakeables import make_signal, read_value
 from perdure.node.ingress.pending_requests import Pending, PendingSignal
 from perdure.node.ingress.routes import INVOCATIONS, check_method, decode_segment, parse_id
@@ -32,7 +32,7 @@ class Change(msgspec.Struct, frozen=True):
 
     id: InvocationId
     command: Cancel | Signal
-    permission: Right
+    permission: Permission
 
 
 class InvocationChanges:
@@ -41,7 +41,7 @@ class InvocationChanges:
     def __init__(
         self,
         gateway: Gateway,
-        gate: Gate,
+        gate: Authenticator,
         audit: Callable[[], AuditLog | None],
         begin: Callable[[Exchange], PendingSignal],
         propose: Propose,
@@ -75,19 +75,19 @@ class InvocationChanges:
 
         self._gateway.look_up(change.id, on_found)
 
-    def _check_caller(self, caller: Caller, permission: Right) -> None:
+    def _check_caller(self, caller: Caller, permission: Permission) -> None:
         """Checks whether the caller may change any invocation in this way.
 
         Raises:
             RightMissing: it may not.
         """
         is_exposed = not (self._gate.is_local or self._gate.is_closed)
-        if caller is ANONYMOUS and is_exposed and permission is Right.ACT:
+        if caller is ANONYMOUS and is_exposed and permission is Permission.ACT:
             raise RightMissing(
                 "anonymous callers can't do this, because they could cancel other callers' "
                 "invocations: send an API key with the `act` permission"
             )
-        check_somewhere(caller, permission)
+        require_any_target(caller, permission)
 
     def _note_cancel(self, exchange: Exchange, invocation: InvocationId) -> None:
         audit = self._audit()
@@ -111,14 +111,14 @@ def parse_change(exchange: Exchange) -> Change:
     match path.split("/"):
         case [id_text, "cancel"]:
             target = parse_id(id_text)
-            return Change(target, Cancel(target), Right.ACT)
+            return Change(target, Cancel(target), Permission.ACT)
         case [id_text, "signals", raw_name, "resolve" | "reject" as verb] if raw_name:
             target, name, body = parse_id(id_text), decode_segment(raw_name), exchange.body
             if verb == "resolve":
                 kind = (exchange.header(b"content-type") or b"").decode("latin-1")
                 body = read_value(body, kind)
             signal = make_signal(target, name, verb == "resolve", body)
-            return Change(target, signal, Right.COMPLETE)
+            return Change(target, signal, Permission.COMPLETE)
     raise BadRequest(f"bad path: expected {_FORMS}")
 
 

@@ -18,7 +18,7 @@ from perdure.engine.commands import Invoke
 from perdure.engine.scopes import ScopeError, check_scope, parse_flow, parse_priority
 from perdure.engine.tables.invocations import (
     PRIORITY_DEFAULT,
-    Flow,
+    FlowControl,
     HandlerKind,
     Source,
     SourceKind,
@@ -153,7 +153,7 @@ def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str],
     return (PATH_HEADER, path), *(each for each in fields.items() if _is_forwarded(each[0]))
 
 
-def _priority(flow: Flow | None, fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+def _priority(flow: FlowControl | None, fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     """Keeps the priority header if no flow records it, since it orders waits for worker slots."""
     if flow is None and PRIORITY_HEADER in fields:
         return ((PRIORITY_HEADER, fields[PRIORITY_HEADER]),)
@@ -194,7 +194,7 @@ def _check_callable(call: Call, route: Route, has_idempotency_key: bool) -> None
             raise BadRequest(str(error)) from error
 
 
-def _flow(scope: str | None, limit_key: str, priority: str | None) -> Flow | None:
+def _flow(scope: str | None, limit_key: str, priority: str | None) -> FlowControl | None:
     try:
         number = parse_priority(priority) if priority is not None else PRIORITY_DEFAULT
         flow = parse_flow(scope or "", limit_key)

@@ -16,7 +16,7 @@ from perdure.core.ids import PartitionId
 from perdure.engine.tables.invocations import Failure, Result
 from perdure.node.access.caller import Caller
 from perdure.node.access.gate import rejection_headers
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.web.codec_interface import Headers
 from perdure.web.header_fields import combine
 
@@ -148,7 +148,7 @@ def status(id_text: str, is_started: bool, result: Result | None) -> Response:
 
 def health(services: Iterable[str], caller: Caller, halted: list[PartitionId]) -> Response:
     """Returns the services that the caller may know, and the partitions that are halted."""
-    known = sorted(each for each in services if caller.may_partly(Right.CALL, each))
+    known = sorted(each for each in services if caller.has_partial_access(Permission.CALL, each))
     return Response(200, [_JSON], _ENCODE(_Health(known, halted)))
 
 

@@ -10,7 +10,13 @@ import msgspec
 from perdure.core.errors import BadRequest, BodyTooLarge
 from perdure.core.limits import STREAM_NAME_BYTES_MAX, STREAM_REQUEST_BYTES_MAX
 from perdure.engine.stream_commands import Producer
-from perdure.engine.tables.streams import JSON, Break, ForkOrigin, media_type, split_stream_name
+from perdure.engine.tables.streams import (
+    JSON,
+    ForkOrigin,
+    StreamRewrite,
+    media_type,
+    split_stream_name,
+)
 from perdure.node.streams.offsets import parse_offset
 from perdure.node.streams.requests import START, Create, Write
 from perdure.web.codec_interface import Headers
@@ -42,7 +48,7 @@ class ReadRequest(msgspec.Struct, frozen=True):
     """A read from an offset on. ``at`` None: from the end. ``is_browser``: an ``EventSource`` that
     continues by itself."""
 
-    at: Break | None
+    at: StreamRewrite | None
     live: Live
     cursor: str
     rewinds: bool

@@ -14,7 +14,7 @@ from perdure.engine.stream_commands import StreamResult
 from perdure.engine.tables.streams import JSON, split_stream_name
 from perdure.node.ingress.responses import Response, rejection
 from perdure.node.streams.offsets import format_offset
-from perdure.node.streams.requests import Answer, Write
+from perdure.node.streams.requests import StreamResponse, Write
 from perdure.web.codec_interface import Headers
 
 EXPOSED = (
@@ -65,7 +65,7 @@ def add_browser_headers(response: Response) -> Response:
     return Response(response.status, [*response.headers, *_BROWSER], response.body)
 
 
-def rejected(reply: Answer) -> Response:
+def rejected(reply: StreamResponse) -> Response:
     """Returns the response to a request that the stream refuses."""
     result = StreamResult(reply.result)
     response = rejection(_REJECTIONS[result])
@@ -79,7 +79,7 @@ def rejected(reply: Answer) -> Response:
     return response
 
 
-def created(response: Answer, location: str) -> Response:
+def created(response: StreamResponse, location: str) -> Response:
     """Returns the response to a request that makes a stream."""
     result = StreamResult(response.result)
     if result is StreamResult.DELETED:  # the source of a fork
@@ -98,7 +98,7 @@ def created(response: Answer, location: str) -> Response:
     return Response(201, [*headers, (b"location", location.encode())])
 
 
-def written(reply: Answer, request: Write) -> Response:
+def written(reply: StreamResponse, request: Write) -> Response:
     """Returns the response to an append, or to a request that closes a stream."""
     result, producer = StreamResult(reply.result), request.producer
     if result not in (StreamResult.DONE, StreamResult.DUPLICATE):
@@ -121,11 +121,11 @@ def written(reply: Answer, request: Write) -> Response:
     return Response(200 if is_new else 204, headers)
 
 
-def deleted(response: Answer) -> Response:
+def deleted(response: StreamResponse) -> Response:
     return Response(204, []) if response.is_done else rejected(response)
 
 
-def described(response: Answer) -> Response:
+def described(response: StreamResponse) -> Response:
     """Returns the response to HEAD."""
     if not response.is_done:
         return rejected(response)
@@ -144,7 +144,7 @@ def described(response: Answer) -> Response:
 
 
 def read(
-    response: Answer, name: str, known_tags: bytes, *, is_public: bool, is_tail: bool
+    response: StreamResponse, name: str, known_tags: bytes, *, is_public: bool, is_tail: bool
 ) -> Response:
     """Returns the response to a read that doesn't wait.
 
@@ -165,7 +165,7 @@ def read(
     return Response(200, headers, _body(response))
 
 
-def polled(response: Answer, name: str, cursor: str, *, is_public: bool) -> Response:
+def polled(response: StreamResponse, name: str, cursor: str, *, is_public: bool) -> Response:
     """Returns the response to a long poll."""
     if not response.is_done:
         return rejected(response)
@@ -176,7 +176,7 @@ def polled(response: Answer, name: str, cursor: str, *, is_public: bool) -> Resp
     return Response(200, headers, _body(response))
 
 
-def _caching(response: Answer, name: str, *, is_public: bool) -> tuple[bytes, bytes]:
+def _caching(response: StreamResponse, name: str, *, is_public: bool) -> tuple[bytes, bytes]:
     """Returns how long caches may keep text. That of an invocation can still be taken back."""
     if split_stream_name(name) is not None and not response.is_closed:
         return _NO_CACHE
@@ -184,7 +184,7 @@ def _caching(response: Answer, name: str, *, is_public: bool) -> tuple[bytes, by
     return b"cache-control", scope + b", max-age=60, stale-while-revalidate=300"
 
 
-def read_headers(response: Answer) -> Headers:
+def read_headers(response: StreamResponse) -> Headers:
     headers = [(b"content-type", response.content_type.encode()), _next_offset(response)]
     if response.is_end:
         headers.append((b"stream-up-to-date", b"true"))
@@ -203,9 +203,9 @@ def event_headers(*, is_text: bool) -> Headers:
     return headers if is_text else [*headers, (b"stream-sse-data-encoding", b"base64")]
 
 
-def _next_offset(response: Answer) -> tuple[bytes, bytes]:
+def _next_offset(response: StreamResponse) -> tuple[bytes, bytes]:
     return b"stream-next-offset", format_offset(response.at).encode()
 
 
-def _body(response: Answer) -> bytes:
+def _body(response: StreamResponse) -> bytes:
     return b"[" + response.payload + b"]" if response.content_type == JSON else response.payload

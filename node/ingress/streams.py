@@ -21,8 +21,8 @@ from perdure.core.errors import (
 from perdure.engine.apply_version import STREAM_SUBSCRIPTIONS
 from perdure.engine.tables.streams import split_stream_name
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import Gate, check_permission, check_somewhere
-from perdure.node.access.rights import Right
+from perdure.node.access.gate import Authenticator, check_permission, require_any_target
+from perdure.node.access.rights import Permission
 from perdure.node.ingress import stream_responses as responses
 from perdure.node.ingress.event_reader import EventReader
 from perdure.node.ingress.event_stream import is_text, next_cursor
@@ -39,7 +39,7 @@ from perdure.node.ingress.stream_requests import (
     split_token,
 )
 from perdure.node.partition.gateway import FoundInvocation, Gateway
-from perdure.node.streams.requests import Answer, Create, Delete, Describe, Read, Write
+from perdure.node.streams.requests import Create, Delete, Describe, Read, StreamResponse, Write
 from perdure.node.streams.stream_access import NamedRequest, StreamAccess
 from perdure.node.streams.subscription_service import SubscriptionService
 from perdure.web.exchange import Exchange
@@ -73,7 +73,7 @@ class StreamEndpoint:
         self,
         access: StreamAccess,
         gateway: Gateway,
-        gate: Gate,
+        gate: Authenticator,
         clock: Clock,
         entropy: Entropy,
         options: StreamOptions,
@@ -142,8 +142,8 @@ class StreamEndpoint:
         caller: Caller = exchange.caller
         if split_stream_name(name) is None:
             verb = "read" if exchange.method in ("GET", "HEAD") else "write"
-            check_permission(caller, Right.CALL, STREAMS, verb, name)
-        elif not caller.may(Right.CALL):
+            check_permission(caller, Permission.CALL, STREAMS, verb, name)
+        elif not caller.may(Permission.CALL):
             self._check_invocation(exchange, name)
             return
         self._handle(exchange, name)
@@ -151,7 +151,7 @@ class StreamEndpoint:
     def _check_invocation(self, exchange: Exchange, name: str) -> None:
         """Continues if the caller may fetch the result of the invocation that has the stream."""
         caller: Caller = exchange.caller
-        check_somewhere(caller, Right.CALL)
+        require_any_target(caller, Permission.CALL)
         owner = split_stream_name(name)
         assert owner is not None
 
@@ -161,7 +161,7 @@ class StreamEndpoint:
                     raise invocation
                 target = invocation.target if invocation is not None else None
                 if target is None or not caller.may(
-                    Right.CALL, target.service, target.handler, target.key
+                    Permission.CALL, target.service, target.handler, target.key
                 ):
                     raise NotFound("there is no such stream")
                 self._handle(exchange, name)
@@ -250,13 +250,16 @@ class StreamEndpoint:
         return f"{'https' if is_secure else 'http'}://{host}{path}"
 
     def _request(
-        self, exchange: Exchange, request: NamedRequest, to_response: Callable[[Answer], Response]
+        self,
+        exchange: Exchange,
+        request: NamedRequest,
+        to_response: Callable[[StreamResponse], Response],
     ) -> None:
         """Responds with what the leader answers."""
         exchange.body = b""
         release = self._count(exchange)
 
-        def on_response(response: Answer | PerdureError) -> None:
+        def on_response(response: StreamResponse | PerdureError) -> None:
             release()
             if isinstance(response, PerdureError):
                 self.reject(exchange, response)
@@ -326,8 +329,8 @@ class StreamEndpoint:
             self._readers.discard(reader)
             release()
 
-        def on_response(response: Answer | PerdureError) -> None:
-            if isinstance(response, Answer) and response.is_done:
+        def on_response(response: StreamResponse | PerdureError) -> None:
+            if isinstance(response, StreamResponse) and response.is_done:
                 if parsed.is_browser and response.is_closed and not response.payload:
                     release()
                     self._respond(exchange, Response(204, []))  # ends an EventSource

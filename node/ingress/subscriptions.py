@@ -12,7 +12,7 @@ from perdure.core.task_set import TaskSet
 from perdure.engine.tables.streams import JSON
 from perdure.node.access.caller import Caller
 from perdure.node.access.gate import check_permission
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.ingress.responses import Response
 from perdure.node.ingress.stream_requests import STREAMS, ControlPath
 from perdure.node.ingress.stream_responses import add_browser_headers
@@ -184,7 +184,7 @@ def _read_ack(exchange: Exchange, *, is_release: bool) -> Acknowledgement:
 
 def _check_permission(exchange: Exchange, verb: str, name: str) -> None:
     caller: Caller = exchange.caller
-    check_permission(caller, Right.CALL, STREAMS, verb, name)
+    check_permission(caller, Permission.CALL, STREAMS, verb, name)
 
 
 def _check_method(exchange: Exchange, *methods: str) -> None:

@@ -26,7 +26,7 @@ from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind
 from perdure.engine.tables.ruleset import Webhook
 from perdure.node.access.gate import check_permission
 from perdure.node.access.recorded_headers import RecordedHeaders
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.ingress.awakeables import make_signal, read_value
 from perdure.node.ingress.free_requests import WEBHOOKS
 from perdure.node.ingress.webhook_events import check_readable, read_event
@@ -118,7 +118,7 @@ class WebhookReceiver:
         if webhook.to.startswith(AWAKEABLE):
             check_readable(webhook, None, fields, body)
             if webhook.scheme == Scheme.NONE:
-                check_permission(exchange.caller, Right.COMPLETE)
+                check_permission(exchange.caller, Permission.COMPLETE)
             return _complete(webhook, values, body, fields.get("content-type", ""))
         service, handler = split_handler(webhook.to)
         catalogue = self._catalogue()
@@ -126,7 +126,7 @@ class WebhookReceiver:
         check_readable(webhook, route.handler if route is not None else None, fields, body)
         key = Template(webhook.key).fill(values) if webhook.key else None
         if webhook.scheme == Scheme.NONE:
-            check_permission(exchange.caller, Right.CALL, service, handler, key)
+            check_permission(exchange.caller, Permission.CALL, service, handler, key)
         is_run = route is not None and route.handler.kind == HandlerKind.WORKFLOW_RUN
         call = HandlerCall(
             service=service,

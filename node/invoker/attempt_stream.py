@@ -31,7 +31,7 @@ from perdure.engine.actions import Outcome, Recorded, Stale
 from perdure.engine.apply_version import LABELS, POOL_HOLDS, STREAM_WRITERS
 from perdure.engine.attempt_effects import Append, AttemptFailed, Effect, HoldBack
 from perdure.engine.pool_rules import rule_of
-from perdure.engine.tables.invocations import Flow, HandlerKind, Invoked, Target
+from perdure.engine.tables.invocations import FlowControl, HandlerKind, Invoked, Target
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import path_of, pools_of
@@ -230,7 +230,7 @@ class AttemptStream:
         return not self._has_steps and self.protocol.awaiting_on is not None
 
     @property
-    def is_deaf(self) -> bool:
+    def is_request_closed_mid_step(self) -> bool:
         """True if a step is running, but the request has ended, so notifications can't be sent."""
         return self._has_steps and self._is_half_closed and not self._has_ended
 
@@ -717,7 +717,7 @@ def _protocol_headers(id: InvocationId, object_key: str | None, version: int) ->
     return headers
 
 
-def _inactivity_timeout_ms(route: Route, flow: Flow | None, store: PartitionStore) -> int:
+def _inactivity_timeout_ms(route: Route, flow: FlowControl | None, store: PartitionStore) -> int:
     """Returns how long an attempt may stay idle before it is suspended.
 
     This is the handler's inactivity timeout, unless a pool's rule shortens it to free slots sooner.

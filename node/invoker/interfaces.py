@@ -21,7 +21,7 @@ from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiters, Queued
 from perdure.node.invoker.long_journals import LongJournals
 from perdure.node.invoker.receive_budget import ReceiveBudget
 from perdure.node.invoker.retries import RetryState
-from perdure.node.invoker.suspects import Suspects
+from perdure.node.invoker.suspects import PoisonDetector
 from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.callee import Resolver
 from perdure.node.registry.catalogue import Catalogue, Route
@@ -159,7 +159,7 @@ OnClaims = Callable[[Worker, Sequence[InvocationId]], None]
 class Workers(Protocol):
     """The processes that run handlers for this node: see node/connected/workers.py."""
 
-    suspects: Suspects
+    suspects: PoisonDetector
 
     def serve(self, route: Route) -> bool:
         """Returns whether workers serve a route, rather than a service at an address."""

@@ -491,7 +491,7 @@ class InvocationSession:
             self._stop_waiting()
             self._wait_until(0.0)
 
-    def retry_anew(self) -> None:
+    def force_retry(self) -> None:
         """Retries now at an operator's request, even on deployments that had a journal mismatch."""
         self.incompatible.clear()
         self.retry_now()
@@ -516,7 +516,7 @@ class InvocationSession:
         """
         if self._attempt is not None:
             self._attempt.journal_grew(journal_length)
-            if self._attempt.is_deaf and not self._is_winding_down:
+            if self._attempt.is_request_closed_mid_step and not self._is_winding_down:
                 # The next attempt adopts the step and gets the entry.
                 self.abort_attempt(retry_ms=0.0)
         elif cancelled_at(self.ports.store, self.id) == journal_length - 1:
@@ -651,7 +651,7 @@ class InvocationSession:
             recorded = [*effects, Yield(failed.failure)]
             self._record_end(AttemptEnd.RETRIED, recorded, delay_ms)
             return
-        if self._is_cancelled_in_vain(failed, decision, effects):
+        if self._cannot_observe_cancellation(failed, decision, effects):
             self._end_cancelled(failed)
             return
         if isinstance(decision, GiveUp):
@@ -693,7 +693,7 @@ class InvocationSession:
         is_moved = pin is not None and pin.deployment_id != self.last_deployment_id
         return is_moved and failed.failure.error_code == JournalMismatch.code
 
-    def _is_cancelled_in_vain(
+    def _cannot_observe_cancellation(
         self, failed: Failed, decision: Retry | GiveUp, effects: list[Effect]
     ) -> bool:
         """Returns whether a cancelled handler keeps failing before it can see the cancellation."""

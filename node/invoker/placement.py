@@ -32,7 +32,7 @@ from perdure.node.invoker.session_waits import (
     Wait,
 )
 from perdure.node.invoker.step_owners import StepOwners
-from perdure.node.invoker.suspects import Deaths, IsolatedWorker, Turn
+from perdure.node.invoker.suspects import CrashHistory, IsolatedWorker, RunPermit
 from perdure.node.registry.catalogue import Route
 from perdure.proto.step_reports import NO_STEPS, decode_report, encode_report
 from perdure.proto.supervision import IsolatedExit
@@ -82,12 +82,12 @@ class Placement:
     """
 
     def __init__(
-        self, session: PlacedSession, owners: StepOwners, deaths: Deaths | None = None
+        self, session: PlacedSession, owners: StepOwners, deaths: CrashHistory | None = None
     ) -> None:
         self._session = session
         self._owners = owners
         self._deaths = deaths
-        self._permit: Turn | None = None  # among the suspects
+        self._permit: RunPermit | None = None  # among the suspects
         self._isolated: IsolatedWorker | None = None  # of its last turn
         self._unrecorded_host = ""  # of a sticky invocation, until it is in the row
         self._has_ended = False
@@ -152,7 +152,7 @@ class Placement:
 
     def on_worker_lost(self, worker: Worker, attempt_age_ms: int) -> None:
         """Notes a broken connection. It counts as a death if the worker doesn't come back."""
-        self._deaths = self._deaths or Deaths(attempt_age_ms)
+        self._deaths = self._deaths or CrashHistory(attempt_age_ms)
         self._deaths.lost = worker
 
     def on_attempt_end(self, end: AttemptEnd) -> None:
@@ -195,7 +195,7 @@ class Placement:
     def _on_host_recorded(self, _: Outcome) -> None:
         self._unrecorded_host = ""
 
-    def _count_death(self, deaths: Deaths, row: Invoked) -> bool:
+    def _count_death(self, deaths: CrashHistory, row: Invoked) -> bool:
         """Counts the death of the last attempt's worker. Returns True if no attempt starts now."""
         session, lost, isolated = self._session, deaths.lost, self._isolated
         if lost is None or not self._owners.workers.has_crashed(lost):
@@ -225,7 +225,7 @@ class Placement:
         self._pause_culprit(deaths, culprit, reason)
         return True
 
-    def _fail_by_crash(self, deaths: Deaths, exit: IsolatedExit) -> None:
+    def _fail_by_crash(self, deaths: CrashHistory, exit: IsolatedExit) -> None:
         """Fails the attempt whose isolated worker has died alone."""
         session = self._session
         step = exit.steps[0] if len(exit.steps) == 1 else None
@@ -247,7 +247,7 @@ class Placement:
             failed = fail(HandlerFailed(reason), retry_after_ms=delay_ms, is_reached=False)
             session.finish_attempt(failed, [])
 
-    def _pause_culprit(self, deaths: Deaths, culprit: str, reason: str) -> None:
+    def _pause_culprit(self, deaths: CrashHistory, culprit: str, reason: str) -> None:
         session = self._session
         id, labels = format_invocation_id(session.id), label_text(session.ports.store, session.id)
         log.error("invoker.crash.paused", id=id, culprit=culprit, labels=labels)
@@ -255,7 +255,9 @@ class Placement:
         error = ServiceUnreachable(f"{reason}. Fix the cause, then resume the invocation")
         session.finish_attempt(fail(error, behavior=Behavior.PAUSE, is_reached=False), [])
 
-    def _isolate(self, deaths: Deaths, row: Invoked, route: Route, step_report: bytes) -> bool:
+    def _isolate(
+        self, deaths: CrashHistory, row: Invoked, route: Route, step_report: bytes
+    ) -> bool:
         """Queues a suspect, or starts its isolated attempt. Returns False if it did neither."""
         session, workers = self._session, self._owners.workers
         host = row.progress.host  # which is empty unless the invocation is sticky
@@ -274,7 +276,7 @@ class Placement:
             return False
         return self._start_on_worker(row, isolated.worker, step_report)
 
-    def _take_permit(self, permit: Turn) -> None:
+    def _take_permit(self, permit: RunPermit) -> None:
         self._permit, self._isolated = permit, permit.isolated
 
     def _is_using_permit(self) -> bool:

@@ -49,7 +49,7 @@ Raises ConnectionError if there is no worker to ask.
 """
 
 
-class Deaths:
+class CrashHistory:
     """The workers that have died under an invocation since it last completed a step.
 
     ``age_ms``: how long its attempt had been running at the first death.
@@ -97,16 +97,16 @@ class Deaths:
         return True
 
 
-class Turn(NamedTuple):
+class RunPermit(NamedTuple):
     """A suspect's permission to run: in an isolated worker, or else in any."""
 
     isolated: IsolatedWorker | None
 
 
 class _Waiting(NamedTuple):
-    deaths: Deaths
+    deaths: CrashHistory
     queued: QueuedStart  # starts it, with its turn if ``give`` was called before
-    give: Callable[[Turn], None]
+    give: Callable[[RunPermit], None]
     is_using_permit: Callable[[], bool]
 
 
@@ -118,11 +118,11 @@ class _Queue:
         self.lanes = set[asyncio.Task[None]]()
 
 
-class Suspects:
+class PoisonDetector:
     """Gives suspects their turns, for all partitions that a node leads."""
 
     def __init__(self, isolate: Isolate) -> None:
-        self.culprits: dict[InvocationId, Deaths] = {}  # between their sessions
+        self.culprits: dict[InvocationId, CrashHistory] = {}  # between their sessions
         self._isolate = isolate
         self._queues: dict[tuple[str, str], _Queue] = {}
         self._explained = deque[str](maxlen=CULPRITS_REMEMBERED_MAX)  # ids of dead workers
@@ -130,9 +130,9 @@ class Suspects:
     def enqueue(
         self,
         deployment: str,
-        deaths: Deaths,
+        deaths: CrashHistory,
         start: Callable[[], None],
-        give: Callable[[Turn], None],
+        give: Callable[[RunPermit], None],
         is_using_permit: Callable[[], bool],
     ) -> QueuedStart | None:
         """Queues a suspect, or returns None if it no longer is one.
@@ -150,7 +150,7 @@ class Suspects:
             queue.lanes.add(asyncio.create_task(self._run_lane(crash_site, queue), name="suspects"))
         return queued
 
-    def on_culprit(self, deaths: Deaths) -> None:
+    def on_culprit(self, deaths: CrashHistory) -> None:
         """Releases the suspects that shared a worker's death with one that has crashed alone."""
         if deaths.last is None or deaths.last.id in self._explained:
             return
@@ -163,7 +163,7 @@ class Suspects:
                 else:
                     queue.waiting.append(suspect)
 
-    def remember(self, invocation: InvocationId, deaths: Deaths) -> None:
+    def remember(self, invocation: InvocationId, deaths: CrashHistory) -> None:
         """Keeps a culprit isolated after a long retry delay, a suspension or a pause."""
         self.culprits[invocation] = deaths
         if len(self.culprits) > CULPRITS_REMEMBERED_MAX:
@@ -182,7 +182,7 @@ class Suspects:
                     isolated = await self._isolate(*crash_site)
                 if isolated is None and len(queue.lanes) > 1:
                     return  # in ordinary workers, only one suspect runs at a time
-                await _run_next(queue, Turn(isolated))
+                await _run_next(queue, RunPermit(isolated))
         except ConnectionError:
             await asyncio.sleep(WORKER_POLL_MS / 1000)
             waiting, queue.waiting = queue.waiting, []
@@ -194,7 +194,7 @@ class Suspects:
                 del self._queues[crash_site]
 
 
-async def _run_next(queue: _Queue, permit: Turn) -> None:
+async def _run_next(queue: _Queue, permit: RunPermit) -> None:
     """Runs the suspect that had started most recently at the first death: the likeliest culprit."""
     waiting = queue.waiting = [each for each in queue.waiting if not each.queued.is_cancelled]
     if not waiting:

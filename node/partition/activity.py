@@ -10,7 +10,7 @@ from perdure.engine.actions import (
     CallRejected,
     HookCalled,
     InvocationEnded,
-    JournalGrew,
+    NotificationsAppended,
     RunCoalesced,
     StartAttempt,
 )
@@ -30,7 +30,7 @@ from perdure.node.invoker.cancellation import outcome_of
 from perdure.node.partition.hints import ChangeFeed, Topic
 from perdure.node.partition.invocation_history import EndedInvocation, InvocationHistory
 from perdure.node.partition.invocation_phases import (
-    Course,
+    InvocationTimeline,
     phases_of,
     steps_of,
     time_spent,
@@ -104,15 +104,15 @@ class Activity:
 
 def read_course(
     store: PartitionStore, id: InvocationId, row: Invocation, now_ms: int, entries_max: int
-) -> Course:
+) -> InvocationTimeline:
     """Reads the events of an invocation, and the end of its journal."""
     if isinstance(row, Scheduled | Inboxed):
-        return Course(row=row, now_ms=now_ms)
+        return InvocationTimeline(row=row, now_ms=now_ms)
     length = row.progress.journal_length
     first = max(length - entries_max, 0)
     entries = (store.journal.get(id, index_suffix(index)) for index in range(first, length))
     events = [event for _, event in store.events.scan(id)] if row.progress.event_count else []
-    return Course(
+    return InvocationTimeline(
         row=row,
         now_ms=now_ms,
         entries=[entry for entry in entries if entry is not None],
@@ -121,7 +121,7 @@ def read_course(
     )
 
 
-def _cost_of(course: Course) -> int:
+def _cost_of(course: InvocationTimeline) -> int:
     """Returns how many entries take as long to read as these, which may be large."""
     read_bytes = sum(len(entry.payload) for entry in course.entries)
     return len(course.entries) + read_bytes // HISTORY_ENTRY_BYTES
@@ -142,7 +142,7 @@ def _affected_by(actions: list[Action]) -> Iterable[InvocationId]:
     return (
         action.id
         for action in actions
-        if isinstance(action, StartAttempt | JournalGrew | InvocationEnded)
+        if isinstance(action, StartAttempt | NotificationsAppended | InvocationEnded)
     )
 
 

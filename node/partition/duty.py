@@ -18,7 +18,7 @@ class Part(Protocol):
         ...
 
 
-class Duty(Part, Protocol):
+class LeaderTask(Part, Protocol):
     """Work that other folders provide. Each term gets a new one."""
 
     def act(self, action: Action) -> None:
@@ -30,8 +30,8 @@ class Duties:
     """The duties of a leader. ``make`` creates them for each new term."""
 
     def __init__(self) -> None:
-        self.make: Callable[[], Sequence[Duty]] = tuple
-        self._current: Sequence[Duty] = ()
+        self.make: Callable[[], Sequence[LeaderTask]] = tuple
+        self._current: Sequence[LeaderTask] = ()
 
     def start(self) -> None:
         self._current = self.make()

@@ -22,7 +22,7 @@ from perdure.core.limits import (
     HISTORY_SLOWEST_COUNT,
     HISTORY_STEPS_MAX,
 )
-from perdure.node.partition.invocation_phases import Spent, Step
+from perdure.node.partition.invocation_phases import Step, TimeBreakdown
 
 FINE_MS, FINE_COUNT = 10_000, 360
 """Steps of the last hour."""
@@ -64,7 +64,7 @@ class Sample(msgspec.Struct, frozen=True):
 
     at_ms: int
     duration_ms: int
-    spent: Spent
+    spent: TimeBreakdown
 
 
 class StepSample(msgspec.Struct, frozen=True):
@@ -147,7 +147,7 @@ class HandlerHistory:
         return at_ms >= self._sampled_until_ms
 
     def add_sample(
-        self, ended: EndedInvocation, spent: Spent, steps: Sequence[Step], pause_ms: int
+        self, ended: EndedInvocation, spent: TimeBreakdown, steps: Sequence[Step], pause_ms: int
     ) -> None:
         """Adds how an invocation spent its time. ``pause_ms``: until the next sample is due."""
         self._sampled_until_ms = ended.at_ms + pause_ms

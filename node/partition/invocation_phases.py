@@ -44,7 +44,7 @@ class Step(NamedTuple):
     is_wait: bool
 
 
-class Spent(NamedTuple):
+class TimeBreakdown(NamedTuple):
     """The time that an invocation spent, in ms. A pause counts as waiting."""
 
     turn_ms: int
@@ -53,7 +53,7 @@ class Spent(NamedTuple):
     back_off_ms: int
 
 
-class Course(msgspec.Struct, frozen=True, kw_only=True):
+class InvocationTimeline(msgspec.Struct, frozen=True, kw_only=True):
     """The records of an invocation until ``now_ms``.
 
     ``entries`` is the end of its journal, from index ``first`` on. ``failed_attempts`` are the last
@@ -70,7 +70,7 @@ class Course(msgspec.Struct, frozen=True, kw_only=True):
     attempt_began_at_ms: int = 0
 
 
-def phases_of(course: Course) -> list[Phase]:
+def phases_of(course: InvocationTimeline) -> list[Phase]:
     """Returns the phases of an invocation in their order, its attempts as a whole."""
     row, spec = course.row, course.row.spec
     due_at_ms = max(spec.created_at_ms, spec.execute_at_ms)
@@ -93,7 +93,7 @@ def phases_of(course: Course) -> list[Phase]:
     return _joined(_with_attempts(phases, course))
 
 
-def _resumed_at_ms(course: Course, event: Event, latest_ms: int) -> int:
+def _resumed_at_ms(course: InvocationTimeline, event: Event, latest_ms: int) -> int:
     """Returns when an invocation went on after an event, ``latest_ms`` at the latest.
 
     A suspended one goes on with the notification that it awaits, others show it by their next step.
@@ -127,7 +127,7 @@ def _arrival(entry: Entry) -> Arrival | None:
             return Arrival(has_failed, is_name=lambda name: name == message.signal_name)
 
 
-def _with_attempts(phases: list[Phase], course: Course) -> Iterable[Phase]:
+def _with_attempts(phases: list[Phase], course: InvocationTimeline) -> Iterable[Phase]:
     """Replaces the end of the phases by the attempts of the session, which are exact."""
     if not course.failed_attempts:
         return phases
@@ -255,12 +255,12 @@ def _joined(phases: Iterable[Phase]) -> list[Phase]:
     return joined
 
 
-def time_spent(phases: Iterable[Phase]) -> Spent:
+def time_spent(phases: Iterable[Phase]) -> TimeBreakdown:
     """Adds up phases by their kind."""
     sums = dict.fromkeys(get_args(PhaseKind), 0)
     for kind, began_at_ms, ended_at_ms in phases:
         sums[kind] += ended_at_ms - began_at_ms
-    return Spent(
+    return TimeBreakdown(
         sums["turn"],
         sums["work"] + sums["failed"],
         sums["waiting"] + sums["paused"],

@@ -25,9 +25,9 @@ from perdure.engine.actions import (
     CallDecided,
     FinishAttempt,
     InvocationEnded,
-    JournalGrew,
     LeaderAnnounced,
     MessageApplied,
+    NotificationsAppended,
     ScanLostCalls,
     ScanPools,
     SendMessage,
@@ -398,7 +398,7 @@ class Leader:
                 case SetTimer():
                     service = self.expiries if is_expiry(action.key) else self.timers
                     service.add(action.key)
-                case JournalGrew():
+                case NotificationsAppended():
                     self.invoker.journal_grew(action.id, action.journal_length)
                 case FinishAttempt():
                     self.invoker.wind_down(action.id, action.session)

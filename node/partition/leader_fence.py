@@ -17,7 +17,7 @@ from collections.abc import Callable
 from perdure.cluster.log.segment_log import SegmentLog
 from perdure.core.clock import Clock
 from perdure.core.limits import FENCE_FRESH_MS, FENCE_RETRY_MS, FENCE_SAMPLE_MS
-from perdure.core.task_supervisor import run_for_good
+from perdure.core.task_supervisor import spawn_critical
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.partition.processor import Proposed
 
@@ -52,7 +52,7 @@ class Fence:
         queued = QueuedStart(start)
         self._waiting.append(queued)
         if self._confirming is None:
-            self._confirming = run_for_good(self._confirm(), "fence")
+            self._confirming = spawn_critical(self._confirm(), "fence")
         return queued
 
     def stop(self) -> None:

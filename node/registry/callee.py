@@ -32,10 +32,10 @@ from perdure.engine.apply_version import (
     UNIQUE_KEYS,
 )
 from perdure.engine.scopes import ScopeError
-from perdure.engine.tables.gathering import Gather
+from perdure.engine.tables.gathering import CoalescingOptions
 from perdure.engine.tables.invocations import (
     PRIORITY_DEFAULT,
-    Flow,
+    FlowControl,
     HandlerKind,
     Target,
     make_flow,
@@ -60,7 +60,7 @@ class Callee(msgspec.Struct, frozen=True):
     handler: str
     key: str
     idempotency_key: str | None
-    flow: Flow | None = None
+    flow: FlowControl | None = None
     input: bytes = b""
     headers: Iterable[pb.Header] = ()
     is_delayed: bool = False
@@ -193,7 +193,7 @@ class CatalogueResolver:
             )
         return msgspec.structs.replace(call, child=child, coalescing=coalescing)
 
-    def _enter_pools(self, callee: Callee, key: str | None) -> Flow | None:
+    def _enter_pools(self, callee: Callee, key: str | None) -> FlowControl | None:
         """Returns the flow of a call with an urgency, or in shared pools. None for other calls."""
         pools = self._catalogue().pools_of(callee.service, callee.handler)
         if (pools is None and callee.flow is None) or self._version() < SHARED_POOLS:
@@ -218,7 +218,9 @@ class CatalogueResolver:
         except ScopeError as error:
             raise CommandPrecondition(str(error)) from error
 
-    def _coalesce(self, callee: Callee, rule: CoalescingRule) -> tuple[InvocationId, Gather]:
+    def _coalesce(
+        self, callee: Callee, rule: CoalescingRule
+    ) -> tuple[InvocationId, CoalescingOptions]:
         """Returns an id for a call that joins others, and how it joins them."""
         name = f"{callee.service}/{callee.handler}"
         problem = rule.find_problem(
@@ -262,7 +264,7 @@ def new_invocation_id(
     idempotency_key: str | None,
     clock: Clock,
     entropy: Entropy,
-    flow: Flow | None = None,
+    flow: FlowControl | None = None,
     choose_partition_key: Callable[[str, int], int] = service_bucket_partition_key,
 ) -> InvocationId:
     """Returns the id of a new invocation.

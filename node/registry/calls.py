@@ -18,8 +18,8 @@ from perdure.core.labels import merge_labels
 from perdure.engine.commands import Invoke
 from perdure.engine.notifications import input_entry
 from perdure.engine.scopes import ScopeError
-from perdure.engine.tables.gathering import Gather
-from perdure.engine.tables.invocations import CallerSink, Flow, HandlerKind, Source, Target
+from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.tables.invocations import CallerSink, FlowControl, HandlerKind, Source, Target
 from perdure.node.registry import unique
 from perdure.node.registry.call_options import OPTION_HEADERS, resolve_options
 from perdure.node.registry.callee import find_long_key, new_invocation_id
@@ -48,7 +48,7 @@ class HandlerCall(msgspec.Struct, frozen=True, kw_only=True):
     idempotency_key: str | None = None
     execute_at_ms: int = 0
     sink: CallerSink | None = None
-    flow: Flow | None = None
+    flow: FlowControl | None = None
 
 
 def parse_handler_path(path: str, catalogue: Catalogue) -> tuple[str, str | None, str]:
@@ -211,7 +211,7 @@ def _has_own_id(call: HandlerCall) -> bool:
 
 def _coalesce(
     call: HandlerCall, rule: CoalescingRule, repeatable_ms: int, clock: Clock, entropy: Entropy
-) -> tuple[InvocationId, Gather]:
+) -> tuple[InvocationId, CoalescingOptions]:
     """Returns the id of a call that joins others, and how it joins them."""
     partition_key, coalescing = rule.assign_group(
         CoalescedCall(

@@ -8,8 +8,8 @@ import msgspec
 from perdure.core.errors import BadRequest
 from perdure.core.hashing import key_partition_key
 from perdure.core.limits import COALESCED_BYTES_MAX
-from perdure.engine.tables.gathering import CoalescingRow, Gather
-from perdure.engine.tables.invocations import Flow
+from perdure.engine.tables.gathering import CoalescingOptions, CoalescingRow
+from perdure.engine.tables.invocations import FlowControl
 from perdure.node.registry.templates import Template, TemplateValues
 
 _GROUP_BYTES = 16
@@ -22,7 +22,7 @@ class CoalescedCall(msgspec.Struct, frozen=True, kw_only=True):
     handler: str
     input: bytes
     headers: Mapping[str, str]
-    flow: Flow | None
+    flow: FlowControl | None
 
 
 class CoalescingRule:
@@ -48,7 +48,7 @@ class CoalescingRule:
             return "its calls are gathered, which decides when they run: call it without a delay"
         return None
 
-    def assign_group(self, call: CoalescedCall) -> tuple[int, Gather]:
+    def assign_group(self, call: CoalescedCall) -> tuple[int, CoalescingOptions]:
         """Returns the partition key of a call's group, and how the call joins it.
 
         Calls in different scopes, or with different limit keys, count for different limits. So they
@@ -74,7 +74,7 @@ class CoalescingRule:
         parts = (call.service, call.handler, kind, *scope, text)
         group = blake2b(msgspec.msgpack.encode(parts), digest_size=_GROUP_BYTES).digest()
         key = int.from_bytes(group[:8]) if flow is None else key_partition_key(flow.scope)
-        return key, Gather(
+        return key, CoalescingOptions(
             group,
             settings.quiet_ms,
             settings.wait_ms,

@@ -13,7 +13,7 @@ from perdure.core.limits import SHARED_POOLS_PER_CALL_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.hooks import covers
 from perdure.engine.scopes import is_name, parse_priority
-from perdure.engine.tables.invocations import PRIORITY_DEFAULT, Flow, Target, make_flow
+from perdure.engine.tables.invocations import PRIORITY_DEFAULT, FlowControl, Target, make_flow
 from perdure.engine.tables.ruleset import RANK_DEFAULT, Membership, ranks_in
 from perdure.node.registry.memberships import parse_pool
 from perdure.node.registry.model import Handler, Registry, Service
@@ -44,7 +44,7 @@ class HandlerPools:
         fixed = [pool.urgency for pool in self.pools if pool.urgency is not None]
         self._priority = min(fixed, default=None)
 
-    def enter(self, flow: Flow | None, values: TemplateValues) -> Flow | None:
+    def enter(self, flow: FlowControl | None, values: TemplateValues) -> FlowControl | None:
         """Returns the flow of a call that enters the pools.
 
         Raises:

@@ -3,7 +3,7 @@
 import msgspec
 
 from perdure.core.errors import BadRequest
-from perdure.engine.tables.invocations import Flow, make_flow
+from perdure.engine.tables.invocations import FlowControl, make_flow
 from perdure.node.registry.memberships import PARTS_MAX, is_shared_name
 from perdure.node.registry.pool_members import HandlerPools, as_name, priority_of
 from perdure.node.registry.templates import TemplateValues
@@ -17,7 +17,7 @@ class TakenPool(HandlerPools):
     def __init__(self) -> None:
         super().__init__([])
 
-    def enter(self, flow: Flow | None, values: TemplateValues) -> Flow | None:
+    def enter(self, flow: FlowControl | None, values: TemplateValues) -> FlowControl | None:
         """Returns the flow of a call in its pool. If the input names none, the call will fail."""
         try:
             pool = name_of(values.input)

@@ -14,8 +14,8 @@ import msgspec
 from perdure.core.errors import BadRequest
 from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.engine.commands import Invoke
-from perdure.engine.tables.gathering import Gather
-from perdure.engine.tables.invocations import Flow, HandlerKind, Target
+from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.tables.invocations import FlowControl, HandlerKind, Target
 from perdure.engine.tables.unique import OnConflict
 from perdure.node.registry.model import Handler, Service
 from perdure.node.registry.templates import Template, TemplateValues
@@ -46,11 +46,11 @@ def claim_key(command: Invoke, handler: Handler, headers: Mapping[str, str], bod
 def identify_call(
     id: InvocationId,
     target: Target,
-    flow: Flow | None,
+    flow: FlowControl | None,
     handler: Handler,
     headers: Mapping[str, str],
     body: bytes,
-) -> tuple[InvocationId, Gather]:
+) -> tuple[InvocationId, CoalescingOptions]:
     """Returns a call's id in the partition of its unique key, and how it claims the key.
 
     The header or the metadata must be present. Names of ``headers`` are in lower case.
@@ -84,7 +84,7 @@ def identify_call(
     group = blake2b(msgspec.msgpack.encode(parts), digest_size=_GROUP_BYTES).digest()
     if not scope and target.key is None:
         id = make_invocation_id(int.from_bytes(group[:8]), int.from_bytes(id[8:]))
-    return id, Gather(group, 0, 0, 0, on_conflict=on_conflict)
+    return id, CoalescingOptions(group, 0, 0, 0, on_conflict=on_conflict)
 
 
 def check_declared(services: Iterable[Service]) -> None:

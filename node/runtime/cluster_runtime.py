@@ -30,7 +30,7 @@ from perdure.cluster.protocol.message_codec import Peer
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.trim_policy import TrimPolicy
-from perdure.cluster.protocol.unsafe_close import is_lost_for_good
+from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import PartitionUnavailable
 from perdure.core.ids import PartitionId
@@ -196,7 +196,7 @@ class ClusterRuntime(Runtime):
             on_leading=self._on_leading,
             observer=lambda: self.plane.leaderships,
             lacks_disks=disks.lacks_copies,
-            is_lost=lambda member: is_lost_for_good(self.plane.membership.nodes, member),
+            is_lost=lambda member: is_permanently_lost(self.plane.membership.nodes, member),
             has_only_tables=disks.has_only_tables,
             first_lsn=self._first_lsn,
             snapshot_source=cluster.snapshot_source,
@@ -508,7 +508,7 @@ class _PartitionDisks:
         opened = segment_chain.open_segment(membership.partitions[partition])
         if opened is None:
             return False
-        left = [m.node for m in opened.nodeset if not is_lost_for_good(membership.nodes, m)]
+        left = [m.node for m in opened.nodeset if not is_permanently_lost(membership.nodes, m)]
         return not opened.rule.is_write_quorum(left)
 
     def has_only_tables(self, partition: int, lsn: int, holders: tuple[Member, ...]) -> bool:
@@ -520,7 +520,7 @@ class _PartitionDisks:
         plane = self._plane
         nodes = plane.membership.nodes
         replicas = plane.membership.partitions[partition].replicas
-        if not all(is_lost_for_good(nodes, member) for member in holders):
+        if not all(is_permanently_lost(nodes, member) for member in holders):
             return False
         writers = (plane.detector.writer(node) for node in replicas.current)
         reports = (plane.detector.replica_report(each, partition) for each in writers if each)

@@ -12,8 +12,8 @@ from perdure.core.limits import CONNECTED_RETURN_MS
 from perdure.engine.apply_version import CONNECTED_HANDLERS, STICKY_HOSTS
 from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import Gate, check_permission
-from perdure.node.access.rights import Right
+from perdure.node.access.gate import Authenticator, check_permission
+from perdure.node.access.rights import Permission
 from perdure.node.connected.announcement import (
     Announced,
     Announcement,
@@ -37,7 +37,7 @@ from perdure.node.registry.versions import PROGRAM, VERSION
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.service_registration import check_discovered, prepare_hooks
-from perdure.web.arriving_pool import ConnectedNow
+from perdure.web.arriving_pool import WorkerPresence
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin
 
@@ -61,7 +61,7 @@ class ConnectedPrograms:
         process: tuple[Clock, Entropy],
         socket: Callable[[], str],
         audit: Callable[[], AuditLog | None],
-        cluster: "tuple[OtherNodes | None, Gate]",
+        cluster: "tuple[OtherNodes | None, Authenticator]",
         workers: Workers,
         zone: str,
     ) -> None:
@@ -105,7 +105,7 @@ class ConnectedPrograms:
         """
         return self.endpoint.accept(process, None if is_local else self._gate)
 
-    def _on_workers_changed(self, origin: Origin, connected: ConnectedNow) -> None:
+    def _on_workers_changed(self, origin: Origin, connected: WorkerPresence) -> None:
         """Notes which processes of a version are connected. A lost one may come back."""
         host, presence = origin.host, self._registry.presence
         if (timer := self._returning.pop(host, None)) is not None:
@@ -117,7 +117,7 @@ class ConnectedPrograms:
         if connected.is_lost:
             presence.returning.add(host)
             self._returning[host] = asyncio.get_running_loop().call_later(
-                CONNECTED_RETURN_MS / 1000, self._on_workers_changed, origin, ConnectedNow(0)
+                CONNECTED_RETURN_MS / 1000, self._on_workers_changed, origin, WorkerPresence(0)
             )
         self._registry.catalogue.on_workers_changed()
         self._runtime.on_workers_changed(host, connected.count)
@@ -134,7 +134,7 @@ class ConnectedPrograms:
         names = {each.name for each in discovered.services}
         check_connect(caller, names)
         for name in names if announcement.replaces else ():
-            check_permission(caller, Right.DEPLOY, name)
+            check_permission(caller, Permission.DEPLOY, name)
         check_discovered(discovered)
         handlers = (each for service in discovered.services for each in service.handlers.values())
         if any(STICKY in each.metadata for each in handlers):

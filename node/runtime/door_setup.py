@@ -7,13 +7,13 @@ from perdure.cluster.metadata.register_store import Registers
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.structured_logging import logger
-from perdure.node.access.doors import Doors
+from perdure.node.access.doors import PortAuthenticators
 from perdure.node.access.file_digests import FileDigests
-from perdure.node.access.gate import Gate
+from perdure.node.access.gate import Authenticator
 from perdure.node.access.key_use import KeyUse
 from perdure.node.access.lazy_identities import LazyIdentities, Start
 from perdure.node.access.recorded_headers import RecordedHeaders
-from perdure.node.access.register import Access, Door, Port
+from perdure.node.access.register import Access, AuthMode, Port
 from perdure.node.access.rules import Issuer
 from perdure.node.access.store import AccessStore
 from perdure.node.config.enums import MetricsAccess
@@ -24,7 +24,7 @@ log = logger("access")
 
 def make_authenticators(
     config: Config, metadata: Registers, clock: Clock, entropy: Entropy, start: Start
-) -> Doors:
+) -> PortAuthenticators:
     """Returns the doors of a node. Load their ``store`` before a port is opened.
 
     ``start`` runs a task in the background.
@@ -38,7 +38,7 @@ def make_authenticators(
         store = AccessStore(metadata, AccessFile(config.auth.access_file), digests)
         store.on_file_change = partial(_warn_about_ignored_entries, config)
     use = KeyUse(metadata, config.node_name, clock)
-    ingress = Gate(
+    ingress = Authenticator(
         Port.INGRESS,
         config.ingress.access,
         lambda: store.table,
@@ -46,7 +46,7 @@ def make_authenticators(
         is_local=config.ingress.bind_address.is_loopback,
         note_use=use.note,
     )
-    admin = Gate(
+    admin = Authenticator(
         Port.ADMIN,
         config.admin.access,
         lambda: store.table,
@@ -57,9 +57,9 @@ def make_authenticators(
     )
     metrics = None
     if config.metrics_access is MetricsAccess.CLOSED:
-        metrics = Gate(
+        metrics = Authenticator(
             Port.METRICS,
-            Door.CLOSED,
+            AuthMode.CLOSED,
             lambda: store.table,
             clock,
             is_local=False,
@@ -69,7 +69,7 @@ def make_authenticators(
     identities = LazyIdentities(gates, clock, entropy, start)
     store.on_change(lambda: identities.replace(store.table.access))
     headers = RecordedHeaders(config.ingress.headers_not_recorded)
-    return Doors(store, use, ingress, admin, identities, headers, metrics)
+    return PortAuthenticators(store, use, ingress, admin, identities, headers, metrics)
 
 
 def _warn_about_ignored_entries(config: Config, access: Access) -> None:
@@ -79,7 +79,7 @@ def _warn_about_ignored_entries(config: Config, access: Access) -> None:
 
 def _find_ignored_entries(config: Config, access: Access) -> Iterator[str]:
     for port, setting in ((Port.INGRESS, config.ingress.access), (Port.ADMIN, config.admin.access)):
-        if setting is not Door.AUTO and access.auth_mode(port) not in (Door.AUTO, setting):
+        if setting is not AuthMode.AUTO and access.auth_mode(port) not in (AuthMode.AUTO, setting):
             yield f"doors.{port} is ignored: the setting {port}.access = {setting} overrides it"
     if access.certificates and config.tls.client_authority_file is None:
         yield "certificates.rules is ignored: it needs the setting tls.client-authority-file"

@@ -22,9 +22,9 @@ from perdure.node.runtime.base import Runtime
 from perdure.node.streams.append_handler import AppendHandler
 from perdure.node.streams.partition_streams import StreamLimits
 from perdure.node.streams.requests import (
-    Answer,
     Read,
     Request,
+    StreamResponse,
     decode_request,
     decode_response,
     encode,
@@ -116,7 +116,7 @@ def _open_access(
         return StreamAccess(partitions, count, runtime.clock, limits, notify=notify)
     from perdure.node.streams.stream_messages import AskStream, StreamAnswered
 
-    async def query_node(node: NodeId, partition: PartitionId, request: Request) -> Answer:
+    async def query_node(node: NodeId, partition: PartitionId, request: Request) -> StreamResponse:
         wait_ms = request.wait_ms if isinstance(request, Read) else 0
         timeout_s = (ROUTE_REQUEST_TIMEOUT_MS + wait_ms) / 1000
         response = await transport.request(node, AskStream(partition, encode(request)), timeout_s)
@@ -127,7 +127,7 @@ def _open_access(
     )
 
     def reply(_: Peer, message: AskStream, respond: Respond) -> None:
-        def on_response(response: Answer | PerdureError) -> None:
+        def on_response(response: StreamResponse | PerdureError) -> None:
             if isinstance(response, PerdureError):
                 respond(response)
             else:

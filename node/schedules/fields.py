@@ -17,7 +17,7 @@ from perdure.core.limits import (
     SCHEDULE_TEXTS_MAX,
 )
 from perdure.engine.scopes import ScopeError, parse_flow
-from perdure.engine.tables.invocations import Flow
+from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.schedules import Definition, Overlap, Times
 from perdure.node.schedules.planned_times import read_times
 
@@ -168,7 +168,7 @@ def check_name(name: str) -> str:
     return name
 
 
-def _read_flow(fields: ScheduleFields) -> Flow | None:
+def _read_flow(fields: ScheduleFields) -> FlowControl | None:
     try:
         return parse_flow(fields.scope, fields.limit_key)
     except ScopeError as error:

@@ -22,7 +22,7 @@ from perdure.core.limits import (
 )
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
-from perdure.engine.actions import Action, LookAtSchedule, RunCounted, ScheduleChanged
+from perdure.engine.actions import Action, RunCounted, ScheduleChanged, ScheduleDue
 from perdure.engine.apply_version import LABELS, UNIQUE_KEYS
 from perdure.engine.commands import (
     PauseSchedule,
@@ -62,7 +62,7 @@ Propose = Callable[[ScheduleCommand, Callable[[], None]], None]
 
 
 class Scheduler:
-    """The schedules of one partition during one term. A ``Duty`` of its leader."""
+    """The schedules of one partition during one term. A ``LeaderTask`` of its leader."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class Scheduler:
 
     def act(self, action: Action) -> None:
         """Notes the next time of a schedule, or counts a run."""
-        if isinstance(action, LookAtSchedule):
+        if isinstance(action, ScheduleDue):
             if self._window.add(action.key):
                 self._arm()
         elif isinstance(action, ScheduleChanged):

@@ -6,7 +6,7 @@ from functools import partial
 from perdure.core.clock import Clock
 from perdure.engine.commands import ScheduleCommand
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.partition.duty import Duty
+from perdure.node.partition.duty import LeaderTask
 from perdure.node.partition.leader import Leader
 from perdure.node.schedules.calls import RunCalls
 from perdure.node.schedules.scheduler import Scheduler
@@ -23,7 +23,7 @@ class Schedulers:
         self._counters = ScheduleCounters()
         self._latest: dict[int, Scheduler] = {}  # by partition; it may have stopped
 
-    def make(self, store: PartitionStore, leader: Leader) -> Duty:
+    def make(self, store: PartitionStore, leader: Leader) -> LeaderTask:
         """Returns the scheduler for the next term of a leader."""
         scheduler = self._latest[store.opened_meta.partition] = Scheduler(
             store,

@@ -55,7 +55,7 @@ def registers_to_restore(document: SnapshotSet) -> dict[str, bytes]:
     """
     saved = document.registers
     if saved is None:
-        closed = register.Access(ingress=register.Door.CLOSED, admin=register.Door.CLOSED)
+        closed = register.Access(ingress=register.AuthMode.CLOSED, admin=register.AuthMode.CLOSED)
         saved = {register.KEY: msgspec.msgpack.encode(closed)}
     kept = {key: value for key, value in saved.items() if _is_saved(key)}
     return {**kept, registry_store.KEY: document.registry}

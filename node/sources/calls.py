@@ -13,7 +13,7 @@ from perdure.core.limits import KEY_BYTES_MAX, MESSAGE_BYTES_MAX, SOURCE_PARKED_
 from perdure.engine.commands import Invoke
 from perdure.engine.notifications import input_entry
 from perdure.engine.sources import sample_sink
-from perdure.engine.tables.gathering import Gather
+from perdure.engine.tables.gathering import CoalescingOptions
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
 from perdure.engine.tables.ruleset import Subscription
 from perdure.engine.tables.sources import ParkedRecord, partition_key_of_source
@@ -142,7 +142,9 @@ def _is_reserved(header: str) -> bool:
     return header.lower().startswith(_RESERVED)
 
 
-def _coalesce(callee: Callee, rule: CoalescingRule, record: SourceRecord) -> tuple[int, Gather]:
+def _coalesce(
+    callee: Callee, rule: CoalescingRule, record: SourceRecord
+) -> tuple[int, CoalescingOptions]:
     """Returns the partition key of a record's group, and how its call joins the others.
 
     Raises:

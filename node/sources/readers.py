@@ -30,7 +30,7 @@ from perdure.engine.commands import Ingest
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.engine.tables.sources import partition_key_of_source, split_source_partition_key
-from perdure.node.partition.duty import Duty
+from perdure.node.partition.duty import LeaderTask
 from perdure.node.partition.leader import Leader
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.sources.interface import OpenSource, SourceClient, SourceUnavailable
@@ -45,7 +45,7 @@ from perdure.node.sources.statistics import (
 log = logger("sources")
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class SubscriptionTarget(msgspec.Struct, frozen=True):
     """A subscription that is to be read, and what it reads from."""
 
     subscription: Subscription
@@ -69,11 +69,11 @@ class SourceReaders:
         self._clock = clock
         self._entropy = entropy
         self._catalogue = catalogue
-        self._terms: dict[int, Term] = {}  # by partition
+        self._terms: dict[int, SourceLeaderTask] = {}  # by partition
         self._readers: dict[str, SubscriptionReader] = {}  # by id
         self._update_timer = Timer()
 
-    def make(self, store: PartitionStore, leader: Leader) -> Duty:
+    def make(self, store: PartitionStore, leader: Leader) -> LeaderTask:
         """Returns the work for the next term of a leader."""
         ports = ReadingPorts(
             store,
@@ -83,9 +83,9 @@ class SourceReaders:
             self._entropy,
             self.counters,
         )
-        return Term(self, ports)
+        return SourceLeaderTask(self, ports)
 
-    def begin(self, partition: int, term: "Term") -> None:
+    def begin(self, partition: int, term: "SourceLeaderTask") -> None:
         """Reads the parts of a partition from now on."""
         self._terms[partition] = term
         self.update_soon()
@@ -137,23 +137,23 @@ class SourceReaders:
         for reader in self._readers.values():
             reader.assign(self._terms)
 
-    def _find_wanted(self) -> dict[str, Wanted]:
+    def _find_wanted(self) -> dict[str, SubscriptionTarget]:
         """Returns what is to be read, as the partition with the latest rules knows it."""
         rules_of_partitions = [term.ports.store.ruleset for term in self._terms.values()]
         if not rules_of_partitions:
             return {}
         ruleset = max(rules_of_partitions, key=lambda each: each.version)
-        desired: dict[str, Wanted] = {}
+        desired: dict[str, SubscriptionTarget] = {}
         for id, subscription in ruleset.subscriptions.items():
             scheme, name, _ = split_source(subscription.source)
             connection = ruleset.connections.get(f"{scheme}/{name}")
             if connection is not None and not subscription.is_paused:
-                desired[id] = Wanted(subscription, connection)
+                desired[id] = SubscriptionTarget(subscription, connection)
         return desired
 
 
-class Term:
-    """The part of a leader: a ``Duty``."""
+class SourceLeaderTask:
+    """The part of a leader: a ``LeaderTask``."""
 
     def __init__(self, readers: SourceReaders, ports: ReadingPorts) -> None:
         self.ports = ports
@@ -177,13 +177,13 @@ class Term:
 class SubscriptionReader:
     """The client of one subscription, and the parts that it reads for this node."""
 
-    def __init__(self, readers: SourceReaders, id: str, spec: Wanted) -> None:
+    def __init__(self, readers: SourceReaders, id: str, spec: SubscriptionTarget) -> None:
         self.wanted = spec
         self._readers = readers
         self._id = id
         self._client: SourceClient | None = None
         self._source_partitions: tuple[str, ...] = ()
-        self._terms: dict[int, Term] = {}
+        self._terms: dict[int, SourceLeaderTask] = {}
         self._running: dict[str, tuple[int, PartitionConsumer, asyncio.Task[None]]] = {}
         # Tasks that are shutting down. The reader waits for them before it finishes.
         self._stopping_tasks = TaskSet()
@@ -195,7 +195,7 @@ class SubscriptionReader:
         """Ends all reading, and then the connection."""
         self._task.cancel()
 
-    def assign(self, terms: "dict[int, Term]") -> None:
+    def assign(self, terms: "dict[int, SourceLeaderTask]") -> None:
         """Reads the parts whose partitions this node leads."""
         self._terms = terms
         led = self._find_led()

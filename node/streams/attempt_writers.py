@@ -16,7 +16,7 @@ from perdure.core.limits import STREAM_REQUEST_BYTES_MAX
 from perdure.engine.stream_commands import Extension, Producer, StreamOutcome, StreamResult
 from perdure.engine.tables.streams import JSON, stream_key
 from perdure.node.streams.publisher import Addition, OnAppended
-from perdure.node.streams.requests import Answer, Write
+from perdure.node.streams.requests import StreamResponse, Write
 from perdure.proto.stream_frames import Publication, Writer
 
 OnStored = Callable[[bool], None]
@@ -30,7 +30,7 @@ class StreamAppends(Protocol):
     """The part of ``PartitionStreams`` that writers use."""
 
     def write_first(
-        self, request: Write, attempt: int, respond: Callable[[Answer | PerdureError], None]
+        self, request: Write, attempt: int, respond: Callable[[StreamResponse | PerdureError], None]
     ) -> None:
         """Appends to a stream that may not exist yet."""
         ...
@@ -84,8 +84,10 @@ class AttemptWriters:
         """Appends the first messages of a writer in this attempt."""
         writer = state.writer
 
-        def on_response(response: Answer | PerdureError) -> None:
-            state.end(on_stored, isinstance(response, Answer) and response.result in _STORED)
+        def on_response(response: StreamResponse | PerdureError) -> None:
+            state.end(
+                on_stored, isinstance(response, StreamResponse) and response.result in _STORED
+            )
 
         write = Write(
             state.name,

@@ -6,17 +6,17 @@ Their texts sort as the positions in one stream do.
 import re
 
 from perdure.core.errors import BadRequest
-from perdure.engine.tables.streams import Break
+from perdure.engine.tables.streams import StreamRewrite
 from perdure.node.streams.requests import START
 
 _OFFSET = re.compile(r"([0-9]{16})_([0-9]{16})")
 
 
-def format_offset(at: Break) -> str:
+def format_offset(at: StreamRewrite) -> str:
     return f"{at.number:016d}_{at.position:016d}"
 
 
-def parse_offset(text: str) -> Break | None:
+def parse_offset(text: str) -> StreamRewrite | None:
     """Returns an offset; None stands for the end of the stream.
 
     Raises:
@@ -29,4 +29,4 @@ def parse_offset(text: str) -> Break | None:
     match = _OFFSET.fullmatch(text)
     if match is None:
         raise BadRequest("offset: send one from an earlier response, -1 for the beginning, or now")
-    return Break(int(match[1]), int(match[2]))
+    return StreamRewrite(int(match[1]), int(match[2]))

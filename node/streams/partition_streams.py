@@ -41,7 +41,6 @@ from perdure.node.streams.item_reader import read_items
 from perdure.node.streams.publisher import Publisher
 from perdure.node.streams.requests import (
     WAITING,
-    Answer,
     Create,
     Delete,
     Describe,
@@ -50,6 +49,7 @@ from perdure.node.streams.requests import (
     ReadGrowth,
     ReadInherited,
     Request,
+    StreamResponse,
     Write,
     encode,
 )
@@ -125,7 +125,7 @@ class PartitionStreams:
         if isinstance(action, ForkDecided):
             key = action.stream
             is_made = action.result is StreamResult.DONE
-            response = self._readers.describe(key) if is_made else Answer(action.result)
+            response = self._readers.describe(key) if is_made else StreamResponse(action.result)
             for respond in self._forks.pop(key, ()):
                 respond(response)
             return
@@ -177,13 +177,13 @@ class PartitionStreams:
         """
         is_from_tables, is_cancelled = True, False
 
-        def on_response(response: Answer | PerdureError) -> None:
-            if is_from_tables and isinstance(response, Answer):
+        def on_response(response: StreamResponse | PerdureError) -> None:
+            if is_from_tables and isinstance(response, StreamResponse):
                 self._leader.check(lambda error: on_checked(error or response))
             else:
                 respond(response)
 
-        def on_checked(response: Answer | PerdureError) -> None:
+        def on_checked(response: StreamResponse | PerdureError) -> None:
             if not is_cancelled:
                 respond(response)
 
@@ -213,15 +213,19 @@ class PartitionStreams:
                     self._propose(command, respond)
             case Describe():
                 if request.token and self._attempt(request.name, request.token) is None:
-                    respond(Answer(StreamResult.STALE_ATTEMPT))
+                    respond(StreamResponse(StreamResult.STALE_ATTEMPT))
                 else:
                     respond(self._readers.describe(stream_key(request.name), request.name))
             case ReadInherited():
                 respond(self._readers.read_inherited(request))
             case List():
-                respond(Answer(StreamResult.DONE, payload=encode(self._readers.list(request))))
+                respond(
+                    StreamResponse(StreamResult.DONE, payload=encode(self._readers.list(request)))
+                )
             case ReadGrowth():
-                respond(Answer(StreamResult.DONE, payload=encode(self.followers.read(request))))
+                respond(
+                    StreamResponse(StreamResult.DONE, payload=encode(self.followers.read(request)))
+                )
         return nothing
 
     def _create(self, request: Create, respond: Respond) -> None:
@@ -257,11 +261,11 @@ class PartitionStreams:
             respond(MISSING)
             return
         if stream.state == StreamState.DELETED:
-            respond(Answer(StreamResult.DELETED))
+            respond(StreamResponse(StreamResult.DELETED))
             return
         expected = media_type(stream.spec.content_type)
         if request.count and media_type(request.content_type) != expected:
-            respond(Answer(StreamResult.OTHER_TYPE, stream.spec.content_type))
+            respond(StreamResponse(StreamResult.OTHER_TYPE, stream.spec.content_type))
             return
         if stream.state == StreamState.OPEN:
             self._free_capacity(stream, request.payload)
@@ -308,7 +312,7 @@ class PartitionStreams:
         row = self._store.invocations.get(owner)
         if row is None or number < 0:
             outcome = WAITING if self._awaits_attempt(owner, row) else ""
-            respond(Answer(StreamResult.STALE_ATTEMPT, outcome=outcome))
+            respond(StreamResponse(StreamResult.STALE_ATTEMPT, outcome=outcome))
             return
         if stream is not None and stream.spec.accepted_lsn != row.spec.accepted_lsn:
             stream = None  # of an earlier invocation with this id
@@ -326,12 +330,12 @@ class PartitionStreams:
             opens = Opening(request.name, JSON if is_main else request.content_type or JSON)
         expected = stream.spec.content_type if stream is not None else opens and opens.content_type
         if request.count and media_type(request.content_type) != media_type(expected or ""):
-            respond(Answer(StreamResult.OTHER_TYPE, expected or ""))
+            respond(StreamResponse(StreamResult.OTHER_TYPE, expected or ""))
             return
         self.check_size(stream.size if stream is not None else 0, request.payload)
 
-        def confirm(response: Answer | PerdureError) -> None:
-            if isinstance(response, Answer):
+        def confirm(response: StreamResponse | PerdureError) -> None:
+            if isinstance(response, StreamResponse):
                 response = msgspec.structs.replace(response, is_closed=True)
             respond(response)
 

@@ -7,9 +7,9 @@ appended.
 import msgspec
 
 from perdure.engine.stream_commands import Producer, StreamResult
-from perdure.engine.tables.streams import Break, ForkOrigin, StreamPart
+from perdure.engine.tables.streams import ForkOrigin, StreamPart, StreamRewrite
 
-START = Break(0, 0)
+START = StreamRewrite(0, 0)
 """The offset at the beginning of every stream."""
 
 
@@ -63,7 +63,7 @@ class Read(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """
 
     name: str
-    at: Break | None
+    at: StreamRewrite | None
     bytes_max: int
     wait_ms: int = 0
     rewinds: bool = False
@@ -134,10 +134,10 @@ class GrownStream(msgspec.Struct, frozen=True, array_like=True):
     """A stream that has changed, and its end. None: it was deleted."""
 
     name: str
-    end: Break | None
+    end: StreamRewrite | None
 
 
-class Growth(msgspec.Struct, frozen=True, array_like=True):
+class StreamChanges(msgspec.Struct, frozen=True, array_like=True):
     """The streams of a follower that have changed.
 
     ``is_list``: these are all that there are, instead of the changes. The leader has only those of
@@ -151,14 +151,14 @@ class Growth(msgspec.Struct, frozen=True, array_like=True):
     after: str = ""
 
 
-_GROWTH = msgspec.msgpack.Decoder(Growth).decode
+_GROWTH = msgspec.msgpack.Decoder(StreamChanges).decode
 _SUMMARIES = msgspec.msgpack.Decoder(list[StreamSummary]).decode
 
 
 WAITING = "waiting"
 
 
-class Answer(msgspec.Struct, frozen=True, array_like=True):
+class StreamResponse(msgspec.Struct, frozen=True, array_like=True):
     """The leader's answer to any request.
 
     - ``at``: the offset after what was read or written.
@@ -172,7 +172,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
 
     result: int
     content_type: str = ""
-    at: Break = START
+    at: StreamRewrite = START
     is_closed: bool = False
     is_end: bool = False
     begin: int = 0
@@ -189,7 +189,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
         """Returns the streams in an answer to ``List``."""
         return _SUMMARIES(self.payload)
 
-    def growth(self) -> Growth:
+    def growth(self) -> StreamChanges:
         """Returns the streams in an answer to ``ReadGrowth``."""
         return _GROWTH(self.payload)
 
@@ -200,10 +200,10 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
 
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE_REQUEST = msgspec.msgpack.Decoder(Request).decode
-_DECODE_RESPONSE = msgspec.msgpack.Decoder(Answer).decode
+_DECODE_RESPONSE = msgspec.msgpack.Decoder(StreamResponse).decode
 
 
-def encode(value: Request | Answer | Growth | list[StreamSummary]) -> bytes:
+def encode(value: Request | StreamResponse | StreamChanges | list[StreamSummary]) -> bytes:
     return _ENCODE(value)
 
 
@@ -217,11 +217,11 @@ def decode_request(data: bytes) -> Request:
     return request
 
 
-def decode_response(data: bytes) -> Answer:
+def decode_response(data: bytes) -> StreamResponse:
     """Returns the answer of another node.
 
     Raises:
         msgspec.DecodeError: a later release sent it.
     """
-    response: Answer = _DECODE_RESPONSE(data)
+    response: StreamResponse = _DECODE_RESPONSE(data)
     return response

@@ -20,7 +20,7 @@ from perdure.core.task_set import cancel_and_wait
 from perdure.engine.stream_commands import StreamResult
 from perdure.engine.tables.streams import (
     JSON,
-    Break,
+    StreamRewrite,
     split_stream_name,
     stream_key,
     stream_partition_key,
@@ -31,16 +31,16 @@ from perdure.node.streams.partition_streams import (
     StreamLimits,
 )
 from perdure.node.streams.requests import (
-    Answer,
     Create,
     Delete,
     Describe,
-    Growth,
     List,
     Read,
     ReadGrowth,
     ReadInherited,
     Request,
+    StreamChanges,
+    StreamResponse,
     StreamSummary,
     Write,
 )
@@ -67,7 +67,7 @@ class CallLeader(Protocol):
     ) -> T: ...
 
 
-RequestFromNode = Callable[[NodeId, PartitionId, Request], Awaitable[Answer]]
+RequestFromNode = Callable[[NodeId, PartitionId, Request], Awaitable[StreamResponse]]
 """Sends a request to the leader on another node."""
 
 
@@ -141,7 +141,7 @@ class StreamAccess:
         summaries = [summary for response in responses for summary in response.summaries()]
         return sorted(summaries, key=lambda each: stream_key(each.name))[:limit]
 
-    async def read_growth(self, request: ReadGrowth) -> Growth:
+    async def read_growth(self, request: ReadGrowth) -> StreamChanges:
         """Returns what has changed among the streams of a follower.
 
         Raises:
@@ -173,9 +173,9 @@ class StreamAccess:
             return self._start(self._request(partition, request), respond)
         current: list[Cancel] = []
 
-        def on_response(response: Answer | PerdureError) -> None:
+        def on_response(response: StreamResponse | PerdureError) -> None:
             if (
-                isinstance(response, Answer)
+                isinstance(response, StreamResponse)
                 and response.part is not None
                 and isinstance(request, Read)
             ):
@@ -227,13 +227,13 @@ class StreamAccess:
             )
         streams.handle(request, respond)
 
-    async def request(self, request: NamedRequest) -> Answer:
+    async def request(self, request: NamedRequest) -> StreamResponse:
         """Returns the answer to a request.
 
         Raises:
             PerdureError: no leader could answer, or it refuses the request.
         """
-        done: asyncio.Future[Answer] = self._loop.create_future()
+        done: asyncio.Future[StreamResponse] = self._loop.create_future()
         cancel = self.submit(request, lambda response: _settle(done, response))
         try:
             return await done
@@ -260,18 +260,18 @@ class StreamAccess:
         """Ends all requests that wait for another node."""
         await cancel_and_wait(*self._tasks)
 
-    async def _request(self, partition: PartitionId, request: Request) -> Answer:
+    async def _request(self, partition: PartitionId, request: Request) -> StreamResponse:
         """Asks the leader, and reads what a fork inherits."""
         response = await self._query_leader(partition, request)
         if response.part is not None and isinstance(request, Read):
             return await self._join(request, response)
         return response
 
-    async def _query_leader(self, partition: PartitionId, request: Request) -> Answer:
+    async def _query_leader(self, partition: PartitionId, request: Request) -> StreamResponse:
         """Asks the leader, wherever it is, until there is one."""
 
-        async def call_local(local: LocalPartition) -> Answer:
-            done: asyncio.Future[Answer] = self._loop.create_future()
+        async def call_local(local: LocalPartition) -> StreamResponse:
+            done: asyncio.Future[StreamResponse] = self._loop.create_future()
             streams = self._local[local.processor.partition][1]
             cancel = streams.handle(request, lambda response: _settle(done, response))
             try:
@@ -284,14 +284,14 @@ class StreamAccess:
             return await call_local(self._local[partition][0])
         query_node = self._query_node
 
-        async def call_node(node: NodeId) -> Answer:
+        async def call_node(node: NodeId) -> StreamResponse:
             return await query_node(node, partition, request)
 
         return await self._call_leader(
             partition, call_local, call_node, may_repeat=_may_repeat(request)
         )
 
-    async def _join(self, request: Read, response: Answer) -> Answer:
+    async def _join(self, request: Read, response: StreamResponse) -> StreamResponse:
         """Reads what a fork inherits from the streams that have it, then its own text."""
         partition = partition_of(stream_partition_key(request.name), self._count)
         begin, rewound, capacity = response.begin, response.rewound, request.bytes_max
@@ -302,10 +302,10 @@ class StreamAccess:
                 ReadInherited(part.stream, response.begin, part.end, capacity)
             )
             if not inherited.payload or (inherited.begin != response.begin and response.begin > 0):
-                return Answer(StreamResult.BAD_OFFSET)  # its source has dropped this
+                return StreamResponse(StreamResult.BAD_OFFSET)  # its source has dropped this
             texts.append(inherited.payload)
             capacity -= len(inherited.payload)
-            at = Break(response.at.number, inherited.at.position)
+            at = StreamRewrite(response.at.number, inherited.at.position)
             response = await self._query_leader(partition, Read(request.name, at, max(capacity, 1)))
             if not response.is_done:
                 return response
@@ -317,10 +317,10 @@ class StreamAccess:
             response, begin=begin, payload=text, rewound=rewound, part=None
         )
 
-    def _start(self, work: Coroutine[None, None, Answer], respond: Respond) -> Cancel:
+    def _start(self, work: Coroutine[None, None, StreamResponse], respond: Respond) -> Cancel:
         async def run() -> None:
             try:
-                response: Answer | PerdureError = await work
+                response: StreamResponse | PerdureError = await work
             except PerdureError as error:
                 response = error
             respond(response)
@@ -338,7 +338,9 @@ def _may_repeat(request: Request) -> bool:
     return not isinstance(request, Delete)
 
 
-def _settle(done: "asyncio.Future[Answer]", response: Answer | PerdureError) -> None:
+def _settle(
+    done: "asyncio.Future[StreamResponse]", response: StreamResponse | PerdureError
+) -> None:
     if done.done():
         return
     if isinstance(response, PerdureError):

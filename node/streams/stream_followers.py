@@ -20,15 +20,15 @@ from perdure.engine.objects import state_entries
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.streams import (
-    Break,
     Stream,
+    StreamRewrite,
     StreamState,
     free_stream_name,
     free_streams,
     split_stream_name,
     stream_key,
 )
-from perdure.node.streams.requests import GrownStream, Growth, ReadGrowth
+from perdure.node.streams.requests import GrownStream, ReadGrowth, StreamChanges
 from perdure.node.streams.stream_patterns import Followed
 
 SERVICE = "perdure.StreamFollowers"
@@ -118,7 +118,7 @@ class StreamFollowers:
             if not follower.is_notified:
                 self._tell(follower)
 
-    def read(self, request: ReadGrowth) -> Growth:
+    def read(self, request: ReadGrowth) -> StreamChanges:
         """Returns what has changed. The next change notifies the follower again.
 
         Raises:
@@ -137,7 +137,7 @@ class StreamFollowers:
             stream = self._describe(key)
             if stream is not None and follower.followed.path(stream.name) is not None:
                 grown.append(stream)
-        return Growth(self._feed, self._number, grown)
+        return StreamChanges(self._feed, self._number, grown)
 
     def _tell(self, follower: _Follower) -> None:
         follower.is_notified = True
@@ -156,7 +156,7 @@ class StreamFollowers:
         self._known[key] = tuple(followers)
         return self._known[key]
 
-    def _list(self, followed: Followed, request: ReadGrowth) -> Growth:
+    def _list(self, followed: Followed, request: ReadGrowth) -> StreamChanges:
         """Returns all streams that a follower has here, a part at a time."""
         is_first = request.feed != self._feed
         number = self._number if is_first else request.number
@@ -165,7 +165,7 @@ class StreamFollowers:
             named = [self._describe(stream_key(followed.root + path)) for path in followed.streams]
             grown += [each for each in named if each is not None and each.end is not None]
         if not followed.pattern:
-            return Growth(self._feed, number, grown, is_list=True)
+            return StreamChanges(self._feed, number, grown, is_list=True)
         prefix = free_streams(followed.prefix)
         lower = prefix
         if request.after and not is_first:
@@ -173,11 +173,11 @@ class StreamFollowers:
         rows = self._store.streams.scan(lower, STREAM_GROWTH_COUNT_MAX)
         for key, stream in rows:
             if not key.startswith(prefix):
-                return Growth(self._feed, number, grown, is_list=True)
+                return StreamChanges(self._feed, number, grown, is_list=True)
             if followed.path(stream.spec.name) is not None and stream.state in _KNOWN_STATES:
                 grown.append(GrownStream(stream.spec.name, _end(stream)))
         after = rows[-1][1].spec.name if len(rows) == STREAM_GROWTH_COUNT_MAX else ""
-        return Growth(self._feed, number, grown, is_list=True, after=after)
+        return StreamChanges(self._feed, number, grown, is_list=True, after=after)
 
     def _describe(self, key: bytes) -> GrownStream | None:
         """Returns a stream as it is now, or None if not even its name is known."""
@@ -188,5 +188,5 @@ class StreamFollowers:
         return GrownStream(name, None) if name is not None else None
 
 
-def _end(stream: Stream) -> Break:
-    return Break(stream.breaks[-1].number, stream.tail)
+def _end(stream: Stream) -> StreamRewrite:
+    return StreamRewrite(stream.breaks[-1].number, stream.tail)

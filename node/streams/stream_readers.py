@@ -18,8 +18,8 @@ from perdure.engine.tables.invocations import Completed
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.streams import (
     JSON,
-    Break,
     Stream,
+    StreamRewrite,
     StreamState,
     free_streams,
     split_stream_name,
@@ -27,18 +27,18 @@ from perdure.engine.tables.streams import (
 )
 from perdure.node.streams.item_reader import read_items
 from perdure.node.streams.requests import (
-    Answer,
     List,
     Read,
     ReadInherited,
+    StreamResponse,
     StreamSummary,
 )
 from perdure.node.streams.stream_lifetimes import StreamLifetimes
 
-Respond = Callable[[Answer | PerdureError], None]
+Respond = Callable[[StreamResponse | PerdureError], None]
 Cancel = Callable[[], None]
 
-MISSING = Answer(StreamResult.MISSING)
+MISSING = StreamResponse(StreamResult.MISSING)
 _PAUSE_SECONDS = STREAM_EVENT_PAUSE_MS / 1000
 _EARLY_SECONDS = _PAUSE_SECONDS / 4
 """Text that comes so shortly before the end of the pause goes at once: writers pause, too."""
@@ -59,11 +59,11 @@ class _Reader:
         self.timer: asyncio.TimerHandle | None = None
 
 
-Take = Callable[[Answer | PerdureError], bool]
+Take = Callable[[StreamResponse | PerdureError], bool]
 """Takes the next text of a stream; returns whether the reader can take more now."""
 
 
-ResponseCache = dict[tuple[Break | None, bool], Answer]
+ResponseCache = dict[tuple[StreamRewrite | None, bool], StreamResponse]
 """Answers by offset, and whether the reader rewinds. Equal requests share them."""
 
 
@@ -174,7 +174,9 @@ class StreamReaders:
         follower.on_change({})  # there may be more already
         return follower.leave
 
-    def read_after(self, key: bytes, request: Read, at: Break, stream: Stream | None) -> Answer:
+    def read_after(
+        self, key: bytes, request: Read, at: StreamRewrite, stream: Stream | None
+    ) -> StreamResponse:
         """Returns the text after an offset for a reader that follows the stream."""
         if stream is None or stream.outcome or stream.state == StreamState.FORKING:
             return self._read_response(key, request, at)
@@ -249,13 +251,13 @@ class StreamReaders:
                 self._respond(reader, response)
 
     @staticmethod
-    def _respond(reader: _Reader, response: Answer | PerdureError) -> None:
+    def _respond(reader: _Reader, response: StreamResponse | PerdureError) -> None:
         if reader.timer is not None:
             reader.timer.cancel()
             reader.timer = None
         reader.respond(response)
 
-    def _read_response(self, key: bytes, request: Read, at: Break | None) -> Answer:
+    def _read_response(self, key: bytes, request: Read, at: StreamRewrite | None) -> StreamResponse:
         stream = self._find(key)
         if stream is None or stream.state == StreamState.FORKING:
             unpublished = self._unpublished(request.name)
@@ -265,12 +267,14 @@ class StreamReaders:
                 return unpublished
             if request.rewinds:
                 return msgspec.structs.replace(unpublished, rewound=0)
-            return Answer(StreamResult.BAD_OFFSET)
+            return StreamResponse(StreamResult.BAD_OFFSET)
         return self._stream_response(stream, request, at)
 
-    def _stream_response(self, stream: Stream, request: Read, at: Break | None) -> Answer:
+    def _stream_response(
+        self, stream: Stream, request: Read, at: StreamRewrite | None
+    ) -> StreamResponse:
         if stream.state == StreamState.DELETED:
-            return Answer(StreamResult.DELETED)
+            return StreamResponse(StreamResult.DELETED)
         inherited = stream.spec.inherited
         begin = inherited[-1].end if inherited else 0
         position, rewound = stream.tail, -1
@@ -279,11 +283,11 @@ class StreamReaders:
             is_current = at.number == stream.breaks[-1].number and position <= stream.tail
             if not is_current and (stands := standing(stream, at)) < position:
                 if not request.rewinds:
-                    return Answer(StreamResult.BAD_OFFSET)
+                    return StreamResponse(StreamResult.BAD_OFFSET)
                 position = rewound = stands
             if begin <= position < stream.first:  # dropped, which the beginning stands for
                 if position > 0:
-                    return Answer(StreamResult.BAD_OFFSET)
+                    return StreamResponse(StreamResult.BAD_OFFSET)
                 position = stream.first
         part, payload, end = None, b"", position
         if position < begin:
@@ -292,10 +296,10 @@ class StreamReaders:
             payload, end = read_items(self._store, stream, position, stream.tail, request.bytes_max)
         is_end = part is None and end == stream.tail
         spec = stream.spec
-        return Answer(
+        return StreamResponse(
             StreamResult.DONE,
             spec.content_type,
-            Break(stream.breaks[-1].number, end),
+            StreamRewrite(stream.breaks[-1].number, end),
             is_end and stream.state == StreamState.CLOSED,
             is_end,
             position,
@@ -307,26 +311,26 @@ class StreamReaders:
             spec.expires_at_ms,
         )
 
-    def read_inherited(self, request: ReadInherited) -> Answer:
+    def read_inherited(self, request: ReadInherited) -> StreamResponse:
         stream = self._store.streams.get(stream_key(request.name))
         if stream is None:
             return MISSING
         position = max(request.position, stream.first)
         payload, end = read_items(self._store, stream, position, request.end, request.bytes_max)
-        return Answer(
+        return StreamResponse(
             StreamResult.DONE,
             stream.spec.content_type,
-            Break(0, end),
+            StreamRewrite(0, end),
             begin=position,
             payload=payload,
         )
 
-    def describe(self, key: bytes, name: str = "") -> Answer:
+    def describe(self, key: bytes, name: str = "") -> StreamResponse:
         stream = self._find(key)
         if stream is None or stream.state == StreamState.FORKING:
             return self._unpublished(name) or MISSING
         if stream.state == StreamState.DELETED:
-            return Answer(StreamResult.DELETED)
+            return StreamResponse(StreamResult.DELETED)
         return describe_outcome(StreamOutcome(StreamResult.DONE, stream))
 
     def list(self, request: List) -> list[StreamSummary]:
@@ -357,17 +361,17 @@ class StreamReaders:
             stream.outcome,
         )
 
-    def _unpublished(self, name: str) -> Answer | None:
+    def _unpublished(self, name: str) -> StreamResponse | None:
         """Returns the answer for the main stream of an invocation that has published nothing."""
         owner = split_stream_name(name)
         row = self._store.invocations.get(owner[0]) if owner is not None else None
         if owner is None or owner[1] or row is None:
             return None
         if not isinstance(row, Completed):
-            return Answer(StreamResult.DONE, JSON, is_end=True)
+            return StreamResponse(StreamResult.DONE, JSON, is_end=True)
         result = self._store.results.get(owner[0])
         outcome = outcome_of(result) if result is not None else ""
-        return Answer(StreamResult.DONE, JSON, is_closed=True, is_end=True, outcome=outcome)
+        return StreamResponse(StreamResult.DONE, JSON, is_closed=True, is_end=True, outcome=outcome)
 
     def _find(self, key: bytes) -> Stream | None:
         """Returns a stream, unless it belongs to an earlier invocation with this id."""
@@ -380,7 +384,7 @@ class StreamReaders:
         return stream if is_current else None
 
 
-def _is_at_end(stream: Stream, at: Break | None) -> bool:
+def _is_at_end(stream: Stream, at: StreamRewrite | None) -> bool:
     """Returns whether a reader has all of an open stream."""
     return (
         at is not None
@@ -390,22 +394,22 @@ def _is_at_end(stream: Stream, at: Break | None) -> bool:
     )
 
 
-def is_empty(response: Answer) -> bool:
+def is_empty(response: StreamResponse) -> bool:
     """Returns whether a reader has nothing from an answer, and can go on waiting."""
     has_news = response.payload or response.part or response.is_closed or response.rewound >= 0
     return response.is_done and not has_news
 
 
-def describe_outcome(outcome: StreamOutcome) -> Answer:
+def describe_outcome(outcome: StreamOutcome) -> StreamResponse:
     """Returns the answer to a request that changes a stream, or asks for its properties."""
     stream = outcome.stream
     if stream is None:
-        return Answer(outcome.result)
+        return StreamResponse(outcome.result)
     spec = stream.spec
-    return Answer(
+    return StreamResponse(
         outcome.result,
         spec.content_type,
-        Break(stream.breaks[-1].number, stream.tail),
+        StreamRewrite(stream.breaks[-1].number, stream.tail),
         stream.state == StreamState.CLOSED,
         lifetime_ms=spec.lifetime_ms,
         expires_at_ms=spec.expires_at_ms,

@@ -65,7 +65,7 @@ class Subscription(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True
     - ``address``: its absolute URL, at which workers reach it.
     - ``failures``: wakes in a row that reached no worker. The next begins at ``retry_at_ms``.
     - ``look_at_ms``: when the subscription looks after itself next, or 0.
-    - ``feeds``: feed and number of the last answer of each partition (``Growth``).
+    - ``feeds``: feed and number of the last answer of each partition (``StreamChanges``).
     - ``stream_count``, ``behind_count``: its streams, and those that have grown beyond their
       cursors.
     - ``behind_since_ms``: since when there are such streams, and no cursor has moved; or 0.

@@ -17,7 +17,7 @@ from tests.cli.test_node import node_words, running
 from tests.process.processes import clean_environment
 
 from perdure.node.access.access_file import parse_access
-from perdure.node.access.keys import is_whole
+from perdure.node.access.keys import has_valid_checksum
 
 pytestmark = pytest.mark.slow
 
@@ -52,7 +52,7 @@ def test_key_is_made_rolled_and_removed(
 ) -> None:
     made = operator.type("auth", "create", "ci", "--role", "deployer", "--services", "Shop, x.*")
     key = made.out.strip()
-    assert (made.code, is_whole(key)) == (0, True)
+    assert (made.code, has_valid_checksum(key)) == (0, True)
     listed = operator.type("auth", "list")
     assert listed.table[1][:4] == ["ci", key[4:8], "deployer", "services Shop, x.*"]
     assert key not in listed.out + operator.type("auth", "show", "ci", "--json").out
@@ -127,7 +127,7 @@ def test_login_link_signs_a_browser_in(operator: Terminal, node: dict[str, Any])
 def test_offline_key_is_an_entry_of_the_access_file(operator: Terminal) -> None:
     words = ("auth", "create", "shop.eu", "--offline", "--role", "caller", "--expires", "90d")
     made = operator.type(*words, "--services", "Checkout")
-    assert is_whole(made.err.strip().rpartition(" ")[2])
+    assert has_valid_checksum(made.err.strip().rpartition(" ")[2])
     assert list(tomllib.loads(made.out)["keys"]) == ["shop.eu"]
     (entry,) = parse_access(made.out, "access.toml").keys.values()
     assert entry.grant.services == ("Checkout",)

@@ -14,7 +14,7 @@ from perdure.admin.api.application import ROUTES
 from perdure.admin.api.routes import Router
 from perdure.cli.main import cli
 from perdure.cli.permissions import PERMISSIONS
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.sdk.api import handlers
 from perdure.sdk.serving import app
 
@@ -208,7 +208,7 @@ class AnyResponse(dict[tuple[str, str], tuple[int, object]]):
 
 
 DOCUMENTED = {
-    name: {Right(each) for each in re.findall(r"`(\w+)`", text)}
+    name: {Permission(each) for each in re.findall(r"`(\w+)`", text)}
     for name, text in PERMISSIONS.items()
 }
 
@@ -234,7 +234,7 @@ def test_documented_permissions_match_requests(
         )
         assert done.code == 0, done.err
     rights = {ROUTER.match(*request).route.permission for request in admin.requests}
-    assert {right for right in rights if isinstance(right, Right)} == DOCUMENTED[name]
+    assert {right for right in rights if isinstance(right, Permission)} == DOCUMENTED[name]
 
 
 def test_commands_that_ask_no_node_need_no_right() -> None:

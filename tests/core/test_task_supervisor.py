@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from tests.sim.loop import SimLoop, run
 
-from perdure.core.task_supervisor import Supervisor, run_for_good, run_together
+from perdure.core.task_supervisor import Supervisor, run_together, spawn_critical
 
 
 def test_timeout_error_after_ignored_cancellation() -> None:
@@ -41,7 +41,7 @@ def test_loop_learns_at_once_of_a_task_that_ends() -> None:
         async def watch() -> None:
             raise LookupError("a bug")
 
-        task = run_for_good(watch(), "watch")
+        task = spawn_critical(watch(), "watch")
         await asyncio.wait([task])
         await asyncio.sleep(0)
         assert [str(each) for each in found] == ["a bug"]

@@ -56,7 +56,7 @@ from perdure.engine.tables.invocations import (
     STATUS_OF,
     Completed,
     Failure,
-    Flow,
+    FlowControl,
     Invocation,
     Invoked,
     Paused,
@@ -239,7 +239,7 @@ class EngineHarness:
         execute_at_ms: int = 0,
         idempotency_key: str | None = None,
         retention: tuple[int, int] = (DAY_MS, DAY_MS),
-        flow: Flow | None = None,
+        flow: FlowControl | None = None,
         labels: Labels = (),
         deadline_ms: int = 0,
     ) -> InvocationId:
@@ -268,7 +268,7 @@ class EngineHarness:
         idempotency_key: str | None = None,
         retention: tuple[int, int] = (DAY_MS, DAY_MS),
         request: int = 0,
-        flow: Flow | None = None,
+        flow: FlowControl | None = None,
         labels: Labels = (),
         deadline_ms: int = 0,
     ) -> Accepted | Existing | Rejected:

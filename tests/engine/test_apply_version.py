@@ -19,7 +19,14 @@ from perdure.engine.apply_version import (
 from perdure.engine.attempt_effects import End, Fail
 from perdure.engine.command_versions import needed_version
 from perdure.engine.commands import CompareTables, Invoke, PatchState, Purge, RaiseApplyVersion
-from perdure.engine.tables.invocations import Failure, Flow, Source, SourceKind, Success, make_flow
+from perdure.engine.tables.invocations import (
+    Failure,
+    FlowControl,
+    Source,
+    SourceKind,
+    Success,
+    make_flow,
+)
 from perdure.engine.tables.meta import STORE_FORMAT_OLDEST, STORE_FORMAT_VERSION
 
 
@@ -52,9 +59,9 @@ def test_older_releases_read_tables_until_version_is_raised() -> None:
 def test_later_commands_need_their_version() -> None:
     assert needed_version(CompareTables()) == COMPARES_TABLES
     assert needed_version(Purge(EngineHarness().new_id())) == 1
-    for scope, version in ((None, 1), (Flow("s"), FLOW_CONTROL)):
+    for scope, version in ((None, 1), (FlowControl("s"), FLOW_CONTROL)):
         assert needed_version(PatchState("S", "k", False, None, (), scope)) == version
-    for flow in (make_flow("s", "", 0), Flow("s", pools=("@a",))):
+    for flow in (make_flow("s", "", 0), FlowControl("s", pools=("@a",))):
         command = Invoke(b"", SERVICE, Source(SourceKind.INGRESS), None, 0, None, 0, 0, b"", flow)
         assert needed_version(command) == SHARED_POOLS
 

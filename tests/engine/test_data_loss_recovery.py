@@ -25,8 +25,8 @@ from perdure.engine.commands import (
 )
 from perdure.engine.data_loss_recovery import LOST, may_skip, partitions_to_query
 from perdure.engine.state_machine import Origin
-from perdure.engine.tables.gathering import Gather
-from perdure.engine.tables.invocations import Failure, Flow, HandlerKind, Target
+from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.tables.invocations import Failure, FlowControl, HandlerKind, Target
 from perdure.engine.tables.keys import split_outbox_key
 from perdure.engine.tables.timers import inbound_counter, outbox_counter
 from perdure.proto import service_pb2 as pb
@@ -165,7 +165,7 @@ def test_running_call_has_one_result_after_loss() -> None:
 @pytest.mark.parametrize(("loser", "lost"), [(0, 0), (1, 0), (1, 1), (1, 2)])
 def test_gathered_calls_go_on_after_loss(loser: int, lost: int) -> None:
     """Partition 1 has the run. It loses nothing that matters, or the last calls."""
-    harness, gather = LossyWorld(), Gather(b"group", quiet_ms=0, wait_ms=1_000, count=9)
+    harness, gather = LossyWorld(), CoalescingOptions(b"group", quiet_ms=0, wait_ms=1_000, count=9)
     callers = [harness.invoke(id=harness.new_id(0)) for _ in range(2)]
     lengths = []
     for caller in callers:
@@ -190,7 +190,7 @@ def test_gathered_calls_go_on_after_loss(loser: int, lost: int) -> None:
 @pytest.mark.parametrize("is_known", [True, False])
 def test_sender_learns_an_id_after_loss(loser: int, is_known: bool) -> None:
     """The id of a gathered one-way call is lost with its record, or was only late."""
-    harness, gather = LossyWorld(), Gather(b"group", quiet_ms=0, wait_ms=1_000, count=9)
+    harness, gather = LossyWorld(), CoalescingOptions(b"group", quiet_ms=0, wait_ms=1_000, count=9)
     caller, child = harness.invoke(id=harness.new_id(0)), harness.new_id(1)
     one_way = send(1, child, OTHER)
     assert one_way.call is not None
@@ -316,7 +316,7 @@ def test_shared_pools_count_anew(
             case 0 | 1 | 2:
                 pools = dice.choice((("@a",), ("@b",), ("@a", "@b")))
                 id = harness.new_id(dice.randrange(2))
-                harness.submit(SERVICE, id, flow=Flow("", pools=pools))
+                harness.submit(SERVICE, id, flow=FlowControl("", pools=pools))
                 ids.append(id)
             case 3 | 4 if running:
                 harness.fail(dice.choice(running), 500, "done")

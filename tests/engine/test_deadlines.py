@@ -10,7 +10,7 @@ from perdure.core.ids import InvocationId
 from perdure.engine.attempt_effects import BackOff
 from perdure.engine.commands import Cancel
 from perdure.engine.endings import DEADLINE_EXCEEDED
-from perdure.engine.tables.invocations import Failure, Flow, Success
+from perdure.engine.tables.invocations import Failure, FlowControl, Success
 
 
 def expiring(harness: EngineHarness, *args, **options) -> InvocationId:
@@ -42,7 +42,7 @@ def test_inboxed_invocation_expires_and_leaves_the_lock_alone() -> None:
 def test_invocations_that_wait_for_a_limit_expire() -> None:
     harness = upgraded()
     harness.set_rules(**{"*": 1, "@pool": 1})
-    for flow in (Flow("acme"), Flow("", pools=("@pool",))):
+    for flow in (FlowControl("acme"), FlowControl("", pools=("@pool",))):
         retrying = expiring(harness, flow=flow)
         harness.effects(retrying, BackOff(harness.now_ms + 60_000, 1, 1))
         running = harness.invoke(flow=flow)

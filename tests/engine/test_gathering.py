@@ -19,15 +19,17 @@ from perdure.engine.command_versions import needed_version
 from perdure.engine.commands import Cancel, Invoke, Kill, Restart
 from perdure.engine.endings import KILLED
 from perdure.engine.notifications import CANCEL_SIGNAL, input_entry
-from perdure.engine.tables.gathering import CoalescedInput, Gather, OpenGroup
+from perdure.engine.tables.gathering import CoalescedInput, CoalescingOptions, OpenGroup
 from perdure.engine.tables.invocations import Scheduled, Source, SourceKind, Success
 from perdure.proto import service_pb2 as pb
 
-LAST = Gather(b"last", quiet_ms=5_000, wait_ms=12_000, count=0)
-BATCH = Gather(b"batch", quiet_ms=0, wait_ms=2_000, count=3)
+LAST = CoalescingOptions(b"last", quiet_ms=5_000, wait_ms=12_000, count=0)
+BATCH = CoalescingOptions(b"batch", quiet_ms=0, wait_ms=2_000, count=3)
 
 
-def make(harness: EngineHarness, body: bytes, gather: Gather, partition: int = 0) -> Invoke:
+def make(
+    harness: EngineHarness, body: bytes, gather: CoalescingOptions, partition: int = 0
+) -> Invoke:
     """Returns a client's call that joins a group."""
     entry, source = input_entry([("n", body.decode()[:9])], body), Source(SourceKind.INGRESS)
     id, retention = harness.new_id(partition), (e.DAY_MS, e.DAY_MS)
@@ -40,7 +42,7 @@ def submit(harness: EngineHarness, command: Invoke) -> Accepted | Existing:
     return outcome
 
 
-def send(harness: EngineHarness, body: bytes, gather: Gather) -> InvocationId:
+def send(harness: EngineHarness, body: bytes, gather: CoalescingOptions) -> InvocationId:
     """Submits a client's call, and returns the run that has its input."""
     outcome = submit(harness, make(harness, body, gather))
     assert isinstance(outcome, Accepted)
@@ -139,7 +141,7 @@ def test_repeated_commands_change_nothing() -> None:
 
 
 @pytest.mark.parametrize("gather", [LAST, BATCH])
-def test_handlers_get_id_and_result_of_the_run(gather: Gather) -> None:
+def test_handlers_get_id_and_result_of_the_run(gather: CoalescingOptions) -> None:
     """The callers are in other partitions than the run, and in the same one."""
     harness = EngineHarness(partition_count=2)
     callers = [harness.invoke(id=harness.new_id(partition)) for partition in (0, 1)]
@@ -156,7 +158,7 @@ def test_handlers_get_id_and_result_of_the_run(gather: Gather) -> None:
     harness.check()
 
 
-def joining(command: Append, gather: Gather) -> Append:
+def joining(command: Append, gather: CoalescingOptions) -> Append:
     assert command.call is not None
     return replace(command, call=replace(command.call, coalescing=gather))
 
@@ -164,7 +166,7 @@ def joining(command: Append, gather: Gather) -> Append:
 def join(
     harness: EngineHarness,
     body: bytes,
-    gather: Gather,
+    gather: CoalescingOptions,
     *,
     partition: int = 0,
     one_way: bool = False,
@@ -230,7 +232,7 @@ def test_running_run_is_cancelled_once_when_all_have_left() -> None:
 
 
 @pytest.mark.parametrize("gather", [LAST, BATCH])
-def test_clients_keep_a_run(gather: Gather) -> None:
+def test_clients_keep_a_run(gather: CoalescingOptions) -> None:
     """Handlers leave before and after it has started."""
     harness = EngineHarness()
     early, run = join(harness, b"1", gather)

@@ -62,12 +62,12 @@ from perdure.engine.erasure_commands import Erase, EraseState
 from perdure.engine.notifications import CANCEL_SIGNAL, input_entry
 from perdure.engine.runs import completion_ids
 from perdure.engine.tables.futures import Combinator, Future
-from perdure.engine.tables.gathering import Gather
+from perdure.engine.tables.gathering import CoalescingOptions
 from perdure.engine.tables.invocations import (
     CallerSink,
     Completed,
     Failure,
-    Flow,
+    FlowControl,
     HandlerKind,
     Invocation,
     Invoked,
@@ -98,9 +98,9 @@ _RULES = (
     (hook_key("ended"), hook("failed", "canceled", "killed", "paused", retention=(500, 500))),
 )
 _GATHERS = (
-    Gather(b"debounce", 200, 600, 0),
-    Gather(b"batch", 0, 600, 3),
-    *(Gather(b"unique", 0, 0, 0, on_conflict=mode) for mode in (1, 1, 2)),
+    CoalescingOptions(b"debounce", 200, 600, 0),
+    CoalescingOptions(b"batch", 0, 600, 3),
+    *(CoalescingOptions(b"unique", 0, 0, 0, on_conflict=mode) for mode in (1, 1, 2)),
 )
 _AWAITED = (T.CALL_COMMAND, T.ATTACH_INVOCATION_COMMAND, T.SLEEP_COMMAND)
 
@@ -165,7 +165,7 @@ class History:
         harness.advance(e.DAY_MS)
         for scope in _SCOPES:  # an object's state outlives its invocations
             for target, key in ((e.exclusive("a"), "a"), (e.workflow("w"), "w")):
-                service = filed_service(target.service, Flow(scope))
+                service = filed_service(target.service, FlowControl(scope))
                 self._propose(key_partition_key(scope or key), EraseState(service, key))
         left = {TableId(key[0]) for each in harness.partitions for key in each.tables()}
         assert left <= {TableId.META, TableId.BOOK, TableId.SEQUENCES}
@@ -232,7 +232,7 @@ class History:
             None,
             *dice.choice(((0, 0), (2000, 500), (5000, 5000), (5000, 5000))),
             input_entry([], b"1"),
-            Flow(scope, pools=pools) if scope or pools else None,
+            FlowControl(scope, pools=pools) if scope or pools else None,
             gather,
             dice.choice(((), (("customer", "a"),), (("customer", "b"), ("stage", "new")))),
             dice.choice((0, 0, now_ms + dice.randrange(1500))),

@@ -14,7 +14,7 @@ from perdure.core.ids import InvocationId
 from perdure.engine.actions import Accepted, CallRejected, Existing, Rejected
 from perdure.engine.commands import Cancel, FireTimers, Invoke
 from perdure.engine.pool_rates import after_start, latest_arrival_us, next_start_ms
-from perdure.engine.tables.invocations import Flow, Source, SourceKind, make_flow
+from perdure.engine.tables.invocations import FlowControl, Source, SourceKind, make_flow
 from perdure.engine.tables.pools import turn_key
 from perdure.engine.tables.ruleset import Rule
 
@@ -201,25 +201,25 @@ def test_call_that_would_wait_in_a_full_queue_is_refused() -> None:
     harness = EngineHarness()
     harness.set_rules(s=Rule(1, queue=1))
     first, second, third = (harness.new_id() for _ in range(3))
-    assert harness.submit(SERVICE, first, flow=Flow("s")) == Accepted(0)
-    assert harness.submit(SERVICE, second, flow=Flow("s", "a")) == Accepted(0)
+    assert harness.submit(SERVICE, first, flow=FlowControl("s")) == Accepted(0)
+    assert harness.submit(SERVICE, second, flow=FlowControl("s", "a")) == Accepted(0)
     harness.take_actions()
-    assert harness.submit(SERVICE, third, flow=Flow("s", "b")) == Rejected("s", "s", 0)
+    assert harness.submit(SERVICE, third, flow=FlowControl("s", "b")) == Rejected("s", "s", 0)
     assert harness.take_actions() == [CallRejected("s")]
     assert (harness.row(third), harness.entries(third)) == (None, [])
-    assert isinstance(harness.submit(SERVICE, second, flow=Flow("s", "a")), Existing)
+    assert isinstance(harness.submit(SERVICE, second, flow=FlowControl("s", "a")), Existing)
     harness.operate(Cancel, second)
-    assert harness.submit(SERVICE, third, flow=Flow("s", "b")) == Accepted(0)
+    assert harness.submit(SERVICE, third, flow=FlowControl("s", "b")) == Accepted(0)
 
 
 def test_rate_with_an_empty_queue_refuses_instead_of_delaying() -> None:
     harness = EngineHarness()
     harness.set_rules(**{"*": Rule(rate=(1, 2500), queue=0)})
     one, two = harness.new_id(), harness.new_id()
-    assert harness.submit(SERVICE, one, flow=Flow("s")) == Accepted(0)
-    assert harness.submit(SERVICE, two, flow=Flow("s")) == Rejected("s", "*", 2500)
+    assert harness.submit(SERVICE, one, flow=FlowControl("s")) == Accepted(0)
+    assert harness.submit(SERVICE, two, flow=FlowControl("s")) == Rejected("s", "*", 2500)
     harness.advance(2500)
-    assert harness.submit(SERVICE, two, flow=Flow("s")) == Accepted(0)
+    assert harness.submit(SERVICE, two, flow=FlowControl("s")) == Accepted(0)
     assert harness.status(two) == "invoked"
 
 
@@ -229,11 +229,11 @@ def test_only_calls_of_clients_are_refused() -> None:
     (partition,) = harness.partitions
     id = harness.new_id()
     for kind in (SourceKind.SERVICE, SourceKind.SCHEDULE, SourceKind.HOOK):
-        call = Invoke(id, SERVICE, Source(kind), None, 0, None, 0, 0, b"", Flow("s"))
+        call = Invoke(id, SERVICE, Source(kind), None, 0, None, 0, 0, b"", FlowControl("s"))
         assert harness.propose(call, partition) == Accepted(0)
         harness.operate(Cancel, id)
     later = harness.now_ms + 1000
-    harness.invoke(id=id, execute_at_ms=later, flow=Flow("s"))
+    harness.invoke(id=id, execute_at_ms=later, flow=FlowControl("s"))
     harness.advance(1000)
     assert harness.status(id) == "inboxed"
 

@@ -10,12 +10,12 @@ from perdure.engine.actions import OperatorResult, StartAttempt
 from perdure.engine.attempt_effects import BackOff
 from perdure.engine.commands import Cancel, Kill, Pause, Purge, Restart, Resume
 from perdure.engine.pool_rules import rule_of
-from perdure.engine.tables.invocations import Failure, Flow, HandlerKind, Target
+from perdure.engine.tables.invocations import Failure, FlowControl, HandlerKind, Target
 
 
 def submit(harness: EngineHarness, *keys: str, target: Target = SERVICE) -> list[InvocationId]:
     """Submits calls in scope ``s``, each under a limit key, and returns their ids."""
-    found = [harness.invoke(target, flow=Flow("s", key)) for key in keys]
+    found = [harness.invoke(target, flow=FlowControl("s", key)) for key in keys]
     check_pools(harness.partitions[0].store)
     return found
 
@@ -242,7 +242,7 @@ def test_restart_keeps_scope_and_limit_key() -> None:
     finish(harness, old)
     new = harness.new_id()
     harness.propose(Restart(old, new, 0, None, 0, 0), harness.partitions[0])
-    assert harness.started(new).spec.flow == Flow("s", "a")
+    assert harness.started(new).spec.flow == FlowControl("s", "a")
 
 
 def test_failure_of_a_waiting_one_reaches_its_caller() -> None:

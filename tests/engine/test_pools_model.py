@@ -21,7 +21,7 @@ from perdure.engine.attempt_effects import BackOff, Fail, Suspend, Yield
 from perdure.engine.commands import Cancel, Effects, Kill, Pause, Resume
 from perdure.engine.pool_queue import PoolTree
 from perdure.engine.tables.futures import Combinator, Future
-from perdure.engine.tables.invocations import Failure, Flow, Invoked, Target
+from perdure.engine.tables.invocations import Failure, FlowControl, Invoked, Target
 from perdure.engine.tables.memtable import Group
 from perdure.engine.tables.pools import Pool, is_queue, turn_key
 from perdure.engine.tables.ruleset import Rule
@@ -92,7 +92,7 @@ def _steps(harness: EngineHarness, id: InvocationId, call: Call) -> list[Callabl
     """Returns what can happen to an invocation now."""
     match harness.status(id):
         case "free":
-            return [lambda: harness.invoke(call[0], id=id, flow=Flow("s", call[1]))]
+            return [lambda: harness.invoke(call[0], id=id, flow=FlowControl("s", call[1]))]
         case "invoked":
             effects = (_LATER, _END, BackOff(harness.now_ms + 5000, 0, 0))
             return [

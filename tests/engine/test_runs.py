@@ -12,7 +12,7 @@ from perdure.engine.command_versions import needed_version
 from perdure.engine.commands import Cancel, Kill, Pause, RaiseApplyVersion, Rerun
 from perdure.engine.endings import CANCELED
 from perdure.engine.objects import state_entries
-from perdure.engine.tables.invocations import Flow, HandlerKind, Success, object_of
+from perdure.engine.tables.invocations import FlowControl, HandlerKind, Success, object_of
 from perdure.proto import runs
 from perdure.sdk.protocol import commands
 
@@ -177,10 +177,10 @@ def test_repeated_command_does_not_replace_the_next_run_of_a_workflow() -> None:
 def test_workflow_whose_rerun_is_killed_in_a_queue_leaves_no_state() -> None:
     harness = upgraded()
     harness.set_rules(s=1)
-    id = harness.invoke(e.workflow("w"), flow=Flow("s"))
+    id = harness.invoke(e.workflow("w"), flow=FlowControl("s"))
     group = object_of(harness.row(id).spec)
     harness.end(id, e.set_state(b"a", b"1"), e.output())
-    harness.invoke(flow=Flow("s"))
+    harness.invoke(flow=FlowControl("s"))
     rerun(harness, id, 2)
     assert harness.status(id) == "inboxed"
     harness.operate(Kill, id)

@@ -10,8 +10,8 @@ from tests.engine.test_unique import JOIN
 
 from perdure.engine.apply_version import RUNS, VERSIONS
 from perdure.engine.commands import RaiseApplyVersion
-from perdure.engine.tables.gathering import Gather
-from perdure.engine.tables.invocations import Flow
+from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.tables.invocations import FlowControl
 
 
 def test_rerun_gets_results_while_it_waits_for_its_lock() -> None:
@@ -31,7 +31,7 @@ def test_rerun_gets_results_while_it_waits_for_its_lock() -> None:
 
 def test_rerun_in_a_shared_pool_gets_the_result_of_a_completed_callee() -> None:
     harness = upgraded()
-    old, child = harness.invoke(flow=Flow("", pools=("@pool",))), harness.new_id()
+    old, child = harness.invoke(flow=FlowControl("", pools=("@pool",))), harness.new_id()
     harness.effects(old, e.call(2, child, e.OTHER), e.run(3))
     harness.fail(old, 500, "broken")
     harness.end(child, e.output(b"late"))
@@ -56,7 +56,9 @@ def test_rerun_attaches_to_its_callee_again_after_a_loss() -> None:
 
 
 @pytest.mark.parametrize("gather", [JOIN, LAST, BATCH])
-def test_next_run_gets_the_result_when_it_repeats_a_gathered_call(gather: Gather) -> None:
+def test_next_run_gets_the_result_when_it_repeats_a_gathered_call(
+    gather: CoalescingOptions,
+) -> None:
     harness = upgraded()
     caller, run = harness.invoke(), harness.new_id()
     harness.end(caller, joining(e.call(2, run, e.OTHER), gather), continuation())

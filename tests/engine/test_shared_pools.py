@@ -9,14 +9,14 @@ from perdure.core.ids import InvocationId
 from perdure.engine.actions import Accepted, CallDecided, Existing, OperatorResult, Rejected
 from perdure.engine.attempt_effects import BackOff
 from perdure.engine.commands import Cancel, Kill, Pause, Resume
-from perdure.engine.tables.invocations import Failure, Flow, HandlerKind, Target, make_flow
+from perdure.engine.tables.invocations import Failure, FlowControl, HandlerKind, Target, make_flow
 from perdure.engine.tables.ruleset import Rule
 
 SERVICE = Target("S", "go", None, HandlerKind.SERVICE)
 
 
 def submit(
-    harness: EngineHarness, *pools: str, target: Target = SERVICE, flow: Flow | None = None
+    harness: EngineHarness, *pools: str, target: Target = SERVICE, flow: FlowControl | None = None
 ) -> list[InvocationId]:
     """Submits a call for each pool, or for each text of pools, from all partitions in turn."""
     found = []
@@ -24,7 +24,7 @@ def submit(
         # All invocations of a scope are in one partition.
         id = harness.new_id(0 if flow is not None else number % harness.partition_count)
         scope, key = (flow.scope, flow.limit_key) if flow is not None else ("", "")
-        harness.invoke(target, id=id, flow=Flow(scope, key, pools=tuple(names.split())))
+        harness.invoke(target, id=id, flow=FlowControl(scope, key, pools=tuple(names.split())))
         found.append(id)
         settle(harness)
     return found
@@ -82,7 +82,7 @@ def test_tenants_take_turns() -> None:
 def test_several_pools_are_entered_one_after_the_other() -> None:
     harness = EngineHarness(3)
     harness.set_rules(**{"@a": 2, "@b": 1, "s": 3})
-    ids = submit(harness, *["@a @b"] * 4, flow=Flow("s"))
+    ids = submit(harness, *["@a @b"] * 4, flow=FlowControl("s"))
     assert running(harness, ids) == [0]
     used = {
         key: row.usage
@@ -155,7 +155,7 @@ def test_exclusive_call_holds_its_lock_while_it_waits() -> None:
     harness = EngineHarness(2)
     harness.set_rules(**{"@a": 1})
     (blocker,) = submit(harness, "@a")
-    object_, flow = exclusive("k"), Flow("", pools=("@a",))
+    object_, flow = exclusive("k"), FlowControl("", pools=("@a",))
     first, second, third = (harness.invoke(object_, flow=flow) for _ in range(3))
     settle(harness)
     assert [harness.status(id) for id in (first, second, third)] == ["inboxed"] * 3
@@ -206,7 +206,7 @@ def test_client_is_refused_if_the_queue_is_full(partition: int) -> None:
     """The home of the pool is the partition of the call, or the other one."""
     harness = EngineHarness(2)
     harness.set_rules(**{"@a": Rule(1, queue=1)})
-    flow = Flow("", pools=("@a",))
+    flow = FlowControl("", pools=("@a",))
     ids = [harness.new_id(partition) for _ in range(3)]
     outcomes = []
     for id in ids:

@@ -30,12 +30,12 @@ from perdure.engine.commands import (
     TrimOutbox,
     decode_command,
 )
-from perdure.engine.pool_commands import AcquirePlace, AnswerPlace, ReleasePlace
+from perdure.engine.pool_commands import AcquireSlot, ReleaseSlot, SlotDecision
 from perdure.engine.pool_queue import PoolTree
 from perdure.engine.pool_rules import limit_of
 from perdure.engine.state_machine import Origin
 from perdure.engine.tables.futures import Combinator, Future
-from perdure.engine.tables.invocations import Failure, Flow, Invoked
+from perdure.engine.tables.invocations import Failure, FlowControl, Invoked
 from perdure.engine.tables.keys import split_outbox_key
 from perdure.engine.tables.pools import is_pool
 from perdure.engine.tables.ruleset import Rule, rule_key
@@ -107,7 +107,7 @@ def _state(walk: Walk, ids: list[InvocationId]) -> object:
     members = [row for each in walk.partitions for row in each.store.pool_members.scan(b"", 99)]
     for batch in messages:
         for each in batch:
-            if isinstance(each, AcquirePlace | ReleasePlace | AnswerPlace):
+            if isinstance(each, AcquireSlot | ReleaseSlot | SlotDecision):
                 numbers[each.id].add(each.ticket)
     for id, ticket in zip(ids, tickets, strict=True):
         numbers[id].add(ticket.number if ticket is not None else 0)
@@ -122,7 +122,7 @@ def _state(walk: Walk, ids: list[InvocationId]) -> object:
         [
             msgspec.structs.replace(each, ticket=rank(each.id, each.ticket))
             for each in batch
-            if isinstance(each, AcquirePlace | ReleasePlace | AnswerPlace)
+            if isinstance(each, AcquireSlot | ReleaseSlot | SlotDecision)
         ]
         for batch in messages
     ]
@@ -143,7 +143,7 @@ def _steps(walk: Walk, id: InvocationId, pools: str) -> list[Step]:
     """Returns what can happen to an invocation now."""
     match walk.status(id):
         case "free":
-            flow = Flow("", pools=tuple(pools.split()))
+            flow = FlowControl("", pools=tuple(pools.split()))
             return [lambda it: it.submit(SERVICE, id, flow=flow)]
         case "invoked":
             return [
@@ -259,19 +259,19 @@ def _ignore(*_: object) -> None:
 _APPLY_ANSWER = lifecycle.apply_slot_decision
 
 
-def _any_ticket(context: ApplyContext, command: AnswerPlace) -> None:
+def _any_ticket(context: ApplyContext, command: SlotDecision) -> None:
     ticket = context.store.pool_tickets.get(command.id)
     if ticket is not None and context.store.invocations.get(command.id) is not None:
         command = msgspec.structs.replace(command, ticket=ticket.number)
     _APPLY_ANSWER(context, command)
 
 
-def _only_granted(context: ApplyContext, target: InvocationId, flow: Flow) -> None:
+def _only_granted(context: ApplyContext, target: InvocationId, flow: FlowControl) -> None:
     ticket = context.store.pool_tickets.get(target)
     assert ticket is not None
     context.store.pool_tickets.delete(target)
     for pool in ticket.pools(flow)[: ticket.granted]:
-        context.send_by_key(shared_pools.home_key(pool), ReleasePlace(target, ticket.number, pool))
+        context.send_by_key(shared_pools.home_key(pool), ReleaseSlot(target, ticket.number, pool))
 
 
 MUTANTS: dict[str, tuple[object, str, object]] = {

@@ -18,7 +18,7 @@ from tests.engine.entries import (
 
 from perdure.core.ids import InvocationId, format_awakeable_id
 from perdure.core.limits import WATCHED_RESULTS_MAX
-from perdure.engine.actions import JournalGrew, Recorded, StartAttempt
+from perdure.engine.actions import NotificationsAppended, Recorded, StartAttempt
 from perdure.engine.apply_version import SAMPLED_AWAITS, VERSIONS
 from perdure.engine.attempt_effects import Suspend
 from perdure.engine.commands import Kill, RaiseApplyVersion
@@ -33,7 +33,7 @@ def test_signal_to_running_invocation() -> None:
     harness.signal(invocation, 17, b"v")
     assert harness.journal(invocation) == ["Input", "Signal(#17)"]
     assert harness.last(invocation) == "value v"
-    assert harness.take_actions() == [JournalGrew(invocation, 2)]
+    assert harness.take_actions() == [NotificationsAppended(invocation, 2)]
     harness.check()
 
 

@@ -41,8 +41,8 @@ from perdure.engine.split_rows import DIVISIONS, Split, divide_rows
 from perdure.engine.state_machine import Origin
 from perdure.engine.stream_commands import CreateStream, DeleteStream
 from perdure.engine.tables.futures import Combinator, Future
-from perdure.engine.tables.gathering import Gather
-from perdure.engine.tables.invocations import Flow, Invoked, Source, SourceKind
+from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.tables.invocations import FlowControl, Invoked, Source, SourceKind
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.keys import outbox_key, split_outbox_key, split_timer_key
 from perdure.engine.tables.ruleset import Rule, Subscription, rule_key, subscription_key
@@ -143,7 +143,7 @@ class Program:
         command = Effects(id, self.harness.session(id), PIN, list(effects))
         self._propose(partition_key_of(id), command)
 
-    def _call(self, id: InvocationId, gather: Gather | None = None) -> Invoke:
+    def _call(self, id: InvocationId, gather: CoalescingOptions | None = None) -> Invoke:
         entry = input_entry([], b"1")
         call = Invoke(id, e.SERVICE, _INGRESS, None, 0, None, 1000, 1000, entry, None, gather)
         deadline_ms = self.harness.now_ms + 3 * _HOUR_MS
@@ -173,18 +173,18 @@ class Program:
 
     def _scope(self) -> None:
         scope, target = f"scope{self._serial}", e.exclusive(self._name())
-        first = self.harness.invoke(target, id=self._id(scope), flow=Flow(scope))
+        first = self.harness.invoke(target, id=self._id(scope), flow=FlowControl(scope))
         self._effects(first, e.set_state(b"a", b"b"))
-        self.harness.invoke(target, id=self._id(scope), flow=Flow(scope))
-        self.harness.invoke(id=self._id(scope), flow=Flow(scope, "team/user"))
+        self.harness.invoke(target, id=self._id(scope), flow=FlowControl(scope))
+        self.harness.invoke(id=self._id(scope), flow=FlowControl(scope, "team/user"))
 
     def _rate(self) -> None:
         scope = f"rated{self._serial}"
         for _ in range(2):
-            self.harness.invoke(id=self._id(scope), flow=Flow(scope))
+            self.harness.invoke(id=self._id(scope), flow=FlowControl(scope))
 
     def _pool(self) -> None:
-        flow, key = Flow("", pools=(f"@pool/{self._serial}",)), self._name()
+        flow, key = FlowControl("", pools=(f"@pool/{self._serial}",)), self._name()
         members = [self.harness.invoke(id=self._id(key), flow=flow) for _ in range(3)]
         self._propose(key_partition_key(key), Kill(members[2]))  # must not overtake its request
 
@@ -212,8 +212,12 @@ class Program:
 
     def _batch(self) -> None:
         key = self._name()
-        gather = Gather(self._dice.randbytes(16), 0, _HOUR_MS, 10, repeatable_ms=_HOUR_MS)
-        unique = Gather(self._dice.randbytes(16), 0, 0, 0, on_conflict=OnConflict.REPLACE.value)
+        gather = CoalescingOptions(
+            self._dice.randbytes(16), 0, _HOUR_MS, 10, repeatable_ms=_HOUR_MS
+        )
+        unique = CoalescingOptions(
+            self._dice.randbytes(16), 0, 0, 0, on_conflict=OnConflict.REPLACE.value
+        )
         for wanted in (gather, gather, unique, unique):
             self._propose(key_partition_key(key), self._call(self._id(key), wanted))
 
@@ -354,7 +358,7 @@ def test_recovery_from_data_loss_continues(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(ticket_renewal, "POOLS_PER_RECORD_MAX", 1)
     program = Program(2, seed=1)
     harness = program.harness
-    flow = Flow("", pools=("@pool/a",))
+    flow = FlowControl("", pools=("@pool/a",))
     for partition in (0, 0, 0, 1, 1, 1):
         harness.invoke(id=harness.new_id(partition), flow=flow)
     harness.deliver_messages()

@@ -29,9 +29,9 @@ from perdure.engine.stream_pieces import standing
 from perdure.engine.tables.invocations import Failure
 from perdure.engine.tables.streams import (
     JSON,
-    Break,
     ForkOrigin,
     Stream,
+    StreamRewrite,
     StreamState,
     stream_key,
     stream_partition_key,
@@ -111,7 +111,7 @@ def test_stream_made_anew_has_nothing_of_the_old_one() -> None:
     streams.create("a", b"new")
     assert streams.text("a") == b"new"
     assert streams.append("a", b"!", producer=Producer("p", 0, 0)).result is StreamResult.DONE
-    assert standing(streams.get("a"), Break(old.breaks[0].number, 3)) == 0
+    assert standing(streams.get("a"), StreamRewrite(old.breaks[0].number, 3)) == 0
     streams.harness.check()
 
 
@@ -179,7 +179,7 @@ def test_oldest_items_can_be_dropped() -> None:
 
 
 def fork(streams: Streams, name: str, source: str, end: int | None = None) -> StreamResult:
-    at = Break(streams.get(source).breaks[-1].number, end) if end is not None else None
+    at = StreamRewrite(streams.get(source).breaks[-1].number, end) if end is not None else None
     streams.create(name, content_type="", origin=ForkOrigin(source, at, 0))
     found = streams.find(name)
     return StreamResult.MISSING if found is None else StreamResult.DONE
@@ -195,7 +195,7 @@ def test_forks_inherit_and_go_their_own_way() -> None:
     streams.append("two", b"-two")
     assert streams.text("one") == b"abc-one"
     assert streams.text("two") == b"abc-o-two"
-    assert standing(streams.get("two"), Break(streams.get("root").breaks[0].number, 2)) == 2
+    assert standing(streams.get("two"), StreamRewrite(streams.get("root").breaks[0].number, 2)) == 2
     streams.harness.check()
 
 
@@ -249,7 +249,7 @@ class Reader:
     """
 
     begins_anew: bool
-    at: Break = START
+    at: StreamRewrite = START
     shown: list[int] = field(default_factory=list)
 
     def read(self, streams: Streams, name: str, bytes_max: int) -> bool:
@@ -265,7 +265,7 @@ class Reader:
         store = streams.partition(name).store
         text, end = read_items(store, stream, stands, stream.tail, bytes_max)
         self.shown += msgspec.json.decode(b"[" + text + b"]")
-        self.at = Break(stream.breaks[-1].number, end)
+        self.at = StreamRewrite(stream.breaks[-1].number, end)
         return is_stale or end > stands
 
 
@@ -399,8 +399,8 @@ def test_text_that_was_lost_with_records_is_not_mixed_with_what_follows() -> Non
     streams.harness.propose(DataLoss(7), streams.partition("a"))
     streams.append("a", b"XYZ")
     stream = streams.get("a")
-    assert standing(stream, Break(number, 3)) == 3
-    assert standing(stream, Break(number, 5)) == 3  # it had read two bytes that are gone
+    assert standing(stream, StreamRewrite(number, 3)) == 3
+    assert standing(stream, StreamRewrite(number, 5)) == 3  # it had read two bytes that are gone
 
 
 def test_writer_extends_its_text_once_and_in_order() -> None:

@@ -23,11 +23,11 @@ from perdure.engine.apply_version import UNIQUE_KEYS, VERSIONS
 from perdure.engine.command_versions import needed_version
 from perdure.engine.commands import Cancel, Kill, RaiseApplyVersion, Restart, encode_stored_command
 from perdure.engine.endings import CANCELED
-from perdure.engine.tables.gathering import Gather
+from perdure.engine.tables.gathering import CoalescingOptions
 from perdure.engine.tables.invocations import Success
 from perdure.engine.tables.unique import OnConflict
 
-JOIN = Gather(b"key", 0, 0, 0, repeatable_ms=e.DAY_MS, on_conflict=OnConflict.JOIN)
+JOIN = CoalescingOptions(b"key", 0, 0, 0, repeatable_ms=e.DAY_MS, on_conflict=OnConflict.JOIN)
 REPLACE = replace(JOIN, on_conflict=OnConflict.REPLACE)
 
 
@@ -126,7 +126,7 @@ def test_kill_passes_the_key_on_and_names_it_for_stopping_steps() -> None:
 
 
 @pytest.mark.parametrize("gather", [JOIN, REPLACE])
-def test_run_can_send_its_own_successor_but_not_wait_for_it(gather: Gather) -> None:
+def test_run_can_send_its_own_successor_but_not_wait_for_it(gather: CoalescingOptions) -> None:
     harness = upgraded()
     run = send(harness, b"1", gather)
     harness.effects(run, joining(e.send(1, harness.new_id(), e.SERVICE, b"2"), gather))
@@ -156,7 +156,7 @@ def test_restart_takes_the_key_or_is_refused() -> None:
 def test_older_nodes_never_see_a_unique_key() -> None:
     harness = upgraded()
     assert needed_version(make(harness, b"1", JOIN)) == UNIQUE_KEYS
-    gathered = make(harness, b"1", Gather(b"last", 5, 5, 0))
+    gathered = make(harness, b"1", CoalescingOptions(b"last", 5, 5, 0))
     stored = msgspec.msgpack.decode(encode_stored_command(gathered, UNIQUE_KEYS - 1))
     assert stored[-1] == [b"last", 5, 5, 0, None, 0, False]  # as release 0.5.0 stores it
 

@@ -23,7 +23,7 @@ from perdure.engine.actions import (
     Action,
     FinishAttempt,
     InvocationEnded,
-    JournalGrew,
+    NotificationsAppended,
     Outcome,
     SetTimer,
     StartAttempt,
@@ -293,7 +293,7 @@ class DialogueHarness:
                 self.invoker.abort(action.id)
             case FinishAttempt():
                 self.invoker.wind_down(action.id, action.session)
-            case JournalGrew():
+            case NotificationsAppended():
                 self.invoker.journal_grew(action.id, action.journal_length)
             case InvocationEnded():
                 result = action.result

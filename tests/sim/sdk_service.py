@@ -25,7 +25,7 @@ from perdure.node.registry.catalogue import Catalogue, Defaults, Route
 from perdure.node.registry.edits import Candidate, register
 from perdure.node.registry.manifest import parse_manifest
 from perdure.node.registry.model import Registry
-from perdure.node.streams.requests import Answer, Write
+from perdure.node.streams.requests import StreamResponse, Write
 from perdure.proto import stream_frames
 from perdure.sdk.api import step_execution
 from perdure.sdk.runtime.invocation import Invocation
@@ -35,7 +35,7 @@ from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import StreamFailure, StreamListener
 from perdure.web.whole_response import WholeResponse
 
-Ask = Callable[[Write, Callable[[Answer | PerdureError], None]], object]
+Ask = Callable[[Write, Callable[[StreamResponse | PerdureError], None]], object]
 """Sends a request for a stream to a node."""
 
 
@@ -183,7 +183,9 @@ async def post(ask: Callable[[str], Ask | None], request: partial[Any], body: by
         return StreamFailure("refused", "the node is down")
     name, token = split_token(parse_name(target))
     write = msgspec.structs.replace(parse_write(name, headers, body), token=token)
-    answered: asyncio.Future[Answer | PerdureError] = asyncio.get_running_loop().create_future()
+    answered: asyncio.Future[StreamResponse | PerdureError] = (
+        asyncio.get_running_loop().create_future()
+    )
     to_node(write, lambda answer: None if answered.done() else answered.set_result(answer))
     try:
         async with asyncio.timeout(5):

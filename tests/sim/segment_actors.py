@@ -32,9 +32,9 @@ from perdure.cluster.protocol.log_types import (
 from perdure.cluster.protocol.segment_chain import Claim, SegmentMeta
 from perdure.cluster.protocol.segment_recovery import (
     Copy,
-    Permissions,
     Recovered,
     RecoveryCore,
+    RecoveryOverrides,
     Repair,
     Seal,
 )
@@ -249,7 +249,9 @@ class Claimant:
         if self.segment is None:
             self._extend(Recovered(0))
         else:
-            self.core = RecoveryCore(self.segment.params(0), Permissions(self.is_degraded_allowed))
+            self.core = RecoveryCore(
+                self.segment.params(0), RecoveryOverrides(self.is_degraded_allowed)
+            )
 
     def _recover(self, core: RecoveryCore) -> None:
         assert self.segment is not None
@@ -272,7 +274,7 @@ class Claimant:
                 self._extend(step)
             case _ if step.reason == "repair_source":
                 require(bool(step.members), "I-8 a tail beyond all replicas", params.key)
-                self.core = RecoveryCore(params, Permissions(self.is_degraded_allowed))
+                self.core = RecoveryCore(params, RecoveryOverrides(self.is_degraded_allowed))
             case _:
                 core.retry()
 

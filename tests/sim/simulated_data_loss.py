@@ -26,7 +26,7 @@ from perdure.cluster.protocol.log_types import NodeId, SegmentKey
 from perdure.cluster.protocol.membership import mark_lost
 from perdure.cluster.protocol.message_codec import Peer
 from perdure.cluster.protocol.segment_chain import PartitionMeta
-from perdure.cluster.protocol.unsafe_close import Examination
+from perdure.cluster.protocol.unsafe_close import UnsafeCloseAssessment
 from perdure.cluster.transport.interface import Respond
 from perdure.core.errors import PerdureError
 from perdure.core.hashing import key_partition_key
@@ -194,7 +194,9 @@ def problems_with(life: ClusterLife, words: str) -> list[Problem]:
     return [problem for problem in problems(status_of(life)) if words in problem.what]
 
 
-async def examine(world: SimulatedDataLoss, life: ClusterLife, partition: int) -> Examination:
+async def examine(
+    world: SimulatedDataLoss, life: ClusterLife, partition: int
+) -> UnsafeCloseAssessment:
     part = status_of(life).partitions[partition]
     tables = {item.node: item.applied_lsn for item in part.replicas if item.role != "gone"}
     closer = UnsafeCloser(life.host.log_server, life.fabric, life.clock)
@@ -205,7 +207,7 @@ async def examine(world: SimulatedDataLoss, life: ClusterLife, partition: int) -
 
 
 async def allow(
-    world: SimulatedDataLoss, life: ClusterLife, partition: int, found: Examination
+    world: SimulatedDataLoss, life: ClusterLife, partition: int, found: UnsafeCloseAssessment
 ) -> None:
     closer = UnsafeCloser(life.host.log_server, life.fabric, life.clock)
     await world.run_inside(

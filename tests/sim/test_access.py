@@ -15,12 +15,12 @@ from tests.sim import seeds
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.errors import CredentialsRefused, MetadataUnavailable
 from perdure.core.limits import REGISTER_REFRESH_MS
-from perdure.node.access.gate import Gate
+from perdure.node.access.gate import Authenticator
 from perdure.node.access.keys import digest_of, make_key
 from perdure.node.access.register import (
     Access,
     ApiKey,
-    Door,
+    AuthMode,
     KeyDigest,
     Port,
     add_key,
@@ -44,8 +44,8 @@ class FollowingNode:
 
     def __init__(self, quorum: SimQuorum, node: NodeId) -> None:
         self.store = AccessStore(quorum.client(node))
-        self.gate = Gate(
-            Port.INGRESS, Door.AUTO, lambda: self.store.table, quorum.clock, is_local=False
+        self.gate = Authenticator(
+            Port.INGRESS, AuthMode.AUTO, lambda: self.store.table, quorum.clock, is_local=False
         )
 
     async def change(self, edit: Callable[[Access], Access]) -> None:
@@ -74,7 +74,7 @@ def _replace_key(access: Access) -> Access:
     if "new" in access.keys:
         return access
     access = add_key(remove_key(access, "old"), "new", _key(NEW))
-    return set_auth_mode(access, Port.INGRESS, Door.CLOSED)
+    return set_auth_mode(access, Port.INGRESS, AuthMode.CLOSED)
 
 
 async def _cut_one_off(quorum: SimQuorum, dice: random.Random) -> None:

@@ -41,7 +41,15 @@ from perdure.node.partition.gateway import FoundInvocation
 from perdure.node.partition.leader_directory import LeaderDirectory
 from perdure.node.runtime.cluster_runtime import ClusterPorts
 from perdure.node.runtime.stream_setup import _open_access
-from perdure.node.streams.requests import START, Answer, Create, Delete, Describe, Read, Write
+from perdure.node.streams.requests import (
+    START,
+    Create,
+    Delete,
+    Describe,
+    Read,
+    StreamResponse,
+    Write,
+)
 from perdure.node.streams.stream_access import NamedRequest, StreamAccess
 
 T = TypeVar("T")
@@ -157,7 +165,7 @@ async def _respond(life: ClusterLife) -> Response:
     return Response(200, [], b"%d" % _count(life))
 
 
-async def _ask(node: Parts, request: NamedRequest) -> Answer:
+async def _ask(node: Parts, request: NamedRequest) -> StreamResponse:
     """Asks until there is an answer, as clients do."""
     while True:
         with suppress(OutcomeUnknown):

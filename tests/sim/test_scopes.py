@@ -18,7 +18,7 @@ from perdure.engine.actions import Action
 from perdure.engine.apply_version import APPLY_VERSION, FLOW_CONTROL
 from perdure.engine.commands import Command
 from perdure.engine.pool_rules import limit_of
-from perdure.engine.tables.invocations import Flow
+from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Rule, RuleRow
 from perdure.node.ruleset.register import Ruleset
@@ -50,7 +50,7 @@ class ScopedCluster(SimulatedCluster):
             if command.target.service == "Worker":
                 uuid = int.from_bytes(command.id[8:])
                 id = make_invocation_id(key_partition_key("acme"), uuid)
-                flow = Flow("acme", dice.choice(("", "a", "a", "b")))
+                flow = FlowControl("acme", dice.choice(("", "a", "a", "b")))
                 request.command = replace(command, id=id, flow=flow)
         self._usage: dict[int, tuple[int, dict[bytes, int]]] = {}
 

@@ -22,7 +22,7 @@ from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.engine.actions import Action
 from perdure.engine.commands import Command
 from perdure.engine.notifications import input_entry
-from perdure.engine.tables.invocations import Flow, Invoked
+from perdure.engine.tables.invocations import FlowControl, Invoked
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import is_pool, is_shared
 from perdure.engine.tables.ruleset import Membership, Rule
@@ -62,7 +62,7 @@ class SharingCluster(SimulatedCluster):
             self.work.requests.append(self.work._draw_request())
         for request in self.work.requests:
             pools = dice.choice((("@ai/a",), ("@ai/b",), ("@ai/a", "@all"), ("@all",)))
-            request.command = replace(request.command, flow=Flow("", pools=pools))
+            request.command = replace(request.command, flow=FlowControl("", pools=pools))
         self.rule_source = SharedRules()
         loop.call_later(dice.uniform(0.5, 8.0), self._change_order)
         self._usage: dict[int, tuple[int, dict[bytes, int]]] = {}
@@ -138,7 +138,7 @@ class SharingCluster(SimulatedCluster):
         id = make_invocation_id(self.dice.getrandbits(64), self.dice.getrandbits(128))
         body = json.dumps([["run"]] * 20).encode()
         known = next(each for each in self.work.requests if each.command.target.key is None)
-        flow = Flow("", pools=(pool,))
+        flow = FlowControl("", pools=(pool,))
         return Request(replace(known.command, id=id, input=input_entry([], body), flow=flow))
 
     async def _check_tables(self) -> None:

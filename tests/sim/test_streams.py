@@ -39,7 +39,7 @@ from perdure.engine.tables.streams import Stream
 from perdure.node.config.stream_settings import StreamsConfig
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.runtime.stream_setup import _open_access
-from perdure.node.streams.requests import START, Answer, Read, Write
+from perdure.node.streams.requests import START, Read, StreamResponse, Write
 from perdure.node.streams.stream_access import StreamAccess
 from perdure.node.streams.stream_readers import Respond
 from perdure.sdk.api import stream_requests
@@ -175,18 +175,18 @@ class Reader:
                 if answer.is_closed:
                     return
 
-    async def _read(self, life: ClusterLife) -> Answer | None:
+    async def _read(self, life: ClusterLife) -> StreamResponse | None:
         """Returns an answer, or None if the reader breaks off or the node can't answer."""
         size, wait_ms = self._dice.choice((20, 200, 100_000)), self._dice.choice((0, 500, 5_000))
         request = Read(self._cluster.stream, self._at, size, wait_ms, self._rewinds)
-        answered: asyncio.Future[Answer | PerdureError] = self._cluster.loop.create_future()
+        answered: asyncio.Future[StreamResponse | PerdureError] = self._cluster.loop.create_future()
         self._cluster.submit(life, request, partial(_resolve, answered))
         try:
             async with asyncio.timeout(self._dice.choice((0.01, 0.3, 6.0))):
                 answer = await answered
         except TimeoutError:
             return None
-        return answer if isinstance(answer, Answer) else None
+        return answer if isinstance(answer, StreamResponse) else None
 
 
 async def live(seed: int, loop: SimLoop) -> None:

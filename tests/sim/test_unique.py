@@ -24,7 +24,7 @@ from perdure.engine.apply_version import APPLY_VERSION, UNIQUE_KEYS
 from perdure.engine.commands import Invoke
 from perdure.engine.endings import CANCELED
 from perdure.engine.notifications import input_entry
-from perdure.engine.tables.gathering import Gather
+from perdure.engine.tables.gathering import CoalescingOptions
 from perdure.engine.tables.invocations import Completed, HandlerKind, Source, SourceKind, Target
 from perdure.engine.tables.unique import OnConflict
 
@@ -32,7 +32,7 @@ from perdure.engine.tables.unique import OnConflict
 def make_call(number: int, on_conflict: OnConflict, execute_at_ms: int = 0) -> Invoke:
     target = Target("Worker", "go", None, HandlerKind.SERVICE)
     body = input_entry([], b'[["run"], ["sleep", 400], ["run"]]')
-    gather = Gather(b"key", 0, 0, 0, repeatable_ms=DAY_MS, on_conflict=int(on_conflict))
+    gather = CoalescingOptions(b"key", 0, 0, 0, repeatable_ms=DAY_MS, on_conflict=int(on_conflict))
     id, source = make_invocation_id(7, number), Source(SourceKind.INGRESS)
     return Invoke(id, target, source, None, execute_at_ms, None, DAY_MS, 0, body, None, gather)
 

@@ -11,7 +11,7 @@ from tests.web.tcp_pair import tcp_pair
 
 from perdure.core.clock import SystemClock
 from perdure.web import arriving_pool
-from perdure.web.arriving_pool import Arrival, ConnectedNow
+from perdure.web.arriving_pool import Arrival, WorkerPresence
 from perdure.web.client_connection import ClientConnection
 from perdure.web.client_limits import ClientLimits
 from perdure.web.codec_selection import make_server_codec
@@ -42,11 +42,15 @@ def test_processes_of_other_nodes_are_used_while_there_are_no_others() -> None:
         one, two = Process(Arrival("one")), Process(Arrival("two"))
         reserve = Process(Arrival("three", is_relayed=True, is_reserve=True))
         async with http_client() as client:
-            seen = list[ConnectedNow]()
+            seen = list[WorkerPresence]()
             client.on_workers_changed = lambda origin, now: seen.append(now)
             for process in (reserve, one, two):
                 await process.connect(client)
-            assert seen == [ConnectedNow(1, is_reserve=True), ConnectedNow(1), ConnectedNow(2)]
+            assert seen == [
+                WorkerPresence(1, is_reserve=True),
+                WorkerPresence(1),
+                WorkerPresence(2),
+            ]
             for _ in range(6):
                 send_request(client, ORIGIN)
             await until(lambda: len(one.app.exchanges) == len(two.app.exchanges) == 3)
@@ -60,7 +64,7 @@ def test_processes_of_other_nodes_are_used_while_there_are_no_others() -> None:
             await answer.done.wait()
             assert answer.status == 200
             next(iter(reserve.server.connections)).abort()
-            await until(lambda: seen[-1] == ConnectedNow(0, is_lost=True))
+            await until(lambda: seen[-1] == WorkerPresence(0, is_lost=True))
 
     run(work)
 

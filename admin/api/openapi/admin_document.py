@@ -9,11 +9,12 @@ import msgspec
 
 import perdure
 from perdure.admin.api.json_types import Json
+from perdure.admin.api.openapi.schema_names import REFERENCE_PREFIX, with_published_names
 from perdure.admin.api.query import Rows
 from perdure.admin.api.requests import Error
 from perdure.admin.api.routes import VERSION_MAX, Route, Success
 
-_REFERENCE = "#/components/schemas/{name}"
+_REFERENCE = REFERENCE_PREFIX + "{name}"
 # Any request may exceed the limit of requests, or meet a bug.
 _COMMON_ERRORS = (401, 403, 429, 500)
 _ARROW = "application/vnd.apache.arrow.stream"
@@ -30,7 +31,7 @@ def api_document(routes: Sequence[Route[Any]], version: int) -> Json:
     for route in routes:
         if route.only in (None, version):
             paths.setdefault(route.pattern, {})[route.method.lower()] = _operation(route, schema_of)
-    return {
+    document: Json = {
         "openapi": "3.1.0",
         "info": {
             "title": "perdure admin API",
@@ -43,6 +44,7 @@ def api_document(routes: Sequence[Route[Any]], version: int) -> Json:
         "paths": paths,
         "components": {"schemas": components},
     }
+    return with_published_names(document)
 
 
 def _types(route: Route[Any]) -> list[type | None]:

@@ -10,8 +10,9 @@ from typing import Any, get_args
 import msgspec
 
 from perdure.admin.api.application import ROUTES
+from perdure.admin.api.openapi.schema_names import published_title
 from perdure.admin.api.routes import Route
-from perdure.node.access.rights import Entry
+from perdure.node.access.rights import PublicAccess
 
 _INTRODUCTION = """\
 # Admin API
@@ -107,7 +108,7 @@ _SECTIONS = {
     ),
 }
 
-_ENTRIES: dict[str, str] = {Entry.FREE: "*free*", Entry.ANY_CALLER: "*any*"}
+_ENTRIES: dict[str, str] = {PublicAccess.FREE: "*free*", PublicAccess.ANY_CALLER: "*any*"}
 
 
 def text() -> str:
@@ -154,7 +155,7 @@ def _responses(route: Route[Any]) -> str:
 
 def _name(body: type) -> str:
     items = get_args(body)
-    return f"[{items[0].__name__}]" if items else body.__name__
+    return f"[{published_title(items[0].__name__)}]" if items else published_title(body.__name__)
 
 
 if __name__ == "__main__":

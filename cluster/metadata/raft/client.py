@@ -67,7 +67,7 @@ from perdure.core.limits import (
     METADATA_TRY_MS,
     METADATA_WATCH_MS,
 )
-from perdure.core.task_supervisor import run_for_good
+from perdure.core.task_supervisor import spawn_critical
 
 _RESPONSE_SLACK_MS = 500  # on top of the member's own timeout, for the way to it
 _HEDGE_SHARE = 0.5  # of the member's timeout, after which the next member is asked as well
@@ -266,7 +266,7 @@ class RaftMetadata:
         )
 
     def _watch(self) -> None:
-        self._watcher = run_for_good(self._poll(), "metadata-watch")
+        self._watcher = spawn_critical(self._poll(), "metadata-watch")
 
     def _switch_to(self, number: int) -> None:
         self._current = number

@@ -3,7 +3,7 @@
 import pytest
 from msgspec import UNSET
 
-from perdure.admin.api.awaited import Awaited, Waiting
+from perdure.admin.api.awaited import AwaitedStep, Waiting
 from perdure.admin.api.hidden_services import visible_link, visible_objects, visible_reason
 from perdure.admin.api.waiting_chain import OTHER_SERVICE, Chain, Link, describe
 from perdure.admin.api.why import Reason, waits
@@ -12,9 +12,9 @@ from perdure.node.access.rights import make_grant
 
 VIEWER = Caller("key/shop", [make_grant("viewer", services=["Shop"])])
 SINCE, LATER = "2026-01-01T00:00:00.000Z", "2026-01-02T00:00:00.000Z"
-OWN = Awaited(kind="call", target="Shop/order", invocation="inv_1")
-OTHER = Awaited(kind="call", index=3, target="Pay/a/b/charge", invocation="inv_2")
-TIMER = Awaited(kind="timer", until=LATER)
+OWN = AwaitedStep(kind="call", target="Shop/order", invocation="inv_1")
+OTHER = AwaitedStep(kind="call", index=3, target="Pay/a/b/charge", invocation="inv_2")
+TIMER = AwaitedStep(kind="timer", until=LATER)
 
 
 def test_reason_without_other_services_stays() -> None:
@@ -30,7 +30,7 @@ def test_other_services_lose_their_names() -> None:
     assert "the result of Shop/order (inv_1), the result of another invocation" in shown.sentence
     assert (shown.code, shown.since, shown.next_at) == ("several", SINCE, LATER)
     assert (shown.waits_for_count, shown.waits_for_all) == (9, True)
-    assert shown.waits_for == [OWN, Awaited(kind="call", index=3), TIMER]
+    assert shown.waits_for == [OWN, AwaitedStep(kind="call", index=3), TIMER]
 
 
 def test_deadlock_names_only_visible_objects() -> None:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from perdure.admin.api.newest_invocations import (
     START_SORT_KEY,
-    Run,
+    SortedPage,
     read_newest,
     sort_key_of,
     sort_key_of_time,
@@ -31,11 +31,11 @@ class Partitions:
         ]
         self.run_max = run_max
 
-    async def read(self, partition: int, before: bytes, count: int) -> Run | None:
+    async def read(self, partition: int, before: bytes, count: int) -> SortedPage | None:
         left = [place for place in self.places[partition] if place < before]
         found = left[: min(count, self.run_max)]
         is_end = len(found) == len(left)
-        return Run([(place, place.hex()) for place in found], None if is_end else found[-1])
+        return SortedPage([(place, place.hex()) for place in found], None if is_end else found[-1])
 
 
 @pytest.mark.slow
@@ -55,8 +55,8 @@ def test_pages_have_all_places_in_order(places: list[list[int]], limit: int, run
 
 
 def test_partition_without_order_ends_search() -> None:
-    async def read(partition: int, before: bytes, count: int) -> Run | None:
-        return None if partition else Run([], None)
+    async def read(partition: int, before: bytes, count: int) -> SortedPage | None:
+        return None if partition else SortedPage([], None)
 
     assert asyncio.run(read_newest(read, range(2), START_SORT_KEY, 5)) is None
 

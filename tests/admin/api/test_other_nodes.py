@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from perdure.admin.api import explanation
-from perdure.admin.api.awaited import Awaited
+from perdure.admin.api.awaited import AwaitedStep
 from perdure.admin.api.explanation import Why
 from perdure.admin.api.invocation_listing import list_invocations, look_up_invocations
 from perdure.admin.api.json_types import format_time
@@ -148,7 +148,7 @@ def test_chain_goes_through_other_nodes() -> None:
     ids = [row(partition, partition)["id"] for partition in range(3)]
 
     def link(id: str, *waits_for: str) -> Link:
-        awaited = [Awaited(kind="call", invocation=each) for each in waits_for]
+        awaited = [AwaitedStep(kind="call", invocation=each) for each in waits_for]
         reason = Reason(
             code="call", short="", sentence="waits", since="", waits_for=awaited, waits_for_count=1
         )

@@ -13,16 +13,16 @@ from perdure.admin.api.json_types import format_time
 from perdure.admin.api.requests import Request, error_response
 from perdure.admin.api.routes import Route, Router
 from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound, PerdureError
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 PAGES = Path(__file__).resolve().parents[3] / "admin/ui/static"
 ROUTER = Router(
     [
-        Route("GET", "/things", "list", permission=Right.LOOK),
-        Route("GET", "/things/{name}", "get", permission=Right.LOOK),
-        Route("PATCH", "/things/{name}", "patch", permission=Right.LOOK),
-        Route("GET", "/things/{name}/parts/{key}", "part", permission=Right.LOOK),
-        Route("POST", "/things/remove", "remove", permission=Right.LOOK),
+        Route("GET", "/things", "list", permission=Permission.LOOK),
+        Route("GET", "/things/{name}", "get", permission=Permission.LOOK),
+        Route("PATCH", "/things/{name}", "patch", permission=Permission.LOOK),
+        Route("GET", "/things/{name}/parts/{key}", "part", permission=Permission.LOOK),
+        Route("POST", "/things/remove", "remove", permission=Permission.LOOK),
     ]
 )
 

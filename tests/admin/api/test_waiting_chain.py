@@ -3,7 +3,7 @@
 import pytest
 from msgspec import UNSET
 
-from perdure.admin.api.awaited import Awaited
+from perdure.admin.api.awaited import AwaitedStep
 from perdure.admin.api.waiting_chain import LINKS_MAX, Chain, Link, describe, search_locally
 from perdure.admin.api.why import Reason
 
@@ -15,7 +15,7 @@ def link(id: str, *waits_for: str, is_all: bool = False, status: str = "suspende
         short="",
         sentence=f"waiting for {' and '.join(waits_for)}" if waits_for else "fails",
         since="",
-        waits_for=[Awaited(kind="call", invocation=each) for each in waits_for],
+        waits_for=[AwaitedStep(kind="call", invocation=each) for each in waits_for],
         waits_for_count=len(waits_for),
         waits_for_all=is_all,
     )

@@ -22,7 +22,7 @@ from perdure.node.partition.invocation_history import (
     InvocationHistory,
     quantile_ms,
 )
-from perdure.node.partition.invocation_phases import Spent, Step
+from perdure.node.partition.invocation_phases import Step, TimeBreakdown
 
 
 class Stream:
@@ -188,7 +188,7 @@ def test_samples_of_a_handler_have_pauses() -> None:
     last = ended(1000, 5)
     handler = InvocationHistory(0).add(last)
     assert handler.is_sample_due(1000)
-    handler.add_sample(last, Spent(0, 5, 0, 0), [Step("pay", 995, 1000, False)], 40)
+    handler.add_sample(last, TimeBreakdown(0, 5, 0, 0), [Step("pay", 995, 1000, False)], 40)
     assert not handler.is_sample_due(1039) and handler.is_sample_due(1040)
     assert [(step.name, step.duration_ms) for step in handler.steps] == [("pay", 5)]
 

@@ -4,9 +4,9 @@ import pytest
 from msgspec import UNSET
 
 from perdure.admin.api import invocation_json
-from perdure.admin.api.awaited import Awaited, Journal, Waiting, last_steps, waiting_for
+from perdure.admin.api.awaited import AwaitedStep, Journal, Waiting, last_steps, waiting_for
 from perdure.admin.api.json_types import format_time, to_document
-from perdure.admin.api.why import SILENT_MS, Facts, Queue, actions_on, reason_of
+from perdure.admin.api.why import SILENT_MS, Queue, ReasonInputs, actions_on, reason_of
 from perdure.core.ids import (
     InvocationId,
     format_awakeable_id,
@@ -65,8 +65,8 @@ def session(**changes: object) -> SessionStatistics:
 
 INVOKED = Invoked(SPEC, PROGRESS, 5)
 BACKING_OFF = session(is_running=False, is_backing_off=True, failure=REFUSED)
-AWAKEABLE = Awaited(kind="awakeable", id="sign_1x")
-TIMER = Awaited(kind="timer", until=format_time(7_000))
+AWAKEABLE = AwaitedStep(kind="awakeable", id="sign_1x")
+TIMER = AwaitedStep(kind="timer", until=format_time(7_000))
 T2, T7, T8 = format_time(2_000), format_time(7_000), format_time(8_000)
 
 
@@ -74,13 +74,13 @@ def completed(is_success: bool) -> Completed:
     return Completed(SPEC, PROGRESS, 2_600, is_success)
 
 
-def suspended(*awaited: Awaited, is_all: bool = False) -> Facts:
+def suspended(*awaited: AwaitedStep, is_all: bool = False) -> ReasonInputs:
     row = Suspended(SPEC, PROGRESS, Future(0), 0)
-    return Facts(row=row, now_ms=NOW_MS, waiting=Waiting(awaited, len(awaited), is_all))
+    return ReasonInputs(row=row, now_ms=NOW_MS, waiting=Waiting(awaited, len(awaited), is_all))
 
 
-def facts(row: Invocation, **changes: object) -> Facts:
-    return Facts(row=row, now_ms=NOW_MS, **changes)  # type: ignore[arg-type]
+def facts(row: Invocation, **changes: object) -> ReasonInputs:
+    return ReasonInputs(row=row, now_ms=NOW_MS, **changes)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -117,13 +117,13 @@ def facts(row: Invocation, **changes: object) -> Facts:
             facts(
                 INVOKED,
                 session=session(),
-                waiting=Waiting((Awaited(kind="step", name="charge"),), 1),
+                waiting=Waiting((AwaitedStep(kind="step", name="charge"),), 1),
             ),
             "working",
             f"attempt 7 has been running since {format_time(2_500)}, step 'charge'",
         ),
         (
-            Facts(row=INVOKED, now_ms=2_500 + SILENT_MS, session=session()),
+            ReasonInputs(row=INVOKED, now_ms=2_500 + SILENT_MS, session=session()),
             "silent",
             f"attempt 7 has been running since {format_time(2_500)}; nothing has been recorded "
             f"since {format_time(2_500)}",
@@ -155,17 +155,17 @@ def facts(row: Invocation, **changes: object) -> Facts:
             "waiting for awakeable sign_1x, which has not been resolved",
         ),
         (
-            suspended(Awaited(kind="promise", name="paid")),
+            suspended(AwaitedStep(kind="promise", name="paid")),
             "promise",
             "waiting for promise 'paid', which has not been resolved",
         ),
         (
-            suspended(Awaited(kind="signal", name="go")),
+            suspended(AwaitedStep(kind="signal", name="go")),
             "signal",
             "waiting for signal 'go', which has not been sent",
         ),
         (
-            suspended(Awaited(kind="call", target="Bank/pay", invocation=OTHER_TEXT)),
+            suspended(AwaitedStep(kind="call", target="Bank/pay", invocation=OTHER_TEXT)),
             "call",
             f"waiting for the result of Bank/pay ({OTHER_TEXT})",
         ),
@@ -204,7 +204,7 @@ def facts(row: Invocation, **changes: object) -> Facts:
         ),
     ],
 )
-def test_reason_follows_from_rows(given: Facts, code: str, sentence: str) -> None:
+def test_reason_follows_from_rows(given: ReasonInputs, code: str, sentence: str) -> None:
     reason = reason_of(given)
     assert (reason.code, reason.sentence) == (code, sentence)
     assert reason.short and len(reason.short) <= 200
@@ -220,7 +220,7 @@ def test_reason_follows_from_rows(given: Facts, code: str, sentence: str) -> Non
         (suspended(AWAKEABLE), None),
     ],
 )
-def test_reason_says_what_happens_by_itself(given: Facts, at: int | None) -> None:
+def test_reason_says_what_happens_by_itself(given: ReasonInputs, at: int | None) -> None:
     assert reason_of(given).next_at == (UNSET if at is None else format_time(at))
 
 
@@ -306,18 +306,22 @@ def waiting(**changes: object) -> SessionStatistics:
     ],
 )
 def test_reason_names_step_and_worker(state: SessionStatistics, code: str, sentence: str) -> None:
-    reason = reason_of(Facts(row=INVOKED, now_ms=750_000, session=state, shows_progress=True))
+    reason = reason_of(
+        ReasonInputs(row=INVOKED, now_ms=750_000, session=state, shows_progress=True)
+    )
     assert (reason.code, reason.sentence) == (code, sentence)
 
 
 def test_step_of_a_lost_worker_is_not_shown_as_running() -> None:
-    reason = reason_of(Facts(row=INVOKED, now_ms=750_000, session=session(steps=steps(None))))
+    reason = reason_of(
+        ReasonInputs(row=INVOKED, now_ms=750_000, session=session(steps=steps(None)))
+    )
     assert reason.code == "silent"
 
 
 def test_progress_is_hidden_by_default() -> None:
     state = session(steps=steps())
-    assert reason_of(Facts(row=INVOKED, now_ms=750_000, session=state)).sentence == RUNNING
+    assert reason_of(ReasonInputs(row=INVOKED, now_ms=750_000, session=state)).sentence == RUNNING
     listed = invocation_json.summary(ME, INVOKED, state, None, None)
     assert invocation_json.detail(listed, INVOKED, state).step_progress is UNSET
 
@@ -375,23 +379,23 @@ def journal(*complete: int, length: int = len(ENTRIES), id: InvocationId = ME) -
 @pytest.mark.parametrize(
     ("future", "expected"),
     [
-        (Future(0, (1,), (1,)), [Awaited(kind="timer", index=1, until=T7)]),
-        (Future(0, (2,)), [Awaited(kind="promise", index=2, name="paid", target="Cart/4711")]),
+        (Future(0, (1,), (1,)), [AwaitedStep(kind="timer", index=1, until=T7)]),
+        (Future(0, (2,)), [AwaitedStep(kind="promise", index=2, name="paid", target="Cart/4711")]),
         (
             Future(0, (4,)),
-            [Awaited(kind="call", index=3, invocation=OTHER_TEXT, target="Cart/a/b/pay")],
+            [AwaitedStep(kind="call", index=3, invocation=OTHER_TEXT, target="Cart/a/b/pay")],
         ),
-        (Future(0, (5,)), [Awaited(kind="step", index=4, name="charge")]),
+        (Future(0, (5,)), [AwaitedStep(kind="step", index=4, name="charge")]),
         (
             Future(0, (), (17,), ("go",)),
             [
-                Awaited(kind="awakeable", id=format_awakeable_id(ME, 17)),
-                Awaited(kind="signal", name="go"),
+                AwaitedStep(kind="awakeable", id=format_awakeable_id(ME, 17)),
+                AwaitedStep(kind="signal", name="go"),
             ],
         ),
     ],
 )
-def test_completions_are_traced_to_their_steps(future: Future, expected: list[Awaited]) -> None:
+def test_completions_are_traced_to_their_steps(future: Future, expected: list[AwaitedStep]) -> None:
     assert waiting_for(journal(), future, 100) == Waiting(tuple(expected), len(expected))
 
 

@@ -4,9 +4,9 @@ import pytest
 from tests.admin.metrics.metrics_harness import ScenarioRunner, ask
 
 from perdure.admin.metrics.collector import collect_access
-from perdure.node.access.gate import AccessTable, Gate
+from perdure.node.access.gate import AccessTable, Authenticator
 from perdure.node.access.keys import make_key
-from perdure.node.access.register import Access, Door, Port
+from perdure.node.access.register import Access, AuthMode, Port
 
 REFUSED = "perdure_credentials_refused_total"
 
@@ -22,17 +22,17 @@ class FixedClock:
 @pytest.mark.parametrize(
     ("setting", "cluster", "is_local", "is_exposed"),
     [
-        (Door.AUTO, Door.AUTO, False, True),
-        (Door.AUTO, Door.CLOSED, False, False),
-        (Door.AUTO, Door.AUTO, True, False),
-        (Door.OPEN, Door.AUTO, False, False),
+        (AuthMode.AUTO, AuthMode.AUTO, False, True),
+        (AuthMode.AUTO, AuthMode.CLOSED, False, False),
+        (AuthMode.AUTO, AuthMode.AUTO, True, False),
+        (AuthMode.OPEN, AuthMode.AUTO, False, False),
     ],
 )
 def test_ports_that_are_open_on_purpose_are_not_exposed(
-    setting: Door, cluster: Door, is_local: bool, is_exposed: bool
+    setting: AuthMode, cluster: AuthMode, is_local: bool, is_exposed: bool
 ) -> None:
     table = AccessTable(Access(ingress=cluster))
-    gate = Gate(Port.INGRESS, setting, lambda: table, FixedClock(), is_local=is_local)
+    gate = Authenticator(Port.INGRESS, setting, lambda: table, FixedClock(), is_local=is_local)
     exposed, _ = collect_access((gate.statistics(),))
     assert (exposed.labels, exposed.value) == (("ingress",), is_exposed)
 

@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from perdure.admin.sql.key_ranges import (
-    Need,
     Range,
     Restriction,
+    ScanRequirements,
     Values,
     invocation_ranges,
     object_ranges,
@@ -17,7 +17,7 @@ from perdure.admin.sql.key_ranges import (
 )
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
-from perdure.engine.tables.invocations import Flow, filed_service
+from perdure.engine.tables.invocations import FlowControl, filed_service
 from perdure.engine.tables.keys import invocation_key, object_group
 from perdure.engine.tables.partition_store import TableId
 
@@ -26,9 +26,9 @@ IDS = [InvocationId(bytes([n * 17]) * 8 + bytes([n]) * 16) for n in range(12)]
 NAMES = ["A", "AB", "A\x00", "B", "s" * 120, "t" * 120 + "1", "t" * 120 + "2", "u" * 230, "v" * 255]
 
 
-def equal(*scans: Values) -> Need:
+def equal(*scans: Values) -> ScanRequirements:
     """Returns a need with one scan for each set of equality filters."""
-    return Need(tuple(Restriction(scan) for scan in scans))
+    return ScanRequirements(tuple(Restriction(scan) for scan in scans))
 
 
 def covers(ranges: list[Range], partition: int, key: bytes) -> bool:
@@ -72,8 +72,8 @@ def test_invalid_id_gives_no_range() -> None:
 
 
 def test_no_filter_reads_every_partition() -> None:
-    assert [r.partition for r in invocation_ranges(TABLE, Need(), 3)] == [0, 1, 2]
-    assert [r.partition for r in object_ranges(TableId.STATE, Need(), 2)] == [0, 1]
+    assert [r.partition for r in invocation_ranges(TABLE, ScanRequirements(), 3)] == [0, 1, 2]
+    assert [r.partition for r in object_ranges(TableId.STATE, ScanRequirements(), 2)] == [0, 1]
 
 
 def test_object_key_determines_partition() -> None:
@@ -137,7 +137,7 @@ def test_object_ranges_contain_all_matching_rows(
             for services, keys, scopes in scans
         )
         partition = partition_of(key_partition_key(scope or key), count)
-        filed = filed_service(service, Flow(scope) if scope is not None else None)
+        filed = filed_service(service, FlowControl(scope) if scope is not None else None)
         row = bytes([TableId.STATE]) + object_group(filed, key) + b"suffix"
         assert not passes or covers(ranges, partition, row)
 

@@ -10,7 +10,7 @@ from tests.engine.entries import set_state
 from perdure.admin.sql import key_search
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id
-from perdure.engine.tables.invocations import Flow, HandlerKind, Target
+from perdure.engine.tables.invocations import FlowControl, HandlerKind, Target
 
 SERVICES = ["Cart", "Cart\x02", "Stock", "s" * 120, "t" * 230]
 SCOPES = [None, "acme", "umbrella"]
@@ -24,7 +24,7 @@ def engine() -> EngineHarness:
     numbers = itertools.count(1)
     for service, scope, key in itertools.product(SERVICES[:4], SCOPES, KEYS):
         id = make_invocation_id(key_partition_key(scope or key), next(numbers))
-        flow = Flow(scope) if scope is not None else None
+        flow = FlowControl(scope) if scope is not None else None
         made.invoke(Target(service, "add", key, HandlerKind.EXCLUSIVE), id=id, flow=flow)
         made.effects(id, set_state(b"a", b"1"))
     return made

@@ -11,7 +11,7 @@ from perdure.core.ids import format_invocation_id
 from perdure.engine.attempt_effects import BackOff
 from perdure.engine.commands import Kill, PatchState
 from perdure.engine.endings import CANCELED, KILLED
-from perdure.engine.tables.invocations import Flow
+from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.ruleset import Rule
 
 BOTH = pytest.mark.parametrize("table", ["sys_vqueues", "sys_vqueue_entry_status"])
@@ -25,7 +25,7 @@ def engine() -> EngineHarness:
 @pytest.fixture(scope="module")
 def ids(engine: EngineHarness) -> dict[str, str]:
     """Returns the id of one invocation in each state."""
-    flow = Flow("s", "key")
+    flow = FlowControl("s", "key")
     objects = ["running", "suspended", "paused"]
     found = {name: engine.invoke(exclusive(name), flow=flow) for name in objects}
     for name in ["late", "succeeded", "failed", "cancelled", "killed"]:
@@ -121,8 +121,8 @@ def test_filters_read_few_rows(engine: EngineHarness, ids: dict[str, str]) -> No
 
 
 @BOTH
-@pytest.mark.parametrize("flow", [None, Flow("t")])
-def test_edit_of_state_that_waits_for_its_object(table: str, flow: Flow | None) -> None:
+@pytest.mark.parametrize("flow", [None, FlowControl("t")])
+def test_edit_of_state_that_waits_for_its_object(table: str, flow: FlowControl | None) -> None:
     engine = EngineHarness()
     running = engine.invoke(exclusive("k"), flow=flow)
     (call,) = run_sql(engine, "select vqueue_id, target_service_name from sys_invocation").rows
@@ -142,7 +142,7 @@ def test_queue_waits_for_the_next_start_of_a_rate() -> None:
     engine = EngineHarness()
     rate = Rule(rate=(1, 3_600_000))
     engine.set_rules(s=rate)
-    first, second = engine.invoke(flow=Flow("s")), engine.invoke(flow=Flow("s"))
+    first, second = engine.invoke(flow=FlowControl("s")), engine.invoke(flow=FlowControl("s"))
     (queue,) = run_sql(
         engine,
         "select head_entry_id, blocked_on, to_unixtime(scheduled_at) as at from sys_scheduler",
@@ -160,7 +160,7 @@ def test_queue_waits_for_the_next_start_of_a_rate() -> None:
 def test_shared_pools_are_shown_by_their_name() -> None:
     engine = EngineHarness(2)
     engine.set_rules(**{"@ai/*": 1})
-    flow = Flow("", pools=("@ai/acme",))
+    flow = FlowControl("", pools=("@ai/acme",))
     ids = [engine.invoke(flow=flow) for _ in range(2)]
     engine.deliver_messages()
     limits = run_sql(engine, "select scope, l1, usage, num_waiters from sys_user_limits").rows
@@ -179,7 +179,7 @@ def test_shared_pools_are_shown_by_their_name() -> None:
 def test_queue_counts_what_has_left_it() -> None:
     engine = EngineHarness(2)
     engine.set_rules(s=Rule(concurrency=1))
-    ids = [engine.invoke(flow=Flow("s")) for _ in range(4)]
+    ids = [engine.invoke(flow=FlowControl("s")) for _ in range(4)]
     engine.suspend(ids[0], "#17")
     engine.pause(ids[1])
     for _ in range(2):

@@ -17,7 +17,7 @@ from tests.engine.engine_harness import FIRST_MS, EngineHarness
 from tests.engine.test_replay import TARGETS, Step, play
 
 from perdure.admin.sql.access_path import access_ranges, table_of
-from perdure.admin.sql.key_ranges import ALWAYS, Need, Order, Range, Restriction, Span
+from perdure.admin.sql.key_ranges import ALWAYS, Order, Range, Restriction, ScanRequirements, Span
 from perdure.admin.sql.status_index import (
     PUBLIC_STATUS_NAMES,
     STORED_STATUS_NAMES,
@@ -394,10 +394,10 @@ def test_scans_with_different_access_paths_read_whole_table() -> None:
 
     ids = Restriction({"id": frozenset((format_invocation_id(make_invocation_id(1, 1)),))})
     paused = _scan({"in": ["paused"]})
-    assert not is_by_status(access_ranges(STORED_STATUS_NAMES, Need((ids,)), 2))
-    assert is_by_status(access_ranges(STORED_STATUS_NAMES, Need((paused,)), 2))
-    mixed = access_ranges(STORED_STATUS_NAMES, Need((ids, paused)), 2)
-    assert mixed == access_ranges(STORED_STATUS_NAMES, Need(), 2)
+    assert not is_by_status(access_ranges(STORED_STATUS_NAMES, ScanRequirements((ids,)), 2))
+    assert is_by_status(access_ranges(STORED_STATUS_NAMES, ScanRequirements((paused,)), 2))
+    mixed = access_ranges(STORED_STATUS_NAMES, ScanRequirements((ids, paused)), 2)
+    assert mixed == access_ranges(STORED_STATUS_NAMES, ScanRequirements(), 2)
     assert not is_by_status(mixed)
 
 
@@ -413,13 +413,13 @@ def test_scans_with_different_access_paths_read_whole_table() -> None:
 def test_status_ranges_of_several_scans_do_not_overlap(
     scans: list[tuple[list[str], int, int]],
 ) -> None:
-    need = Need(
+    need = ScanRequirements(
         tuple(_scan({"in": words}, created_at=(lower, upper)) for words, lower, upper in scans)
     )
     ranges = access_ranges(STORED_STATUS_NAMES, need, 2)
     for one, other in itertools.pairwise(ranges):
         assert (one.partition, one.upper) <= (other.partition, other.lower)
-    ordered = Need(need.scans[:1], None, Order(3, True))
+    ordered = ScanRequirements(need.scans[:1], None, Order(3, True))
     assert sorted(access_ranges(STORED_STATUS_NAMES, ordered, 2)) == access_ranges(
         STORED_STATUS_NAMES, ordered, 2
     )

@@ -12,7 +12,7 @@ from tests.engine import entries as e
 from tests.engine.engine_harness import FIRST_MS, EngineHarness
 
 from perdure.admin.sql.access_path import access_ranges, table_of
-from perdure.admin.sql.key_ranges import Need, Order, Restriction, Span
+from perdure.admin.sql.key_ranges import Order, Restriction, ScanRequirements, Span
 from perdure.admin.sql.status_index import STORED_STATUS_NAMES
 from perdure.admin.sql.target_index import target_ranges
 from perdure.core.hashing import key_partition_key
@@ -208,7 +208,7 @@ def test_target_ranges_contain_all_matching_rows(
         spans = {"created_at": Span(*span)} if span is not None else {}
         restrictions.append(Restriction(equal, {}, spans))
     order = Order(1, False) if is_ordered_by_time else None
-    need = Need(tuple(restrictions), None, order)
+    need = ScanRequirements(tuple(restrictions), None, order)
     ranges = target_ranges(need, count)
     assert ranges == access_ranges(STORED_STATUS_NAMES, need, count)
     assert is_ordered(sorted(ranges))
@@ -240,7 +240,9 @@ def test_choice_of_access_path() -> None:
     some_id = format_invocation_id(make_invocation_id(1, 1))
 
     def way(*scans: dict[str, frozenset[object]]) -> TableId:
-        return table_of(access_ranges(STORED_STATUS_NAMES, Need(tuple(map(Restriction, scans))), 2))
+        return table_of(
+            access_ranges(STORED_STATUS_NAMES, ScanRequirements(tuple(map(Restriction, scans))), 2)
+        )
 
     suspended = frozenset[object]((Status.SUSPENDED.name.lower(),))
     assert way(service) is way(keyed) is way(service, keyed) is TableId.TARGETS

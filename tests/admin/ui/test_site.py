@@ -6,7 +6,7 @@ import posixpath
 import re
 from urllib.parse import urljoin
 
-from perdure.admin.ui.site import Answer, Site
+from perdure.admin.ui.site import Site, StaticResponse
 from perdure.web.codec_interface import Headers
 
 BROWSER: Headers = [(b"accept", b"text/html,*/*"), (b"accept-encoding", b"gzip, br")]
@@ -16,16 +16,16 @@ ALL_BYTES_MAX = 150 * 1024
 FIRST_PAGE_FILES_MAX = 12
 
 
-def _get(site: Site, path: str, headers: Headers = BROWSER) -> Answer:
+def _get(site: Site, path: str, headers: Headers = BROWSER) -> StaticResponse:
     answer = site.answer(path, headers)
     assert answer is not None, path
     return answer
 
 
-def _files(site: Site, first_page: str | None = None) -> dict[str, Answer]:
+def _files(site: Site, first_page: str | None = None) -> dict[str, StaticResponse]:
     """Returns all files that the pages can load, by name, or those of one page."""
     page = gzip.decompress(_get(site, "/ui/").body).decode()
-    found: dict[str, Answer] = {}
+    found: dict[str, StaticResponse] = {}
     wanted = re.findall(r'(?:href|src)="(static/[^"]+)"', page)
     while wanted:
         path = wanted.pop()
@@ -127,7 +127,7 @@ def test_files_are_kept_and_those_of_another_release_refused() -> None:
     assert _get(site, f"/ui/static/{digest}/../site.py").status == 404
 
 
-def _size(files: dict[str, Answer]) -> int:
+def _size(files: dict[str, StaticResponse]) -> int:
     return sum(len(answer.body) for answer in files.values())
 
 

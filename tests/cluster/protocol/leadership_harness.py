@@ -4,10 +4,10 @@ import msgspec
 
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.failure_detector import (
-    Beat,
+    AnnouncedState,
     FailureDetector,
     Gossip,
-    Intention,
+    HeartbeatCounter,
     ReplicaReport,
     Report,
 )
@@ -47,7 +47,10 @@ class LeadershipHarness:
             self.receive_gossip(node)
 
     def receive_gossip(
-        self, node: int, report: ReplicaReport | None = None, intention: Intention = Intention.WELL
+        self,
+        node: int,
+        report: ReplicaReport | None = None,
+        intention: AnnouncedState = AnnouncedState.WELL,
     ) -> None:
         self.counts[node] += 1
         is_first = self.counts[node] == 1  # the first message has a report, as in FailureDetector
@@ -55,13 +58,13 @@ class LeadershipHarness:
         if report is not None or is_first:
             node_report = Report(replicas=(report,) if report is not None else ())
         beats = (
-            Beat(make_writer(node), self.counts[node], intention),
-            Beat(make_writer(1), 10**9, Intention.WELL),
+            HeartbeatCounter(make_writer(node), self.counts[node], intention),
+            HeartbeatCounter(make_writer(1), 10**9, AnnouncedState.WELL),
         )
         self.detector.on_gossip(Gossip(beats, node_report))
 
     def end_node(self, node: int) -> None:
-        self.receive_gossip(node, intention=Intention.GONE)
+        self.receive_gossip(node, intention=AnnouncedState.GONE)
 
     def claim_for(self, writer: Writer) -> PartitionMeta:
         self.meta = segment_chain.claim(self.meta, writer, "test")

@@ -4,7 +4,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from perdure.cluster.protocol.clock_comparison import ClockComparison
-from perdure.cluster.protocol.failure_detector import Beat, FailureDetector, Gossip, Intention
+from perdure.cluster.protocol.failure_detector import (
+    AnnouncedState,
+    FailureDetector,
+    Gossip,
+    HeartbeatCounter,
+)
 from perdure.cluster.protocol.log_types import NodeId, Writer
 from perdure.core.limits import CLOCK_ERROR_MS_MAX, CLOCK_READINGS, FD_ISOLATED_TICKS
 
@@ -80,9 +85,11 @@ def test_some_node_has_the_right_time(clocks_ms: list[int]) -> None:
 
 def test_started_node_waits_for_clocks_of_others() -> None:
     detector = FailureDetector(Writer(ONE, 1, 1), [ONE, TWO])
-    detector.on_gossip(Gossip((Beat(Writer(TWO, 1, 2), 1, Intention.WELL),)))
+    detector.on_gossip(Gossip((HeartbeatCounter(Writer(TWO, 1, 2), 1, AnnouncedState.WELL),)))
     assert not detector.has_compared_clocks
     for count in range(FD_ISOLATED_TICKS + 1):
-        detector.on_gossip(Gossip((Beat(Writer(TWO, 1, 2), 2 + count, Intention.WELL),)))
+        detector.on_gossip(
+            Gossip((HeartbeatCounter(Writer(TWO, 1, 2), 2 + count, AnnouncedState.WELL),))
+        )
         detector.tick(0)
     assert detector.has_compared_clocks

@@ -20,10 +20,10 @@ from perdure.cluster.protocol.controller import (
     set_replicas,
 )
 from perdure.cluster.protocol.failure_detector import (
-    Beat,
+    AnnouncedState,
     FailureDetector,
     Gossip,
-    Intention,
+    HeartbeatCounter,
     ReplicaReport,
     Report,
     Role,
@@ -87,7 +87,7 @@ class ControllerHarness:
         for node in self.counts:
             self.receive_gossip(node)
 
-    def receive_gossip(self, node: int, intention: Intention = Intention.WELL) -> None:
+    def receive_gossip(self, node: int, intention: AnnouncedState = AnnouncedState.WELL) -> None:
         replicas = tuple(self.reports[node].values())
         report = Report(
             is_disk_unfit=node in self.full_disks,
@@ -99,8 +99,8 @@ class ControllerHarness:
             return
         self.counts[node] += 1
         beats = (
-            Beat(_writer(node), self.counts[node], intention),
-            Beat(_writer(1), 10**9, Intention.WELL),
+            HeartbeatCounter(_writer(node), self.counts[node], intention),
+            HeartbeatCounter(_writer(1), 10**9, AnnouncedState.WELL),
         )
         self.detector.on_gossip(Gossip(beats, report))
 
@@ -154,7 +154,7 @@ def test_controller_is_live_admin_node_with_smallest_id() -> None:
     assert controller(harness.view()) == 1
     harness.edit_node(1, roles=(NodeRole.WORKER,))
     assert controller(harness.view()) == 2
-    harness.receive_gossip(2, Intention.GONE)
+    harness.receive_gossip(2, AnnouncedState.GONE)
     assert controller(harness.view()) == 3
     harness.edit_node(3, is_removed=True)
     assert controller(harness.view()) is None
@@ -235,7 +235,7 @@ def test_dead_node_is_replaced_after_repair_delay() -> None:
     harness = ControllerHarness(4, 1)
     harness.place(0, 1, 2, 3)
     harness.lead(0, 1)
-    harness.receive_gossip(3, Intention.GONE)
+    harness.receive_gossip(3, AnnouncedState.GONE)
     harness.decide()
     assert harness.decide(REPLICA_REPAIR_MS - 1) == []
     changes = [d for d in harness.decide(1) if isinstance(d, SetReplicas)]
@@ -248,7 +248,7 @@ def test_replica_change_to_dead_node_is_revised() -> None:
     harness = ControllerHarness(5, 1)
     harness.place(0, 1, 2, following=(1, 2, 4))
     harness.lead(0, 1)
-    harness.receive_gossip(4, Intention.GONE)
+    harness.receive_gossip(4, AnnouncedState.GONE)
     harness.decide()
     (change,) = [d for d in harness.decide(REPLICA_REPAIR_MS) if isinstance(d, SetReplicas)]
     assert change.replicas.current == (1, 2)
@@ -272,7 +272,7 @@ def test_successor_is_most_advanced_or_pinned_replica() -> None:
     harness = _balanced()
     harness.set_report(1, ReplicaReport(1, Role.FOLLOWER, 0, 50_000, 0))
     harness.set_report(3, ReplicaReport(1, Role.FOLLOWER, 0, 100, 0))
-    harness.receive_gossip(2, Intention.GONE)
+    harness.receive_gossip(2, AnnouncedState.GONE)
     assert harness.decide() == [Nominate(1, ME, 1)]
     harness.partitions[1] = msgspec.structs.replace(
         harness.partitions[1], policy=LeaderPolicy(pinned=NodeId(3))
@@ -283,7 +283,7 @@ def test_successor_is_most_advanced_or_pinned_replica() -> None:
 
 def test_unresponsive_nominee_is_replaced() -> None:
     harness = _balanced()
-    harness.receive_gossip(2, Intention.GONE)
+    harness.receive_gossip(2, AnnouncedState.GONE)
     (first,) = harness.decide()
     assert isinstance(first, Nominate)
     assert harness.decide(CLAIM_TIMEOUT_MS - 1) == [first]
@@ -327,7 +327,7 @@ def test_leaders_are_balanced_slowly_in_quiet_times() -> None:
 def test_balancing_pauses_after_failover() -> None:
     harness = _balanced(9)
     harness.decide()
-    harness.receive_gossip(2, Intention.GONE)
+    harness.receive_gossip(2, AnnouncedState.GONE)
     assert any(isinstance(d, Nominate) for d in harness.decide(BALANCE_SETTLE_MS))
     for partition in range(9):
         harness.lead(partition, 1)
@@ -473,8 +473,8 @@ def test_leader_outside_replica_set_hands_over() -> None:
 def test_stopping_node_chooses_successor() -> None:
     harness = _balanced()
     assert choose_successor(harness.view(), 0, ME) in (2, 3)
-    harness.receive_gossip(2, Intention.GONE)
-    harness.receive_gossip(3, Intention.GONE)
+    harness.receive_gossip(2, AnnouncedState.GONE)
+    harness.receive_gossip(3, AnnouncedState.GONE)
     assert choose_successor(harness.view(), 0, ME) is None
 
 

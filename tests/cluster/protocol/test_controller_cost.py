@@ -9,10 +9,10 @@ import pytest
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.controller import ControllerCore, Decision, View
 from perdure.cluster.protocol.failure_detector import (
-    Beat,
+    AnnouncedState,
     FailureDetector,
     Gossip,
-    Intention,
+    HeartbeatCounter,
     ReplicaReport,
     Report,
     Role,
@@ -88,7 +88,7 @@ class Cluster:
             self.detector.set_report(Report(replicas=replicas))
         else:
             beats = tuple(
-                Beat(_writer(n), count, Intention.WELL)
+                HeartbeatCounter(_writer(n), count, AnnouncedState.WELL)
                 for n in (node, *(self.nodes.keys() - {node}))
             )
             self.detector.on_gossip(Gossip(beats, Report(replicas=replicas)))

@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from perdure.cluster.protocol.failure_detector import (
-    Beat,
+    AnnouncedState,
     Effect,
     FailureDetector,
     Gossip,
-    Intention,
+    HeartbeatCounter,
     NodeChanged,
     NodeState,
     Replaced,
@@ -49,11 +49,11 @@ def _gossip(
     count: int,
     *,
     generation: int = 1,
-    intention: Intention = Intention.WELL,
+    intention: AnnouncedState = AnnouncedState.WELL,
     of: Gossip | None = None,
 ) -> Gossip:
     other_beats = of.beats if of is not None else ()
-    return Gossip((Beat(_writer(node, generation), count, intention), *other_beats))
+    return Gossip((HeartbeatCounter(_writer(node, generation), count, intention), *other_beats))
 
 
 def _tick(detector: FailureDetector, ticks: int) -> list[Effect]:
@@ -156,7 +156,9 @@ def test_node_with_forwarded_heartbeats_survives_closed_port() -> None:
     for count in range(2, 30):
         detector.on_port_closed(TWO)
         detector.on_gossip(
-            Gossip((Beat(_writer(3), count, Intention.WELL), *_gossip(2, count).beats))
+            Gossip(
+                (HeartbeatCounter(_writer(3), count, AnnouncedState.WELL), *_gossip(2, count).beats)
+            )
         )
         _tick(detector, 1)
         assert detector.state(TWO) is NodeState.ALIVE
@@ -177,12 +179,12 @@ def test_reconnecting_restores_timeout() -> None:
 @pytest.mark.parametrize(
     ("intention", "state"),
     [
-        (Intention.STOPPING, NodeState.STOPPING),
-        (Intention.FAILING_OVER, NodeState.FAILING_OVER),
-        (Intention.GONE, NodeState.DEAD),
+        (AnnouncedState.STOPPING, NodeState.STOPPING),
+        (AnnouncedState.FAILING_OVER, NodeState.FAILING_OVER),
+        (AnnouncedState.GONE, NodeState.DEAD),
     ],
 )
-def test_announced_intention_determines_state(intention: Intention, state: NodeState) -> None:
+def test_announced_intention_determines_state(intention: AnnouncedState, state: NodeState) -> None:
     detector = _detector()
     detector.on_gossip(_gossip(2, 1))
     assert _changes(detector.on_gossip(_gossip(2, 2, intention=intention))) == [(2, state)]
@@ -213,7 +215,7 @@ def test_later_run_of_same_node_is_reported() -> None:
 def test_second_process_with_same_generation_is_ignored_and_counted() -> None:
     detector = _detector()
     detector.on_gossip(_gossip(2, 1))
-    clone = Gossip((Beat(Writer(TWO, 1, 77), 9, Intention.WELL),))
+    clone = Gossip((HeartbeatCounter(Writer(TWO, 1, 77), 9, AnnouncedState.WELL),))
     assert detector.on_gossip(clone) == []
     assert (detector.writer(TWO), detector.conflicts) == (_writer(2), 1)
 
@@ -241,7 +243,7 @@ def test_node_without_gossip_is_isolated_and_fails_over() -> None:
     sent = _tick(detector, 1)
     assert detector.is_isolated
     moods = {e.gossip.beats[0].intention for e in sent if isinstance(e, SendGossip)}
-    assert moods == {Intention.FAILING_OVER}
+    assert moods == {AnnouncedState.FAILING_OVER}
     assert detector.alive() == []
 
 
@@ -252,7 +254,10 @@ def test_node_without_echo_is_isolated() -> None:
         detector.on_gossip(_gossip(2, count + 1))
     assert detector.is_isolated
     echo = Gossip(
-        (Beat(_writer(2), 99, Intention.WELL), Beat(_writer(1), FD_ISOLATED_TICKS, Intention.WELL))
+        (
+            HeartbeatCounter(_writer(2), 99, AnnouncedState.WELL),
+            HeartbeatCounter(_writer(1), FD_ISOLATED_TICKS, AnnouncedState.WELL),
+        )
     )
     detector.on_gossip(echo)
     assert not detector.is_isolated

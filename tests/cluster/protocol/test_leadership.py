@@ -17,9 +17,9 @@ from tests.cluster.protocol.leadership_harness import (
 
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.failure_detector import (
-    Beat,
+    AnnouncedState,
     Gossip,
-    Intention,
+    HeartbeatCounter,
     ReplicaReport,
     Role,
 )
@@ -154,7 +154,9 @@ def test_replicas_claim_in_the_order_of_leader_zones(zones: str, rank: int) -> N
 def test_restarted_leader_node_has_lost_leadership() -> None:
     harness = LeadershipHarness().start_following()
     harness.read_register(harness.open_segment_for(make_writer(2)))
-    harness.detector.on_gossip(Gossip((Beat(make_writer(2, 2), 1, Intention.WELL),)))
+    harness.detector.on_gossip(
+        Gossip((HeartbeatCounter(make_writer(2, 2), 1, AnnouncedState.WELL),))
+    )
     harness.core.on_nominated(harness.now, 1)
     assert harness.core.state is ReplicaState.CLAIMING
 
@@ -360,7 +362,7 @@ def test_isolated_node_abandons_takeover() -> None:
 
 def test_stopping_node_does_not_claim() -> None:
     harness = LeadershipHarness().start_following()
-    harness.detector.intention = Intention.STOPPING
+    harness.detector.intention = AnnouncedState.STOPPING
     assert harness.core.on_nominated(harness.now, 0) == []
     assert harness.wait(10**6) == []
 
@@ -475,7 +477,8 @@ def _anything(harness: LeadershipHarness, dice: random.Random) -> list[Effect]:
             return core.on_log_stopped("sealed")
         case _:
             harness.receive_gossip(
-                dice.randint(2, 3), intention=dice.choice((Intention.WELL, Intention.FAILING_OVER))
+                dice.randint(2, 3),
+                intention=dice.choice((AnnouncedState.WELL, AnnouncedState.FAILING_OVER)),
             )
             core.on_progress(dice.choice((0, 0, CUT_OFF_PAUSE_MS, CUT_OFF_RESIGN_MS)))
             return harness.wait(dice.choice((250, 2_000, 20_000)), dice.random())

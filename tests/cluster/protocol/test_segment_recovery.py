@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from perdure.cluster.protocol.log_types import Member, NodeId, SealOk, SegmentParams, Writer
 from perdure.cluster.protocol.segment_recovery import (
     Copy,
-    Permissions,
     Recovered,
     RecoveryCore,
+    RecoveryOverrides,
     Repair,
     Seal,
     Step,
@@ -49,7 +49,7 @@ def _sealed(member: Member, kgt: int, held: dict[int, int]) -> SealOk:
 def _recovery(
     nodes: int, replication: int, *replies: SealOk, degraded: bool = False
 ) -> RecoveryCore:
-    core = RecoveryCore(_params(nodes, replication), Permissions(degraded))
+    core = RecoveryCore(_params(nodes, replication), RecoveryOverrides(degraded))
     for reply in replies:
         core.on_sealed(reply)
     return core
@@ -68,7 +68,7 @@ def test_single_replica_recovers_alone() -> None:
 
 
 def test_recovery_waits_for_seal_quorum_of_members() -> None:
-    core = RecoveryCore(_params(3, 2), Permissions())
+    core = RecoveryCore(_params(3, 2), RecoveryOverrides())
     assert core.step() == Seal(MEMBERS[:3])
     core.on_sealed(_sealed(MEMBERS[0], 0, {}))
     core.on_sealed(_sealed(MEMBERS[0], 0, {}))
@@ -183,7 +183,7 @@ def test_recovered_tail_covers_all_commits(
             committed, sorted((each.tail for each in nodes), reverse=True)[replication - 1]
         )
     params = _params(count, replication)
-    core = RecoveryCore(params, Permissions())
+    core = RecoveryCore(params, RecoveryOverrides())
     answering = dice.sample(range(count), count - params.replication + 1)
     for number in answering:
         held = {offset: offset for offset in nodes[number].held if offset >= nodes[number].kgt}

@@ -5,7 +5,7 @@ import pytest
 from perdure.cluster.protocol import stale_chain
 from perdure.cluster.protocol.log_types import Member, NodeId, SegmentRef, SegmentState, Writer
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
-from perdure.cluster.protocol.stale_chain import Sighting
+from perdure.cluster.protocol.stale_chain import WitnessedSegment
 from perdure.core.errors import MetadataRegressed
 
 ONE, TWO = Member(NodeId(1), b"1"), Member(NodeId(2), b"2")
@@ -24,8 +24,8 @@ def _copy(*bases: int) -> PartitionMeta:
     return stale_chain.mark_stale(PartitionMeta(len(bases), None, 1, chain), (ONE, TWO))
 
 
-def _seen(ref: SegmentRef, records: int = 5, closed: int | None = None) -> Sighting:
-    return Sighting(ref, {TWO: SegmentState(ref, records, records, 0, 0, None, closed)})
+def _seen(ref: SegmentRef, records: int = 5, closed: int | None = None) -> WitnessedSegment:
+    return WitnessedSegment(ref, {TWO: SegmentState(ref, records, records, 0, 0, None, closed)})
 
 
 def _spans(meta: PartitionMeta) -> list[tuple[int, int, int | None]]:

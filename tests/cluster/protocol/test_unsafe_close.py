@@ -22,14 +22,18 @@ from perdure.cluster.protocol.membership import NodeMeta
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta, UnsafeClose
 from perdure.cluster.protocol.segment_recovery import (
     Copy,
-    Permissions,
     Recovered,
     RecoveryCore,
+    RecoveryOverrides,
     Seal,
     Survivors,
     Wait,
 )
-from perdure.cluster.protocol.unsafe_close import Examination, examine, is_lost_for_good
+from perdure.cluster.protocol.unsafe_close import (
+    UnsafeCloseAssessment,
+    examine,
+    is_permanently_lost,
+)
 from perdure.core.invariant import InvariantViolation
 from perdure.storage.wal_format import (
     Frame,
@@ -54,7 +58,7 @@ def _examine(
     lost: set[Member],
     tables: dict[NodeId, int] | None = None,
     holes: tuple[tuple[int, int], ...] = (),
-) -> Examination:
+) -> UnsafeCloseAssessment:
     return examine(SEGMENT, states, lost, tables or {}, holes)
 
 
@@ -121,7 +125,7 @@ def test_disks_that_are_lost_for_good() -> None:
     }
 
     def is_lost(node: int, uuid: str) -> bool:
-        return is_lost_for_good(nodes, Member(NodeId(node), bytes.fromhex(uuid)))
+        return is_permanently_lost(nodes, Member(NodeId(node), bytes.fromhex(uuid)))
 
     assert not is_lost(1, one)
     assert is_lost(1, lost)  # node 1 has another disk now
@@ -145,7 +149,7 @@ def _sealed(member: Member, kgt: int, held: set[int]) -> SealOk:
 
 
 def test_all_survivors_must_respond() -> None:
-    core = RecoveryCore(SEGMENT.params(0), Permissions(survivors=Survivors((THREE,), 0)))
+    core = RecoveryCore(SEGMENT.params(0), RecoveryOverrides(survivors=Survivors((THREE,), 0)))
     assert core.step() == Seal((THREE,))
     core.on_sealed(_sealed(ONE, 9, set()))  # this disk is lost
     core.on_unavailable(THREE)
@@ -156,10 +160,10 @@ def test_all_survivors_must_respond() -> None:
 
 
 def test_tail_covers_applied_records_and_reports_holes() -> None:
-    core = RecoveryCore(SEGMENT.params(0), Permissions(survivors=Survivors((THREE,), 5)))
+    core = RecoveryCore(SEGMENT.params(0), RecoveryOverrides(survivors=Survivors((THREE,), 5)))
     core.on_sealed(_sealed(THREE, 2, {2, 3, 5, 6}))
     assert core.step() == Recovered(7, True, holes_below=5)
-    nobody = RecoveryCore(SEGMENT.params(0), Permissions(survivors=Survivors((), 1 << 30)))
+    nobody = RecoveryCore(SEGMENT.params(0), RecoveryOverrides(survivors=Survivors((), 1 << 30)))
     assert nobody.step() == Recovered(1 << 30, True, holes_below=1 << 30)
 
 
@@ -172,7 +176,9 @@ def test_unsafe_tail_keeps_all_records_without_gap(
 ) -> None:
     members = (ONE, TWO, THREE)[: len(replies)]
     segment = msgspec.structs.replace(SEGMENT, replication=3)
-    core = RecoveryCore(segment.params(0), Permissions(survivors=Survivors(members, tail_min)))
+    core = RecoveryCore(
+        segment.params(0), RecoveryOverrides(survivors=Survivors(members, tail_min))
+    )
     for member, (kgt, held) in zip(members, replies, strict=True):
         core.on_sealed(_sealed(member, kgt, {offset for offset in held if offset >= kgt}))
     while isinstance(step := core.step(), Copy):

@@ -13,7 +13,7 @@ from tests.cluster.protocol.test_controller import ControllerHarness
 
 from perdure.cluster.protocol import placement
 from perdure.cluster.protocol.controller import MoveLeader, Nominate, SetReplicas, choose_successor
-from perdure.cluster.protocol.failure_detector import Intention
+from perdure.cluster.protocol.failure_detector import AnnouncedState
 from perdure.cluster.protocol.leader_zones import leader_zones
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeMeta, mark_lost
@@ -197,7 +197,7 @@ def test_last_other_zone_is_replaced_only_once_it_is_marked_lost() -> None:
     harness = _cluster("aaab")
     harness.place(0, 1, 2, 4)
     harness.lead(0, 1, nodeset=(1, 2, 4))
-    harness.receive_gossip(4, Intention.GONE)
+    harness.receive_gossip(4, AnnouncedState.GONE)
     assert _changes(harness) == _changes(harness, REPLICA_REPAIR_MS) == []
     harness.nodes[NodeId(4)] = mark_lost(harness.nodes[NodeId(4)])
     assert _changes(harness) == [{1, 2, 3}]
@@ -207,7 +207,7 @@ def test_change_does_not_wait_for_a_lost_zone() -> None:
     harness = _cluster("aaab")
     harness.place(0, 1, 2, following=(1, 2, 4))
     harness.lead(0, 1)
-    harness.receive_gossip(4, Intention.GONE)
+    harness.receive_gossip(4, AnnouncedState.GONE)
     harness.decide()
     assert _changes(harness, REPLICA_REPAIR_MS) == [{1, 2, 3}]
 
@@ -228,7 +228,7 @@ def test_partitions_of_a_dead_node_go_to_the_next_zone(preferred: str, successor
         harness.place(partition, 1, 2, 3)
         harness.lead(partition, 2)
     assert choose_successor(harness.view(), 0, NodeId(2)) == successor
-    harness.receive_gossip(2, Intention.GONE)
+    harness.receive_gossip(2, AnnouncedState.GONE)
     assert [d.node for d in harness.decide() if isinstance(d, Nominate)] == [successor] * 4
 
 

@@ -7,16 +7,16 @@ from tests.cluster.protocol.test_controller import ControllerHarness
 
 from perdure.cluster.protocol import zone_quorum
 from perdure.cluster.protocol.controller import MoveLeader, SetCluster
-from perdure.cluster.protocol.failure_detector import Intention
+from perdure.cluster.protocol.failure_detector import AnnouncedState
 from perdure.cluster.protocol.log_types import NodeId, SealOk
 from perdure.cluster.protocol.membership import ZoneQuorum, mark_lost
 from perdure.cluster.protocol.nodeset_renewal import NodesetRenewal
 from perdure.cluster.protocol.segment_chain import Replicas
 from perdure.cluster.protocol.segment_recovery import (
     Copy,
-    Permissions,
     Recovered,
     RecoveryCore,
+    RecoveryOverrides,
     Repair,
     Seal,
     Wait,
@@ -82,7 +82,7 @@ def test_switch_waits_for_upgrades_and_for_nodes_that_are_down() -> None:
     with pytest.raises(MembershipRefused, match="upgrade or start n4"):
         zone_quorum.enable(harness.cluster, harness.nodes, harness.detector)
     harness.apply_version = 6
-    harness.receive_gossip(4, Intention.GONE)
+    harness.receive_gossip(4, AnnouncedState.GONE)
     assert _state(harness) is ZoneQuorumState.AWAITS_NODES
 
 
@@ -155,7 +155,7 @@ def test_recovery_repairs_the_tail_into_two_zones() -> None:
     _record_zones(harness, "aab")
     params = harness.partitions[0].chain[-1].params(0)
     one, two, three = params.nodeset
-    core = RecoveryCore(params, Permissions())
+    core = RecoveryCore(params, RecoveryOverrides())
     core.on_sealed(SealOk(one, 0, 0, 1, 0, ((0, 7),)))
     assert core.step() == Seal((two, three))
     core.on_sealed(SealOk(two, 0, 0, 1, 0, ((0, 7),)))
@@ -165,7 +165,7 @@ def test_recovery_repairs_the_tail_into_two_zones() -> None:
     core.on_repaired(Repair(0, 1, one, three))
     assert core.step() == Recovered(1)
 
-    alone = RecoveryCore(params, Permissions(is_degraded_allowed=True))
+    alone = RecoveryCore(params, RecoveryOverrides(is_degraded_allowed=True))
     alone.on_sealed(SealOk(three, 0, 0, 1, 0, ((0, 7),)))
     alone.on_unavailable(one)
     alone.on_unavailable(two)

@@ -27,7 +27,7 @@ from tests.cluster.transport.fabric_harness import (
 from perdure.cluster.control.membership import Identify
 from perdure.cluster.protocol.log_messages import GetSegmentStates
 from perdure.cluster.transport import old_wires
-from perdure.cluster.transport.authentication import NODE_NAME, MadeCertificates
+from perdure.cluster.transport.authentication import NODE_NAME, DerivedCertificates
 from perdure.cluster.transport.certificates import make_certificates
 from perdure.cluster.transport.grpc_network import CONNECT, GrpcNetwork
 from perdure.cluster.transport.interface import Respond
@@ -169,7 +169,7 @@ def test_wildcard_address_listens_on_ipv4_and_ipv6() -> None:
 # --- The gRPC library as the other side -----------------------------------------------------------
 
 
-def _channel(address: str, certificates: MadeCertificates | None) -> grpc.aio.Channel:
+def _channel(address: str, certificates: DerivedCertificates | None) -> grpc.aio.Channel:
     """Returns a channel of the gRPC library with a certificate made from the secret."""
     if certificates is None:
         return grpc.aio.insecure_channel(address)

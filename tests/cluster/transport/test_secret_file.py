@@ -8,7 +8,7 @@ import pytest
 
 from perdure.cluster.transport.authentication import (
     NODE_NAME,
-    MadeCertificates,
+    DerivedCertificates,
     make_context,
     read_secret,
 )
@@ -51,7 +51,7 @@ def test_node_with_a_mark_connects_to_nodes_with_either_form(tmp_path: Path) -> 
         _connect(make_certificates("test", b"another secret entirely"), upgraded)
 
 
-def _connect(dialler: MadeCertificates, listener: MadeCertificates) -> None:
+def _connect(dialler: DerivedCertificates, listener: DerivedCertificates) -> None:
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = make_context(dialler, ssl.PROTOCOL_TLS_CLIENT).wrap_bio(
         back, there, server_hostname=NODE_NAME

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode
 
 from perdure.node.access.keys import digest_of, format_digest, make_key
-from perdure.node.access.register import Door
+from perdure.node.access.register import AuthMode
 from perdure.node.access.rights import Role
 from perdure.node.config.enums import MetricsAccess
 from perdure.node.config.model import AuthConfig, Config
@@ -48,8 +48,8 @@ def closed_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNod
             config,
             metrics_access=MetricsAccess.CLOSED,
             auth=AuthConfig(access_file=file),
-            ingress=replace(config.ingress, access=Door.CLOSED),
-            admin=replace(config.admin, access=Door.CLOSED),
+            ingress=replace(config.ingress, access=AuthMode.CLOSED),
+            admin=replace(config.admin, access=AuthMode.CLOSED),
         )
 
     server = RunningNode(folder / "data", configure=configure)

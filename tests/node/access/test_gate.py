@@ -6,13 +6,13 @@ import pytest
 
 from perdure.core.errors import CredentialsMissing, CredentialsRefused, PerdureError
 from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.gate import Gate, compile_access
+from perdure.node.access.gate import Authenticator, compile_access
 from perdure.node.access.keys import digest_of, make_key
 from perdure.node.access.register import (
     LEGACY_ACCESS,
     Access,
     ApiKey,
-    Door,
+    AuthMode,
     KeyDigest,
     Port,
     set_auth_mode,
@@ -44,7 +44,7 @@ class _Connection:
         return None
 
 
-def identify(gate: Gate, headers: Headers) -> Caller:
+def identify(gate: Authenticator, headers: Headers) -> Caller:
     """Returns the caller of a request with these headers."""
     head = RequestHead(1, b"POST", b"/Shop/buy", headers, expects_continue=False)
     return gate.admit(Exchange(cast(Responder, _Connection()), head))
@@ -61,31 +61,49 @@ KEYS = {
 
 def _gate(
     port: Port = Port.INGRESS,
-    setting: Door = Door.AUTO,
+    setting: AuthMode = AuthMode.AUTO,
     access: Access | None = None,
     is_local: bool = False,
-) -> Gate:
+) -> Authenticator:
     table = compile_access(access or Access(keys=KEYS))
-    return Gate(port, setting, lambda: table, FixedClock(), is_local=is_local)
+    return Authenticator(port, setting, lambda: table, FixedClock(), is_local=is_local)
 
 
 @pytest.mark.parametrize(
     ("port", "setting", "register", "is_local", "is_closed"),
     [
-        (Port.INGRESS, Door.AUTO, Access(), True, False),
-        (Port.INGRESS, Door.AUTO, Access(), False, False),
-        (Port.ADMIN, Door.AUTO, Access(), True, False),
-        (Port.ADMIN, Door.AUTO, Access(), False, True),
-        (Port.ADMIN, Door.AUTO, LEGACY_ACCESS, False, False),
-        (Port.INGRESS, Door.AUTO, LEGACY_ACCESS, False, False),
-        (Port.ADMIN, Door.AUTO, set_auth_mode(Access(), Port.ADMIN, Door.CLOSED), True, True),
-        (Port.ADMIN, Door.AUTO, set_auth_mode(Access(), Port.ADMIN, Door.OPEN), False, False),
-        (Port.ADMIN, Door.OPEN, set_auth_mode(Access(), Port.ADMIN, Door.CLOSED), False, False),
-        (Port.INGRESS, Door.CLOSED, Access(), True, True),
+        (Port.INGRESS, AuthMode.AUTO, Access(), True, False),
+        (Port.INGRESS, AuthMode.AUTO, Access(), False, False),
+        (Port.ADMIN, AuthMode.AUTO, Access(), True, False),
+        (Port.ADMIN, AuthMode.AUTO, Access(), False, True),
+        (Port.ADMIN, AuthMode.AUTO, LEGACY_ACCESS, False, False),
+        (Port.INGRESS, AuthMode.AUTO, LEGACY_ACCESS, False, False),
+        (
+            Port.ADMIN,
+            AuthMode.AUTO,
+            set_auth_mode(Access(), Port.ADMIN, AuthMode.CLOSED),
+            True,
+            True,
+        ),
+        (
+            Port.ADMIN,
+            AuthMode.AUTO,
+            set_auth_mode(Access(), Port.ADMIN, AuthMode.OPEN),
+            False,
+            False,
+        ),
+        (
+            Port.ADMIN,
+            AuthMode.OPEN,
+            set_auth_mode(Access(), Port.ADMIN, AuthMode.CLOSED),
+            False,
+            False,
+        ),
+        (Port.INGRESS, AuthMode.CLOSED, Access(), True, True),
     ],
 )
 def test_doors(
-    port: Port, setting: Door, register: Access, is_local: bool, is_closed: bool
+    port: Port, setting: AuthMode, register: Access, is_local: bool, is_closed: bool
 ) -> None:
     gate = _gate(port, setting, register, is_local)
     assert gate.is_closed == is_closed
@@ -101,10 +119,10 @@ def test_port_is_exposed_unless_a_setting_or_its_address_says_otherwise() -> Non
     assert _gate(Port.ADMIN, access=LEGACY_ACCESS).is_exposed
     assert not _gate(Port.ADMIN).is_exposed  # it is closed
     assert not _gate(is_local=True).is_exposed
-    assert not _gate(setting=Door.OPEN).is_exposed
+    assert not _gate(setting=AuthMode.OPEN).is_exposed
 
 
-@pytest.mark.parametrize("door", [Door.OPEN, Door.CLOSED])
+@pytest.mark.parametrize("door", [AuthMode.OPEN, AuthMode.CLOSED])
 @pytest.mark.parametrize(
     "header",
     [
@@ -114,13 +132,13 @@ def test_port_is_exposed_unless_a_setting_or_its_address_says_otherwise() -> Non
         (b"x-perdure-key", SHOP),
     ],
 )
-def test_keys_are_found_where_clients_put_them(door: Door, header: tuple[bytes, str]) -> None:
+def test_keys_are_found_where_clients_put_them(door: AuthMode, header: tuple[bytes, str]) -> None:
     caller = identify(_gate(setting=door), [(header[0], header[1].encode())])
     assert caller.name == "key/shop"
     assert caller.permissions == {"call", "complete"}
 
 
-@pytest.mark.parametrize("door", [Door.OPEN, Door.CLOSED])
+@pytest.mark.parametrize("door", [AuthMode.OPEN, AuthMode.CLOSED])
 @pytest.mark.parametrize(
     ("key", "reason"),
     [
@@ -131,14 +149,14 @@ def test_keys_are_found_where_clients_put_them(door: Door, header: tuple[bytes, 
         ("pdk_", "incomplete"),
     ],
 )
-def test_wrong_keys_are_refused_at_open_doors_too(door: Door, key: str, reason: str) -> None:
+def test_wrong_keys_are_refused_at_open_doors_too(door: AuthMode, key: str, reason: str) -> None:
     with pytest.raises(CredentialsRefused, match=reason):
         identify(_gate(setting=door), [(b"authorization", f"Bearer {key}".encode("latin-1"))])
 
 
 def test_the_own_header_leaves_authorization_to_the_handler() -> None:
     headers = [(b"authorization", b"Bearer eyJhbGciOi"), (b"x-perdure-key", SHOP.encode())]
-    assert identify(_gate(setting=Door.CLOSED), headers).name == "key/shop"
+    assert identify(_gate(setting=AuthMode.CLOSED), headers).name == "key/shop"
 
 
 @pytest.mark.parametrize(
@@ -153,7 +171,7 @@ def test_the_own_header_leaves_authorization_to_the_handler() -> None:
 def test_other_credentials_pass_open_doors_only(value: bytes, named: str) -> None:
     assert identify(_gate(), [(b"authorization", value)]) is ANONYMOUS
     with pytest.raises(CredentialsMissing, match=named):
-        identify(_gate(setting=Door.CLOSED), [(b"authorization", value)])
+        identify(_gate(setting=AuthMode.CLOSED), [(b"authorization", value)])
 
 
 def test_an_empty_key_is_none() -> None:
@@ -172,6 +190,8 @@ def test_session_of_a_rolled_key_goes_on_with_the_new_secret() -> None:
     digests = (_digest(SHOP, 9_000), _digest(OLD, 2_000))
     key = ApiKey(digests=digests, grant=make_grant("viewer"), made_by="anonymous")
     table, sessions = compile_access(Access(keys={"browser": key})), renew(Sessions(), 1, 0)
-    door, clock = Door.CLOSED, FixedClock()
-    gate = Gate(Port.ADMIN, door, lambda: table, clock, is_local=True, sessions=lambda: sessions)
+    door, clock = AuthMode.CLOSED, FixedClock()
+    gate = Authenticator(
+        Port.ADMIN, door, lambda: table, clock, is_local=True, sessions=lambda: sessions
+    )
     assert read(gate.sign_in(OLD), sessions, 1_000) == digest_of(SHOP)

@@ -12,10 +12,10 @@ from tests.web.loopback import Echo, connect, run, until
 
 from perdure.core.errors import CredentialsRefused, PerdureError
 from perdure.core.limits import HELD_BODY_BYTES_MAX, ISSUER_RETRY_MS
-from perdure.node.access.gate import AccessTable, Gate
+from perdure.node.access.gate import AccessTable, Authenticator
 from perdure.node.access.identities import IdentityRules
 from perdure.node.access.issuers import Issuers
-from perdure.node.access.register import Access, Door, Port
+from perdure.node.access.register import Access, AuthMode, Port
 from perdure.node.access.rules import Issuer
 from perdure.web.codec_selection import make_server_codec
 from perdure.web.exchange import Exchange
@@ -36,7 +36,7 @@ async def guarded(clock: Clock) -> AsyncGenerator[tuple[Issuers, OidcIssuer, int
         if not gate.hold(exchange, admit):
             admit(exchange)
 
-    gate = Gate(Port.INGRESS, Door.CLOSED, AccessTable, clock, is_local=False)
+    gate = Authenticator(Port.INGRESS, AuthMode.CLOSED, AccessTable, clock, is_local=False)
     make_codec = partial(make_server_codec, "auto")
     server = HttpServer(Echo(), make_codec, clock, on_head=on_head)
     async with followed(clock) as (issuers, issuer):

@@ -14,11 +14,11 @@ from perdure.core.errors import (
     NoRuleFits,
 )
 from perdure.node.access.access_file import parse_access
-from perdure.node.access.gate import Gate, compile_access
+from perdure.node.access.gate import Authenticator, compile_access
 from perdure.node.access.identities import IdentityRules, read_names
 from perdure.node.access.issuers import Issuers
-from perdure.node.access.register import Access, ApiKey, Door, Port
-from perdure.node.access.rights import Right, make_grant
+from perdure.node.access.register import Access, ApiKey, AuthMode, Port
+from perdure.node.access.rights import Permission, make_grant
 from perdure.web.codec_interface import Headers, RequestHead
 from perdure.web.exchange import Exchange, Responder
 
@@ -54,7 +54,7 @@ class _Connection:
 
 
 def admit(
-    headers: Headers, certificate: dict[str, Any] | None = None, door: Door = Door.CLOSED
+    headers: Headers, certificate: dict[str, Any] | None = None, door: AuthMode = AuthMode.CLOSED
 ) -> Exchange:
     """Returns a request after it has passed the gate."""
     proxy = ApiKey(
@@ -64,7 +64,7 @@ def admit(
     identities = IdentityRules(Issuers(FixedClock(), SystemEntropy()))
     identities.replace(access)
     table = compile_access(Access(keys={"front": proxy}))
-    gate = Gate(Port.INGRESS, door, lambda: table, FixedClock(), is_local=False)
+    gate = Authenticator(Port.INGRESS, door, lambda: table, FixedClock(), is_local=False)
     gate.identities = identities
     head = RequestHead(1, b"POST", b"/Shop/buy", headers, expects_continue=False)
     exchange = Exchange(cast(Responder, _Connection(certificate)), head)
@@ -91,7 +91,7 @@ def test_proxy_speaks_for_its_user() -> None:
     user = [(b"x-user", b"alice"), (b"x-forwarded-groups", b"staff, ops")]
     exchange = admit([key, *user])
     assert exchange.caller.name == "proxy/alice"
-    assert exchange.caller.may(Right.CALL) and not exchange.caller.may(Right.SPEAK)
+    assert exchange.caller.may(Permission.CALL) and not exchange.caller.may(Permission.SPEAK)
     assert exchange.headers == [(b"x-perdure-caller", b"proxy/alice")]
     with pytest.raises(NoRuleFits):
         admit([key, (b"x-user", b"bob")])
@@ -114,7 +114,7 @@ def test_proxy_names_the_address_of_its_user(lines: list[str], address: str) -> 
     sent = [(b"x-forwarded-for", line.encode()) for line in lines]
     user = [(b"x-user", b"alice"), (b"x-forwarded-groups", b"ops")]
     assert client_address(admit([(b"x-perdure-key", SHOP.encode()), *user, *sent])) == address
-    assert client_address(admit(sent, door=Door.OPEN)) == ""
+    assert client_address(admit(sent, door=AuthMode.OPEN)) == ""
 
 
 def test_pages_of_other_sites_use_no_session_of_a_browser() -> None:
@@ -135,11 +135,11 @@ def test_user_headers_of_others_count_for_nothing() -> None:
 
 def test_token_passes_open_ports_to_the_handler() -> None:
     header = (b"authorization", b"Bearer a.b.c")
-    assert admit([header], door=Door.OPEN).headers == [header]
+    assert admit([header], door=AuthMode.OPEN).headers == [header]
     with pytest.raises(CredentialsRefused, match="token"):
         admit([header])
     with pytest.raises(CredentialsRefused, match="token"):
-        admit([(b"x-perdure-key", b"a.b.c")], door=Door.OPEN)
+        admit([(b"x-perdure-key", b"a.b.c")], door=AuthMode.OPEN)
 
 
 def test_names_of_a_certificate() -> None:

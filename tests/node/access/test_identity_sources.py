@@ -23,7 +23,7 @@ from perdure.node.access.identity_sources import (
     set_issuer,
     set_proxy,
 )
-from perdure.node.access.register import Access, Door
+from perdure.node.access.register import Access, AuthMode
 from perdure.node.access.rights import make_grant
 from perdure.node.access.rules import Issuer, Proxy, Rule
 from perdure.node.config.model import Config
@@ -94,7 +94,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNode]:
     """A node with a closed ingress and without an access file."""
 
     def configure(config: Config) -> Config:
-        return replace(config, ingress=replace(config.ingress, access=Door.CLOSED))
+        return replace(config, ingress=replace(config.ingress, access=AuthMode.CLOSED))
 
     running = RunningNode(tmp_path_factory.mktemp("sources"), configure=configure)
     running.start()

@@ -25,7 +25,7 @@ from perdure.core.limits import (
     TOKEN_CHECKS_PER_SECOND,
 )
 from perdure.node.access.issuers import Issuers
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.access.rules import Issuer, RuleText, check_issuer_url, read_rules
 
 
@@ -81,7 +81,7 @@ def test_token_names_the_caller_and_its_rights() -> None:
             await until(has_tried(issuers))
             caller = issuers.identify(token)
             assert caller.name == "oidc/corp/alice@example.com%0A"
-            assert caller.may(Right.CALL, "Shop", "buy") and not caller.may(Right.OWN)
+            assert caller.may(Permission.CALL, "Shop", "buy") and not caller.may(Permission.OWN)
             assert issuers.identify(token) is caller  # remembered
             with pytest.raises(NoRuleFits, match="groups"):
                 issuers.identify(server.token(groups=["other"]))

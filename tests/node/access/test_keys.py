@@ -9,7 +9,7 @@ from perdure.node.access.keys import (
     LENGTH,
     digest_of,
     format_digest,
-    is_whole,
+    has_valid_checksum,
     make_key,
     parse_digest,
     start_of,
@@ -23,7 +23,7 @@ def test_keys_have_the_form_that_scanners_look_for() -> None:
     for secret in (0, 1, 2**256 - 1, *(random.getrandbits(256) for _ in range(200))):
         key = make_key(secret)
         assert re.fullmatch("pdk_[0-9A-Za-z]{49}", key)
-        assert is_whole(key)
+        assert has_valid_checksum(key)
     assert len(KEY) == LENGTH == 53
 
 
@@ -33,12 +33,12 @@ def test_each_secret_has_its_own_key() -> None:
 
 
 def test_keys_with_an_error_are_recognised() -> None:
-    assert not is_whole(KEY[:-1])
-    assert not is_whole(KEY + "a")
-    assert not is_whole("")
-    assert not is_whole(KEY[:20] + KEY[21] + KEY[20] + KEY[22:])
+    assert not has_valid_checksum(KEY[:-1])
+    assert not has_valid_checksum(KEY + "a")
+    assert not has_valid_checksum("")
+    assert not has_valid_checksum(KEY[:20] + KEY[21] + KEY[20] + KEY[22:])
     for at in range(len(KEY)):
-        assert not is_whole(KEY[:at] + ("a" if KEY[at] != "a" else "b") + KEY[at + 1 :])
+        assert not has_valid_checksum(KEY[:at] + ("a" if KEY[at] != "a" else "b") + KEY[at + 1 :])
 
 
 def test_digests_are_written_as_text() -> None:

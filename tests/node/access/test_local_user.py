@@ -8,7 +8,7 @@ import pytest
 
 from perdure.core.unix_sockets import peer_user
 from perdure.node.access import local_user
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.web.codec_interface import Headers, RequestHead
 from perdure.web.exchange import Exchange
 
@@ -35,7 +35,7 @@ def respond_to(connected: socket.socket) -> list[int]:
     head = RequestHead(1, b"GET", b"/version", [], False)
     exchange = Exchange(connection, head)
     local_user.admit_local_user(exchange)
-    is_admin = exchange.caller is not None and exchange.caller.may(Right.OWN)
+    is_admin = exchange.caller is not None and exchange.caller.may(Permission.OWN)
     assert is_admin == (connected.family == socket.AF_UNIX and not connection.statuses)
     statuses: list[int] = connection.statuses
     return statuses

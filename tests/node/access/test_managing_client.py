@@ -9,7 +9,7 @@ from tests.node.access.conftest import KEYS, bearer
 from perdure import AccessRefused, SyncClient, TerminalError
 from perdure.admin.api.invocation_batches import acting_viewer
 from perdure.node.access.caller import Caller
-from perdure.node.access.rights import Grant, Right, Role
+from perdure.node.access.rights import Grant, Permission, Role
 
 
 def connect(node: RunningNode, key: str) -> SyncClient:
@@ -39,7 +39,7 @@ def test_keys_see_and_change_only_their_own(closed_node: RunningNode) -> None:
 
 
 def test_bulk_signal_needs_both_rights_for_an_invocation() -> None:
-    grants = [Grant(role=Role.CALLER), Grant(rights=(Right.ACT,), services=("Own",))]
-    viewer = acting_viewer(Caller("key/mixed", grants), Right.COMPLETE)
+    grants = [Grant(role=Role.CALLER), Grant(rights=(Permission.ACT,), services=("Own",))]
+    viewer = acting_viewer(Caller("key/mixed", grants), Permission.COMPLETE)
     assert viewer is not None
-    assert viewer.may(Right.LOOK, "Own") and not viewer.may(Right.LOOK, "Other")
+    assert viewer.may(Permission.LOOK, "Own") and not viewer.may(Permission.LOOK, "Other")

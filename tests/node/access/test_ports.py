@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from tests.admin.api.running_node import HttpResponse, RunningNode, request, wait_for
 from tests.node.access.conftest import KEYS, bearer
 
-from perdure.node.access.keys import is_whole
+from perdure.node.access.keys import has_valid_checksum
 from perdure.node.config.model import AuthConfig, Config
 
 pytestmark = pytest.mark.slow
@@ -39,7 +39,7 @@ def _create(node: RunningNode, **wanted: object) -> dict[str, Any]:
 
 def test_a_new_key_works_at_once_until_it_is_removed(closed_node: RunningNode) -> None:
     made = _create(closed_node, name="shop", role="caller", services=["Pro*"])
-    assert is_whole(made["key"])
+    assert has_valid_checksum(made["key"])
     header = {"authorization": f"Bearer {made['key']}"}
     response = _call(closed_node, "/Probe/echo", header, "hi")
     assert (response.status, response.json()) == (200, "hi")

@@ -11,7 +11,7 @@ from perdure.admin.api.application import ROUTES
 from perdure.admin.api.request_recorder import CONFIDENTIAL, is_change, is_read
 from perdure.node.access.audit import Verifier
 from perdure.node.access.audit_file import list_files
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 
 MARK = "mark4711"  # in all that is private
 
@@ -53,7 +53,7 @@ def test_every_changing_route_is_a_change() -> None:
         "decode_payload",
     }
     for name, route in by_id.items():
-        if route.method != "GET" and route.permission in set(Right):
+        if route.method != "GET" and route.permission in set(Permission):
             assert is_change(route) != (name.removesuffix("_of_handler") in reading), name
         else:
             assert not is_change(route), name

@@ -9,7 +9,7 @@ from perdure.node.access.keys import digest_of, make_key
 from perdure.node.access.register import (
     Access,
     ApiKey,
-    Door,
+    AuthMode,
     KeyDigest,
     Port,
     add_key,
@@ -84,10 +84,10 @@ def test_rolling_without_overlap_ends_all_former_secrets() -> None:
 
 
 def test_doors_are_set_one_by_one() -> None:
-    closed = set_auth_mode(SHOP, Port.ADMIN, Door.CLOSED)
+    closed = set_auth_mode(SHOP, Port.ADMIN, AuthMode.CLOSED)
     assert (closed.auth_mode(Port.ADMIN), closed.auth_mode(Port.INGRESS)) == (
-        Door.CLOSED,
-        Door.AUTO,
+        AuthMode.CLOSED,
+        AuthMode.AUTO,
     )
     assert closed.keys == SHOP.keys
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from perdure.core.errors import NoRuleFits
-from perdure.node.access.rights import Right
+from perdure.node.access.rights import Permission
 from perdure.node.access.rules import RuleText, find_grants, read_rules
 
 
@@ -15,7 +15,7 @@ def granted(when: dict[str, Any], claims: dict[str, Any]) -> bool:
         (grant,) = find_grants(rules, claims, "oidc/corp/alice")
     except NoRuleFits:
         return False
-    return Right.LOOK in grant.all_permissions()
+    return Permission.LOOK in grant.all_permissions()
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from perdure.node.access.register import (
     LEGACY_ACCESS,
     Access,
     ApiKey,
-    Door,
+    AuthMode,
     KeyDigest,
     Port,
     add_key,
@@ -61,7 +61,7 @@ def test_a_cluster_of_an_earlier_release_keeps_its_ports(tmp_path: Path) -> None
         await store.load()
         assert store.table.access == LEGACY_ACCESS
         changed = await store.change(lambda known: add_key(known, "ci", _key(ONE)))
-        assert changed.auth_mode(Port.ADMIN) is Door.OPEN  # also once it has a register
+        assert changed.auth_mode(Port.ADMIN) is AuthMode.OPEN  # also once it has a register
         await create_access(metadata)
         await store.load()
         assert store.register == changed
@@ -109,8 +109,8 @@ def test_the_access_file_wins_and_is_read_again(tmp_path: Path) -> None:
         store = AccessStore(FileMetadata(OsDisk(tmp_path / "data")), AccessFile(path))
         await store.load()
         await store.change(lambda known: add_key(known, "ci", _key(TWO)))
-        await store.change(lambda known: set_auth_mode(known, Port.INGRESS, Door.OPEN))
-        assert store.table.access.auth_mode(Port.INGRESS) is Door.CLOSED
+        await store.change(lambda known: set_auth_mode(known, Port.INGRESS, AuthMode.OPEN))
+        assert store.table.access.auth_mode(Port.INGRESS) is AuthMode.CLOSED
         assert set(store.table.by_digest) == {ONE}
         with pytest.raises(Conflict, match=r"access\.toml"):
             store.check_changeable("ci")
@@ -194,13 +194,13 @@ def test_empty_file_revokes_keys_and_opens_no_port(
         await store.load()
         file.write_text(empty)
         await store.load()
-        assert store.table.access == Access(ingress=Door.CLOSED)
+        assert store.table.access == Access(ingress=AuthMode.CLOSED)
         assert "is empty" in store.file_problem
         assert events == ["access.file.empty"]
 
         restarted = AccessStore(metadata, AccessFile(file))
         await restarted.load()
-        assert restarted.table.access == Access(ingress=Door.CLOSED, admin=Door.CLOSED)
+        assert restarted.table.access == Access(ingress=AuthMode.CLOSED, admin=AuthMode.CLOSED)
 
         file.write_text('doors.ingress = "auto"')
         await store.load()
@@ -213,7 +213,7 @@ def test_empty_file_revokes_keys_and_opens_no_port(
 def test_entries_that_settings_override_draw_a_warning(tmp_path: Path, events: list[str]) -> None:
     file = tmp_path / "access.toml"
     file.write_text(f'{FILE}[[certificates.rules]]\nrole = "viewer"\nwhen = {{ name = "a" }}\n')
-    config = Config(auth=AuthConfig(access_file=file), ingress=IngressConfig(access=Door.OPEN))
+    config = Config(auth=AuthConfig(access_file=file), ingress=IngressConfig(access=AuthMode.OPEN))
 
     async def work() -> None:
         metadata = FileMetadata(OsDisk(tmp_path))

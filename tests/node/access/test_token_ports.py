@@ -11,7 +11,7 @@ from tests.admin.api.running_node import HttpResponse, RunningNode, request, wai
 from tests.cli.terminal import Terminal
 from tests.node.access.oidc_issuer import AUDIENCE, OidcIssuer, SigningKey, issuer_in_thread
 
-from perdure.node.access.register import Door
+from perdure.node.access.register import AuthMode
 from perdure.node.config.model import AuthConfig, Config
 
 pytestmark = pytest.mark.slow
@@ -51,8 +51,8 @@ def node(issuer: OidcIssuer, tmp_path_factory: pytest.TempPathFactory) -> Iterat
         return replace(
             config,
             auth=AuthConfig(access_file=file),
-            ingress=replace(config.ingress, access=Door.CLOSED),
-            admin=replace(config.admin, access=Door.CLOSED),
+            ingress=replace(config.ingress, access=AuthMode.CLOSED),
+            admin=replace(config.admin, access=AuthMode.CLOSED),
         )
 
     running = RunningNode(folder / "data", configure=configure)

@@ -6,7 +6,7 @@ from perdure.core.errors import BadRequest
 from perdure.engine.tables.gathering import CoalescingRow
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.config.gathering import (
-    GatherSettings,
+    CoalescingSettings,
     check_declared,
     declared_settings,
     read_settings,
@@ -44,17 +44,20 @@ def service(*args: object) -> Service:
 @pytest.mark.parametrize(
     ("settings", "stored"),
     [
-        (GatherSettings(quiet="5s", at_most="1m"), CoalescingRow(quiet_ms=5_000, wait_ms=60_000)),
-        (GatherSettings(quiet="1s"), CoalescingRow(quiet_ms=1_000, wait_ms=3_600_000)),
-        (GatherSettings(within="2s"), CoalescingRow(wait_ms=2_000, count=1_000)),
         (
-            GatherSettings(within="2s", count=9, lists=True, by="{key}"),
+            CoalescingSettings(quiet="5s", at_most="1m"),
+            CoalescingRow(quiet_ms=5_000, wait_ms=60_000),
+        ),
+        (CoalescingSettings(quiet="1s"), CoalescingRow(quiet_ms=1_000, wait_ms=3_600_000)),
+        (CoalescingSettings(within="2s"), CoalescingRow(wait_ms=2_000, count=1_000)),
+        (
+            CoalescingSettings(within="2s", count=9, lists=True, by="{key}"),
             CoalescingRow(wait_ms=2_000, count=9, takes_lists=True, by="{key}"),
         ),
-        (GatherSettings(off=True), CoalescingRow()),
+        (CoalescingSettings(off=True), CoalescingRow()),
     ],
 )
-def test_settings_are_stored_and_shown(settings: GatherSettings, stored: CoalescingRow) -> None:
+def test_settings_are_stored_and_shown(settings: CoalescingSettings, stored: CoalescingRow) -> None:
     assert read_settings(settings) == stored
     assert read_settings(show_settings(stored)) == stored
 
@@ -80,7 +83,7 @@ def test_settings_are_stored_and_shown(settings: GatherSettings, stored: Coalesc
 )
 def test_impossible_settings_are_refused(settings: dict[str, object], reason: str) -> None:
     with pytest.raises(BadRequest, match=reason):
-        read_settings(GatherSettings(**settings))
+        read_settings(CoalescingSettings(**settings))
 
 
 def test_code_declares_settings() -> None:

@@ -16,7 +16,7 @@ from perdure.node.config.ignored_settings import check_ignored, find_too_late, s
 from perdure.node.config.loader import load
 from perdure.node.config.model import TABLES, Config, Setting
 from perdure.node.config.modes import Mode, Risk
-from perdure.node.config.resolution import SETTINGS, Loaded, resolve
+from perdure.node.config.resolution import SETTINGS, ResolvedConfig, resolve
 from perdure.sdk.serving.command_line import _find_ignored, _parser
 from perdure.server.node import Node
 from perdure.server.workers.worker_config import process_configs
@@ -61,7 +61,7 @@ def _sample(setting: Setting) -> str:
     raise AssertionError(f"add a sample for {setting.key}")
 
 
-def _load(values: dict[str, str]) -> Loaded:
+def _load(values: dict[str, str]) -> ResolvedConfig:
     return resolve(None, {}, {_SETTINGS[key].path: (text, "--set") for key, text in values.items()})
 
 

@@ -14,7 +14,7 @@ from perdure.core.limits import MIB
 from perdure.core.secret import Secret
 from perdure.node.config.enums import HttpCore, LogColours, LogLevel
 from perdure.node.config.model import Config, Setting, advertised, settings
-from perdure.node.config.resolution import SETTINGS, File, Loaded, SourceKind, resolve
+from perdure.node.config.resolution import SETTINGS, File, ResolvedConfig, SourceKind, resolve
 from perdure.node.config.restate_keys import TRANSLATIONS, is_ignored
 from perdure.node.config.service_defaults import to_defaults
 from perdure.node.config.values import Address
@@ -26,7 +26,7 @@ Flags = Mapping[tuple[str, ...], tuple[str, str]]
 
 def load(
     toml: str | None = None, env: Mapping[str, str] | None = None, flags: Flags | None = None
-) -> Loaded:
+) -> ResolvedConfig:
     file = File("perdure.toml", toml, tomllib.loads(toml)) if toml is not None else None
     return resolve(file, env or {}, flags or {})
 

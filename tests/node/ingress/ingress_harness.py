@@ -20,9 +20,9 @@ from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.executor import SingleThreadExecutor
 from perdure.core.ids import PartitionId
-from perdure.node.access.gate import Gate, compile_access
+from perdure.node.access.gate import Authenticator, compile_access
 from perdure.node.access.recorded_headers import RecordedHeaders
-from perdure.node.access.register import Access, Door, Port
+from perdure.node.access.register import Access, AuthMode, Port
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.ingress.application import IngressApplication, IngressOptions
 from perdure.node.ingress.node_health import NodeHealth
@@ -92,9 +92,9 @@ class IngressHarness:
             SystemClock(),
             SystemEntropy(),
             self._options,
-            Gate(
+            Authenticator(
                 Port.INGRESS,
-                Door.AUTO,
+                AuthMode.AUTO,
                 lambda: compile_access(self.access),
                 SystemClock(),
                 is_local=True,

@@ -8,7 +8,7 @@ import pytest
 
 from perdure.core.clock import SystemClock
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import Gate
+from perdure.node.access.gate import Authenticator
 from perdure.node.connected.announcement import Announced, Announcement, announce, uri_of
 from perdure.node.ingress.connect import ConnectEndpoint
 from perdure.node.registry.model import Registry
@@ -57,7 +57,7 @@ def test_each_announcement_is_answered(body: bytes, status: int) -> None:
             None,
             lambda *_: None,
         )
-        endpoint.on_exchange(exchange, cast(Gate, None))
+        endpoint.on_exchange(exchange, cast(Authenticator, None))
         assert await asyncio.wait_for(answered, 2) == status
 
     asyncio.run(check())

@@ -6,9 +6,9 @@ from tests.web.loopback import until
 
 from perdure.core.errors import OutcomeUnknown
 from perdure.engine.stream_commands import StreamResult
-from perdure.engine.tables.streams import Break
+from perdure.engine.tables.streams import StreamRewrite
 from perdure.node.ingress.event_reader import EventReader
-from perdure.node.streams.requests import Answer, Read
+from perdure.node.streams.requests import Read, StreamResponse
 
 
 class Client:
@@ -39,7 +39,9 @@ class Leaders:
     def text_after(self, request):
         end = request.at.position + 1
         text = b"%c" % (96 + end)
-        return Answer(StreamResult.DONE, "text/plain", Break(1, end), is_end=True, payload=text)
+        return StreamResponse(
+            StreamResult.DONE, "text/plain", StreamRewrite(1, end), is_end=True, payload=text
+        )
 
     def follow(self, request, take):
         if not self.is_here:
@@ -57,7 +59,7 @@ def test_reader_goes_on_with_the_next_leader() -> None:
     async def scenario() -> None:
         leaders, client = Leaders(), Client()
         reader = EventReader(leaders, client, Read("chat", None, 99), "", lambda _: None)
-        first = Read("chat", Break(1, 0), 99)
+        first = Read("chat", StreamRewrite(1, 0), 99)
         reader.start(leaders.text_after(first))
         (take,) = leaders.following
         leaders.following.clear()
@@ -77,9 +79,9 @@ def test_readers_that_share_an_answer_keep_their_cursors() -> None:
         leaders, clients = Leaders(), [Client() for _ in range(3)]
         for client, cursor in zip(clients, ("7", "7", "8"), strict=True):
             reader = EventReader(leaders, client, Read("chat", None, 99), cursor, lambda _: None)
-            reader.start(leaders.text_after(Read("chat", Break(1, 0), 99)))
+            reader.start(leaders.text_after(Read("chat", StreamRewrite(1, 0), 99)))
             client.got = b""
-        answer = leaders.text_after(Read("chat", Break(1, 1), 99))
+        answer = leaders.text_after(Read("chat", StreamRewrite(1, 1), 99))
         for take in leaders.following:
             take(answer)
         first, second, third = (client.got for client in clients)

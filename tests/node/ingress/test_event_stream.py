@@ -7,11 +7,11 @@ import random
 import pytest
 
 from perdure.core.entropy import SystemEntropy
-from perdure.engine.tables.streams import JSON, Break
+from perdure.engine.tables.streams import JSON, StreamRewrite
 from perdure.node.ingress.event_stream import next_cursor, to_events
-from perdure.node.streams.requests import Answer
+from perdure.node.streams.requests import StreamResponse
 
-AT = Break(1_700_000_000_000_000, 7)
+AT = StreamRewrite(1_700_000_000_000_000, 7)
 MINUTE_MS = 60_000
 
 
@@ -38,14 +38,16 @@ def test_text_can_contain_anything(seed: int) -> None:
     chance = random.Random(seed)
     pieces = ["a", " ", "\n", "\r", "\r\n", ":", "data:", "event: control", "\n\n", "é", "id:5"]
     text = "".join(chance.choices(pieces, k=chance.randint(1, 12)))
-    data, control = parse(to_events(Answer(0, "text/plain", AT, payload=text.encode()), "5"))
+    data, control = parse(
+        to_events(StreamResponse(0, "text/plain", AT, payload=text.encode()), "5")
+    )
     assert data["data"] == text.replace("\r\n", "\n").replace("\r", "\n")
     assert (data["event"], control["event"]) == ("data", "control")
     assert data["id"] == json.loads(control["data"])["streamNextOffset"]
 
 
 def test_messages_come_as_an_array() -> None:
-    answer = Answer(0, JSON, AT, payload=b'{"a":\n1},2.0', is_end=True)
+    answer = StreamResponse(0, JSON, AT, payload=b'{"a":\n1},2.0', is_end=True)
     data, control = parse(to_events(answer, "5"))
     assert json.loads(data["data"]) == [{"a": 1}, 2.0]
     assert json.loads(control["data"])["upToDate"] is True
@@ -53,12 +55,12 @@ def test_messages_come_as_an_array() -> None:
 
 def test_other_content_is_encoded() -> None:
     content = bytes(range(256))
-    data, _ = parse(to_events(Answer(0, "image/png", AT, payload=content), "5"))
+    data, _ = parse(to_events(StreamResponse(0, "image/png", AT, payload=content), "5"))
     assert base64.b64decode(data["data"]) == content
 
 
 def test_reader_goes_back_before_it_gets_new_text() -> None:
-    answer = Answer(0, JSON, AT, payload=b"3", rewound=2, is_closed=True, outcome="failed")
+    answer = StreamResponse(0, JSON, AT, payload=b"3", rewound=2, is_closed=True, outcome="failed")
     rewind, data, control = parse(to_events(answer, "5"))
     assert (rewind["event"], rewind["data"]) == ("rewind", "2")
     assert rewind["id"].endswith("_0000000000000002")

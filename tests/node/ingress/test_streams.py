@@ -10,7 +10,7 @@ from tests.node.ingress.endpoint import AWAKEABLE_INDEX
 from tests.node.ingress.ingress_harness import STREAM_BYTES_MAX, ScenarioRunner
 
 from perdure.core.ids import format_awakeable_id, parse_invocation_id
-from perdure.node.access.register import Access, Door
+from perdure.node.access.register import Access, AuthMode
 
 _FRESH = itertools.count()
 TEXT = [("content-type", "text/plain")]
@@ -122,7 +122,7 @@ def test_rights_at_a_closed_port(runner: ScenarioRunner, client: Client) -> None
     async def scenario() -> None:
         path = await make(client, "secret")
         harness = runner.harness
-        harness.access = Access(ingress=Door.CLOSED)
+        harness.access = Access(ingress=AuthMode.CLOSED)
         try:
             assert (await client.get(path)).status == 401
             assert (await append(client, path, "x")).status == 401

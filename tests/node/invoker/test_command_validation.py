@@ -19,7 +19,7 @@ from perdure.core.hashing import (
 from perdure.core.ids import format_awakeable_id, partition_key_of
 from perdure.core.limits import KEY_BYTES_MAX
 from perdure.engine.attempt_effects import Append
-from perdure.engine.tables.invocations import Flow, HandlerKind, Target
+from perdure.engine.tables.invocations import FlowControl, HandlerKind, Target
 from perdure.engine.tables.journal import CallInfo
 from perdure.node.invoker.command_validation import check_command
 from perdure.node.registry.callee import Callee, CatalogueResolver, new_invocation_id
@@ -190,13 +190,13 @@ def test_promise_without_a_completion() -> None:
     ("scope", "limit_key", "flow"),
     [
         ("", "", None),
-        ("s", "", Flow("s")),
-        (".", "", Flow(".")),
-        ("s", "a/", Flow("s", "a")),
-        ("s", "a/b", Flow("s", "a/b")),
+        ("s", "", FlowControl("s")),
+        (".", "", FlowControl(".")),
+        ("s", "a/", FlowControl("s", "a")),
+        ("s", "a/b", FlowControl("s", "a/b")),
     ],
 )
-def test_calls_have_scopes(scope: str, limit_key: str, flow: Flow | None) -> None:
+def test_calls_have_scopes(scope: str, limit_key: str, flow: FlowControl | None) -> None:
     message = pb.CallCommandMessage(
         service_name="Svc",
         handler_name="greet",
@@ -234,7 +234,7 @@ def test_scopes_need_new_nodes() -> None:
     resolver = CatalogueResolver(lambda: CATALOGUE, Clock(), Dice(), lambda: 1)
     resolver.resolve(Callee("Svc", "greet", "", None))
     with pytest.raises(ScopeUnsupported, match="upgrade"):
-        resolver.resolve(Callee("Svc", "greet", "", None, Flow("s")))
+        resolver.resolve(Callee("Svc", "greet", "", None, FlowControl("s")))
 
 
 # --- Resolution -----------------------------------------------------------------------------------

@@ -7,7 +7,7 @@ import pytest
 from perdure.core.limits import ISOLATED_WORKERS_MAX
 from perdure.engine.tables.invocations import Worker
 from perdure.node.invoker import suspects
-from perdure.node.invoker.suspects import Deaths, IsolatedWorker, Suspects, Turn
+from perdure.node.invoker.suspects import CrashHistory, IsolatedWorker, PoisonDetector, RunPermit
 from perdure.proto.supervision import RunningStep
 
 DEAD = Worker("dead", "dp")
@@ -19,11 +19,11 @@ def no_poll_delay(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Suspect:
-    def __init__(self, queue: Suspects, age_ms: int, last: Worker = DEAD) -> None:
-        self.deaths = Deaths(age_ms)
+    def __init__(self, queue: PoisonDetector, age_ms: int, last: Worker = DEAD) -> None:
+        self.deaths = CrashHistory(age_ms)
         self.deaths.add(Worker("earlier", "dp"))
         self.deaths.add(last)
-        self.turn: Turn | None = None
+        self.turn: RunPermit | None = None
         self.starts = 0
         self.queued = queue.enqueue(
             "dp", self.deaths, self._start, self._give, lambda: self.turn is not None
@@ -32,7 +32,7 @@ class Suspect:
     def _start(self) -> None:
         self.starts += 1
 
-    def _give(self, turn: Turn) -> None:
+    def _give(self, turn: RunPermit) -> None:
         self.turn = turn
 
 
@@ -47,7 +47,7 @@ async def settle() -> None:
 
 def test_youngest_suspects_each_get_their_own_worker() -> None:
     async def scenario() -> None:
-        queue = Suspects(isolate)
+        queue = PoisonDetector(isolate)
         oldest, *others = (Suspect(queue, 9 - n) for n in range(ISOLATED_WORKERS_MAX + 1))
         await settle()
         turns = {each.turn for each in others}
@@ -64,12 +64,12 @@ def test_suspects_run_one_at_a_time_without_isolation() -> None:
         await asyncio.sleep(0)
 
     async def scenario() -> None:
-        queue = Suspects(unsupported)
+        queue = PoisonDetector(unsupported)
         waiting = [Suspect(queue, age_ms) for age_ms in range(6)]
         for number, suspect in enumerate(waiting):
             await settle()
             assert [each.starts for each in waiting] == [1] * (number + 1) + [0] * (5 - number)
-            assert suspect.turn == Turn(None)
+            assert suspect.turn == RunPermit(None)
             suspect.turn = None
 
     asyncio.run(scenario())
@@ -80,7 +80,7 @@ def test_suspects_choose_their_route_again_if_there_is_no_worker() -> None:
         raise ConnectionError
 
     async def scenario() -> None:
-        queue = Suspects(unreachable)
+        queue = PoisonDetector(unreachable)
         waiting = [Suspect(queue, age_ms) for age_ms in range(6)]
         await settle()
         assert [(each.starts, each.turn) for each in waiting] == [(1, None)] * 6
@@ -90,7 +90,7 @@ def test_suspects_choose_their_route_again_if_there_is_no_worker() -> None:
 
 def test_finding_the_culprit_releases_the_suspects_of_the_same_death_once() -> None:
     async def scenario() -> None:
-        queue = Suspects(isolate)
+        queue = PoisonDetector(isolate)
         culprit, *_ = [Suspect(queue, 0) for _ in range(ISOLATED_WORKERS_MAX)]
         bystander, unrelated = Suspect(queue, 1), Suspect(queue, 1, Worker("other", "dp"))
         await settle()
@@ -107,7 +107,7 @@ def test_finding_the_culprit_releases_the_suspects_of_the_same_death_once() -> N
 
 @pytest.mark.parametrize("has_limit", [False, True])
 def test_only_a_step_without_a_limit_is_paused_after_three_crashes(has_limit: bool) -> None:
-    deaths = Deaths(0)
+    deaths = CrashHistory(0)
     for attempts in (1, 2, 3):
         assert not deaths.is_culprit
         step = RunningStep(

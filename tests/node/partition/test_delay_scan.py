@@ -12,7 +12,7 @@ from perdure.core.limits import TIMERS_PER_RECORD_MAX
 from perdure.engine.actions import Outcome
 from perdure.engine.attempt_effects import AttemptFailed, BackOff
 from perdure.engine.commands import FireTimers
-from perdure.engine.tables.invocations import Flow
+from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.node.invoker.delayed_failures import DelayedFailures
 from perdure.node.partition.delay_scan import DelayScan
@@ -20,7 +20,7 @@ from perdure.node.partition.delay_scan import DelayScan
 
 def delayed(engine: EngineHarness, error_code: str) -> InvocationId:
     """Returns an invocation whose attempt has failed, with an hour until the next."""
-    id = engine.invoke(flow=Flow("s"))
+    id = engine.invoke(flow=FlowControl("s"))
     failure = AttemptFailure(500, "no", error_code=error_code)
     engine.effects(id, AttemptFailed(failure), BackOff(engine.now_ms + 3_600_000, 3, 0))
     assert engine.status(id) == "queued"

@@ -21,10 +21,10 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import AttemptFailure, Entry, Event, EventKind
 from perdure.node.partition.invocation_phases import (
-    Course,
+    InvocationTimeline,
     Phase,
-    Spent,
     Step,
+    TimeBreakdown,
     phases_of,
     steps_of,
     time_spent,
@@ -70,17 +70,17 @@ INPUT = entry(MessageType.INPUT_COMMAND, 10)
 
 
 def test_time_before_the_first_attempt_is_the_turn() -> None:
-    assert phases_of(Course(row=Scheduled(spec(0, 90), False), now_ms=50)) == []
-    waiting = Course(row=Inboxed(spec(5), False, 3, 5), now_ms=50)
+    assert phases_of(InvocationTimeline(row=Scheduled(spec(0, 90), False), now_ms=50)) == []
+    waiting = InvocationTimeline(row=Inboxed(spec(5), False, 3, 5), now_ms=50)
     assert phases_of(waiting) == [Phase("turn", 5, 50)]
-    done = Course(row=Completed(spec(0, 20), progress(30), 70, True), now_ms=999)
+    done = InvocationTimeline(row=Completed(spec(0, 20), progress(30), 70, True), now_ms=999)
     assert phases_of(done) == [Phase("turn", 20, 30), Phase("work", 30, 70)]
 
 
 def test_suspended_invocation_resumes_with_what_it_awaits() -> None:
     both = Future(Combinator.ALL_COMPLETED, (1, 2))
     entries = [INPUT, call(1, 20), call(2, 20), completion(1, 60), completion(2, 80)]
-    course = Course(
+    course = InvocationTimeline(
         row=Completed(spec(), progress(10, 1), 95, True),
         now_ms=999,
         entries=[*entries, entry(MessageType.OUTPUT_COMMAND, 95)],
@@ -92,12 +92,12 @@ def test_suspended_invocation_resumes_with_what_it_awaits() -> None:
     # From 20 to 30 the attempt only waited, too.
     divided = with_waits(phases, steps_of(course.entries, 95))
     assert divided == [("turn", 0, 10), ("work", 10, 20), ("waiting", 20, 80), ("work", 80, 95)]
-    assert time_spent(divided) == Spent(10, 25, 60, 0)
+    assert time_spent(divided) == TimeBreakdown(10, 25, 60, 0)
     assert with_waits(phases, steps_of(course.entries, 95), 0) == expected
 
 
 def test_equal_failures_belong_to_the_back_off() -> None:
-    course = Course(
+    course = InvocationTimeline(
         row=Completed(spec(), progress(0, 1), 100, True),
         now_ms=999,
         entries=[INPUT, run(1, 5), completion(1, 90, MessageType.RUN_COMPLETION)],
@@ -105,11 +105,13 @@ def test_equal_failures_belong_to_the_back_off() -> None:
     )
     phases = phases_of(course)
     assert phases == [("failed", 0, 20), ("back_off", 20, 90), ("work", 90, 100)]
-    assert time_spent(with_waits(phases, steps_of(course.entries, 100))) == Spent(0, 30, 0, 70)
+    assert time_spent(with_waits(phases, steps_of(course.entries, 100))) == TimeBreakdown(
+        0, 30, 0, 70
+    )
 
 
 def test_attempts_of_the_present_session_are_exact() -> None:
-    course = Course(
+    course = InvocationTimeline(
         row=Invoked(spec(), progress(10, 1), 7),
         now_ms=100,
         entries=[INPUT],
@@ -121,7 +123,7 @@ def test_attempts_of_the_present_session_are_exact() -> None:
 
 
 def test_paused_and_deleted_events_are_no_work() -> None:
-    course = Course(
+    course = InvocationTimeline(
         row=Invoked(spec(), progress(0, 150), 7),
         now_ms=100,
         events=[Event(EventKind.PAUSED, 0, 60, REFUSED)],
@@ -155,7 +157,7 @@ def test_failed_attempt_keeps_its_last_part() -> None:
     assert with_waits(attempt, [Step("nap", 0, 100, True)])[1] == ("failed", 100, 100)
 
 
-def _drawn_course(draw: random.Random) -> Course:
+def _drawn_course(draw: random.Random) -> InvocationTimeline:
     """Returns an invocation with any records, also damaged ones, in the order of time."""
     types = [*COMMANDS, *(type for type in MessageType if type >= 0x8000), 0x7777, 0xF777]
     at_ms = sorted(draw.randrange(1000) for _ in range(30))
@@ -179,7 +181,7 @@ def _drawn_course(draw: random.Random) -> Course:
     ]
     done = Completed(spec(), progress(3, 5), 1000, True)
     row = draw.choice([done, Invoked(spec(), progress(3, 5), 7)])
-    return Course(
+    return InvocationTimeline(
         row=row,
         now_ms=1010,
         entries=entries,

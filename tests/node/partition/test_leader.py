@@ -16,7 +16,7 @@ from perdure.engine.endings import KILLED
 from perdure.engine.notifications import input_entry
 from perdure.engine.tables.invocations import (
     Completed,
-    Flow,
+    FlowControl,
     HandlerKind,
     Source,
     SourceKind,
@@ -128,7 +128,7 @@ def test_client_learns_that_its_undecided_call_was_killed() -> None:
             0,
             0,
             b"",
-            Flow("", pools=("@a",)),
+            FlowControl("", pools=("@a",)),
         )
         leader.propose(AdoptRules(9, ((rule_key("@a"), rule),), ()), key, _ignore)
         leader.propose(call, key, outcomes.append)

@@ -14,7 +14,7 @@ from perdure.core.limits import COALESCED_BYTES_MAX
 from perdure.engine.apply_version import APPLY_VERSION
 from perdure.engine.commands import Invoke
 from perdure.engine.tables.gathering import CoalescingRow
-from perdure.engine.tables.invocations import CallerSink, Flow, SinkType, Source, SourceKind
+from perdure.engine.tables.invocations import CallerSink, FlowControl, SinkType, Source, SourceKind
 from perdure.engine.tables.journal import CallInfo
 from perdure.node.registry.callee import Callee, CatalogueResolver
 from perdure.node.registry.calls import HandlerCall, resolve
@@ -52,8 +52,8 @@ def test_calls_with_the_same_part_are_a_group() -> None:
     others = (
         call(BY_DOC, b'{"doc": 2}'),
         call(BY_DOC, b'{"doc": 1}', headers=(("x-tenant", "a"),)),
-        call(BY_DOC, b'{"doc": 1}', flow=Flow("acme")),
-        call(BY_DOC, b'{"doc": 1}', flow=Flow("acme", "a")),
+        call(BY_DOC, b'{"doc": 1}', flow=FlowControl("acme")),
+        call(BY_DOC, b'{"doc": 1}', flow=FlowControl("acme", "a")),
         call(CoalescingRow(by=BY_DOC.by, wait_ms=9, count=2), b'{"doc": 1}'),
     )
     assert len({group(each)[0] for each in (first, *others)}) == 6
@@ -66,7 +66,7 @@ def test_inputs_and_lists_are_apart() -> None:
 
 
 def test_calls_in_a_scope_stay_in_its_partition() -> None:
-    scoped = call(BATCH, flow=Flow("acme"))
+    scoped = call(BATCH, flow=FlowControl("acme"))
     assert partition_key_of(scoped.id) == key_partition_key("acme")
 
 

@@ -5,7 +5,7 @@ from tests.node.registry.test_memberships import member
 
 from perdure.core.errors import BadRequest
 from perdure.engine.scopes import ScopeError
-from perdure.engine.tables.invocations import Flow, HandlerKind
+from perdure.engine.tables.invocations import FlowControl, HandlerKind
 from perdure.engine.tables.ruleset import Membership
 from perdure.node.registry.memberships import put_membership
 from perdure.node.registry.model import (
@@ -71,7 +71,7 @@ def test_calls_enter_pools_by_rank() -> None:
     )
     assert found.keys() == {"Agent/run", "Agent/stop"}
     values = TemplateValues(service="Agent", key="k 1", headers={"x-tenant": "acme"})
-    flow = found["Agent/run"].enter(Flow("s", "a"), values)
+    flow = found["Agent/run"].enter(FlowControl("s", "a"), values)
     assert (flow.scope, flow.limit_key, flow.priority) == ("s", "a", 1)
     code, openai, everything = flow.pools
     assert code.startswith("@code/h.") and len(code) < 45, "no name has a space, so it is hashed"

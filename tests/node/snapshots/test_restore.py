@@ -23,7 +23,7 @@ from perdure.core.errors import (
     SnapshotNotFound,
 )
 from perdure.engine.tables.partition_store import PartitionStore, TableId
-from perdure.node.access.register import Access, Door
+from perdure.node.access.register import Access, AuthMode
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.snapshots import snapshot_files
 from perdure.node.snapshots.restore import Target, find_set, restore, verify_set
@@ -190,7 +190,7 @@ def test_ports_stay_closed_without_saved_keys(
     found = asyncio.run(FileMetadata(open_disk(target.folder)).get("access"))
     assert found is not None
     access = msgspec.msgpack.decode(found.value, type=Access)
-    assert (access.ingress, access.admin) == (Door.CLOSED, Door.CLOSED)
+    assert (access.ingress, access.admin) == (AuthMode.CLOSED, AuthMode.CLOSED)
 
 
 def test_each_restore_makes_new_cluster(

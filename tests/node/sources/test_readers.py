@@ -34,7 +34,7 @@ from perdure.node.registry.templates import Template
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.sources import edits
 from perdure.node.sources.part_reading import ReadingPorts
-from perdure.node.sources.readers import SourceReaders, Term
+from perdure.node.sources.readers import SourceLeaderTask, SourceReaders
 from perdure.proto import service_pb2 as pb
 
 ID = "sub_1"
@@ -65,7 +65,7 @@ class Reading:
             entropy,
             self.readers.counters,
         )
-        self.term = Term(self.readers, self.ports)
+        self.term = SourceLeaderTask(self.readers, self.ports)
         self.change(
             lambda ruleset: edits.add_connection(ruleset, "kafka/main", Connection(properties={}))
         )
@@ -378,7 +378,7 @@ def test_node_without_parts_disconnects() -> None:
         await asyncio.sleep(1)
         (client,) = reading.broker.clients
         reading.term.stop()
-        other = Term(reading.readers, reading.ports)
+        other = SourceLeaderTask(reading.readers, reading.ports)
         other._partition = 1  # no part is at home there
         other.start()
         await asyncio.sleep(SOURCE_PARTITIONS_REFRESH_MS / 1000)

@@ -2,7 +2,7 @@
 
 from perdure.core.ids import PartitionId
 from perdure.core.limits import SUBSCRIPTION_BYTES_MAX, SUBSCRIPTION_RETRY_MS_MAX
-from perdure.engine.tables.streams import Break
+from perdure.engine.tables.streams import StreamRewrite
 from perdure.node.streams.offsets import format_offset
 from perdure.node.streams.requests import GrownStream
 from perdure.node.streams.subscription_backlog import (
@@ -28,7 +28,7 @@ def make(type: str = WEBHOOK, pattern: str = "events/*") -> SubscriptionState:
 
 
 def grown(name: str, position: int, number: int = 1) -> GrownStream:
-    return GrownStream(f"r/{name}", Break(number, position))
+    return GrownStream(f"r/{name}", StreamRewrite(number, position))
 
 
 def test_state_is_written_and_read_back_in_parts() -> None:
@@ -58,8 +58,8 @@ def test_new_streams_wake_and_known_ones_only_when_they_grow() -> None:
     (new, old) = state.begin("w", 10)
     assert (new.path, new.acked_offset, new.link_type) == ("events/new", BEGIN, "glob")
     assert (old.acked_offset, old.tail_offset) == (
-        format_offset(Break(1, 5)),
-        format_offset(Break(1, 6)),
+        format_offset(StreamRewrite(1, 5)),
+        format_offset(StreamRewrite(1, 6)),
     )
     assert state.subscription.generation == 1
     assert state.next_poll() == 10 + LEASE_MS
@@ -70,7 +70,7 @@ def test_cursors_only_move_forward_and_all_or_none() -> None:
     state = make()
     state.grow([grown("events/a", 5), grown("events/b", 5)])
     ends = {path: each.end for path, each in state.cursors.items()}
-    beyond = format_offset(Break(1, 6))
+    beyond = format_offset(StreamRewrite(1, 6))
     assert state.acknowledge({"events/a": ends["events/a"], "events/b": beyond}) == "events/b"
     assert state.acknowledge({"events/c": BEGIN}) == "events/c"
     assert state.cursors["events/a"].acked == BEGIN
@@ -139,7 +139,7 @@ def test_time_without_progress_is_counted_from_the_last_confirmation() -> None:
         state.count_streams(now_ms)
         found = state.subscription
         assert (found.stream_count, found.behind_count, found.behind_since_ms) == (3, 2, 10)
-    state.acknowledge({"events/a": format_offset(Break(1, 1))})
+    state.acknowledge({"events/a": format_offset(StreamRewrite(1, 1))})
     state.count_streams(30)
     assert (state.subscription.behind_count, state.subscription.behind_since_ms) == (2, 30)
     state.acknowledge({link.path: link.tail_offset for link in state.links()})

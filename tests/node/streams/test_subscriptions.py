@@ -15,10 +15,10 @@ from tests.web.loopback import until
 from perdure.core.errors import NotImplementedHere, PartitionUnavailable
 from perdure.engine.apply_version import VERSIONS
 from perdure.engine.tables.streams import stream_group, stream_key
-from perdure.node.access.register import Door
+from perdure.node.access.register import AuthMode
 from perdure.node.config.model import Config
 from perdure.node.registry.model import OnMaxAttempts
-from perdure.node.streams.requests import Growth, ReadGrowth
+from perdure.node.streams.requests import ReadGrowth, StreamChanges
 from perdure.node.streams.wake_delivery import WebhookGuard
 
 ROOT = "/perdure/streams/room"
@@ -208,7 +208,7 @@ def test_settings_for_services_leave_subscriptions_whole(tmp_path: Path) -> None
         access = scene.node.components.ingress.streams.access
         read_growth, failures = access.read_growth, [1, 2]
 
-        async def read_later(request: ReadGrowth) -> Growth:
+        async def read_later(request: ReadGrowth) -> StreamChanges:
             if failures:
                 failures.pop()
                 raise PartitionUnavailable("there is no leader now")
@@ -303,7 +303,7 @@ def test_only_allowed_servers_are_called(tmp_path: Path) -> None:
 
 def test_worker_needs_no_key_at_a_closed_port(tmp_path: Path) -> None:
     def close(config: Config) -> Config:
-        return replace(config, ingress=replace(config.ingress, access=Door.CLOSED))
+        return replace(config, ingress=replace(config.ingress, access=AuthMode.CLOSED))
 
     async def work(scene: Scene) -> None:
         created = await scene.admin("POST", "/perdure/keys", {"name": "app", "role": "caller"})
