@@ -26,10 +26,14 @@ from perdure.cli.output import emit_facts, emit_rows, emit_table, plain, print_m
 from perdure.cli.rights_options import rights_document, rights_options
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
-from perdure.core.limits import API_KEY_EXPIRES_SOON_MS, LOGIN_LINK_MS, SESSION_MS
+from perdure.core.limits import API_KEY_EXPIRES_SOON_MS, SESSION_MS
 from perdure.core.text_files import decode_text
 from perdure.node.access.keys import PREFIX
 from perdure.node.access.rights import Role, make_grant
+
+# A link of `perdure auth login` is clicked at once.
+LOGIN_LINK_MS = 60_000
+
 
 _TOKEN_DOTS = 2  # in a JSON Web Token; API keys have none
 _KEYS_AT = "/perdure/keys"

@@ -9,7 +9,10 @@ from perdure.cli.node_release import check_release
 from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, duration
 from perdure.cli.output import emit_facts, print_message, print_warning
 from perdure.core.clock import SystemClock
-from perdure.core.limits import ERASURE_RESPONSE_MS
+
+# Clients wait this long for the report, which is enough for millions of invocations.
+ERASURE_RESPONSE_MS = 3_600_000
+
 
 _PATH = "/perdure/erasure"
 _POLL_SECONDS = 0.5

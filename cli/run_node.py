@@ -19,7 +19,6 @@ from perdure.core import structured_logging
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import PerdureError
-from perdure.core.limits import LOCK_TIMEOUT_MS
 from perdure.core.unix_sockets import ADMIN_SOCKET
 from perdure.node.config.ignored_settings import Ignored, check_ignored, find_too_late, server_mode
 from perdure.node.config.logging_setup import start_logging
@@ -42,6 +41,10 @@ if TYPE_CHECKING:  # only machines with several engine processes load it
     from perdure.server.machine_status import MachineStatus
 
 log = structured_logging.logger("config")
+
+# Default: how long a starting node waits for its data directory. An orderly shutdown of the
+# previous process takes at most this long with default settings.
+LOCK_TIMEOUT_MS = 90_000
 
 
 def serve(

@@ -16,10 +16,16 @@ from contextlib import suppress
 from typing import Any
 
 from perdure.core.executor import start_thread
-from perdure.core.limits import OUTPUT_FLUSH_MS, OUTPUT_QUEUE_BYTES_MAX
+from perdure.core.limits import MIB
 from perdure.core.structured_logging import logger
 
 log = logger("process")
+
+# Output that waits for a slow reader. This is about 40,000 lines; further ones are dropped.
+OUTPUT_QUEUE_BYTES_MAX = 4 * MIB
+# How long an exiting process waits for the reader of its output.
+OUTPUT_FLUSH_MS = 2_000
+
 
 _ATOMIC_BYTES = 4096  # processes that share a pipe don't interleave writes up to this size
 _BACKLOG_BYTES = 256 * 1024

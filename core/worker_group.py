@@ -22,7 +22,15 @@ from perdure.core.worker_process import Show, WorkerProcess
 
 log = logger("handlers")
 
-_backoff = partial(RestartBackoff, limits.HANDLER_RESTART_MS_INITIAL, limits.HANDLER_RESTART_MS_MAX)
+# Pauses before a process with handlers that has ended starts again beside its node.
+HANDLER_RESTART_MS_INITIAL = 200
+HANDLER_RESTART_MS_MAX = 30_000
+# Recycling waits while a worker has this many predecessors that are still draining. Otherwise a low
+# limit and long steps would lead to one process per step.
+HANDLER_DRAINING_MAX = 4
+
+
+_backoff = partial(RestartBackoff, HANDLER_RESTART_MS_INITIAL, HANDLER_RESTART_MS_MAX)
 
 
 class WorkerFailed(Exception):
@@ -215,7 +223,7 @@ class WorkerGroup:
 
         def is_due() -> bool:
             namesakes = sum(each.name == name for each in self._watchers)
-            return self._current.get(name) is worker and namesakes <= limits.HANDLER_DRAINING_MAX
+            return self._current.get(name) is worker and namesakes <= HANDLER_DRAINING_MAX
 
         while True:
             await self.wait_until(is_due)

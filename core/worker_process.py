@@ -9,11 +9,18 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 
 from perdure.core.child_process import Child, describe_exit, fork_child, start_child
-from perdure.core.limits import HANDLER_PING_MS, HANDLER_UNRESPONSIVE_MS, OUTPUT_LINE_BYTES_MAX
+from perdure.core.limits import KIB
 from perdure.core.structured_logging import logger
 from perdure.core.supervisor_link import CONNECTION, DRAIN, PING, Report
 
 log = logger("handlers")
+
+# How often a supervisor pings its workers, and how long one may fail to answer unreported.
+HANDLER_PING_MS = 1_000
+HANDLER_UNRESPONSIVE_MS = 30_000
+# A longer line from a worker is split, so that output without line ends can't fill the memory.
+OUTPUT_LINE_BYTES_MAX = 256 * KIB
+
 
 Show = Callable[[str, list[bytes]], None]
 """Receives a worker's name and lines of its output, without line ends. It must not block."""

@@ -6,7 +6,6 @@ from typing import Protocol
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.core.executor import PoolExecutor
 from perdure.core.ids import PartitionId
-from perdure.core.limits import METADATA_THREADS
 from perdure.core.structured_logging import logger
 from perdure.node.process_setup import protect_data
 from perdure.storage.data_directory import (
@@ -22,6 +21,9 @@ from perdure.storage.kv_store import COMPACTION_PREFIX, KeyValueStore, LmdbStore
 from perdure.storage.wal import free_space_for_start
 
 log = logger("node")
+
+# Registers that a single node writes at once. At its start, it writes one for each partition.
+METADATA_THREADS = 8
 
 
 class NodeStorage(Protocol):

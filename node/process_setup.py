@@ -14,11 +14,19 @@ from typing import Any
 from perdure.core import structured_logging
 from perdure.core.errors import DataDirectoryUnwritable, DiskFull, PerdureError
 from perdure.core.invariant import InvariantViolation
-from perdure.core.limits import GC_THRESHOLDS, MIB, OPEN_FILES_WANTED, THREAD_SWITCH_MS
+from perdure.core.limits import GC_THRESHOLDS, MIB, SERVER_CONNECTIONS_MAX
 from perdure.core.task_supervisor import Supervisor
 from perdure.storage.disk import make_private
 
 log = structured_logging.logger("node")
+
+# How long a thread may keep the interpreter lock while others wait for it. A flush encodes rows for
+# milliseconds, and the event loop needs the lock after every wait: several times in a step.
+THREAD_SWITCH_MS = 0.1
+# Files and sockets that a node asks the system for: clients of three listeners, and as many again
+# for everything else.
+OPEN_FILES_WANTED = 4 * SERVER_CONNECTIONS_MAX
+
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _KEPT_BYTES_MAX = 128 * MIB

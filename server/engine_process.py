@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeRole, StorageState, WorkerState
 from perdure.core.errors import PerdureError
-from perdure.core.limits import ENGINE_REPORT_MS
 from perdure.node.config.model import Config
 from perdure.node.ingress.node_health import NodeHealth
 from perdure.server.machine_config import DRAINED
@@ -18,6 +17,9 @@ from perdure.server.machine_status import MachineStatus, Status
 
 if TYPE_CHECKING:  # the admin API is loaded after the ingress has opened
     from perdure.admin.api.context import Context
+
+# How often an engine process in a cluster publishes its status to the others on its machine.
+ENGINE_REPORT_MS = 500
 
 
 class EngineProcess:

@@ -15,7 +15,7 @@ import msgspec
 from perdure.admin.metrics.listener_statistics import Listener, ListenerStatistics
 from perdure.core.clock import Clock
 from perdure.core.errors import AddressInUse, InvalidConfiguration
-from perdure.core.limits import LAST_REQUEST_MS, SOCKET_CHECK_MS
+from perdure.core.limits import LAST_REQUEST_MS
 from perdure.core.structured_logging import logger
 from perdure.node.access.gate import Authenticator, OnHead
 from perdure.node.config.model import Config, advertised
@@ -32,6 +32,10 @@ if TYPE_CHECKING:  # loaded with the first port: an embedded node may have none
     from perdure.web.tls_files import CurrentContext
 
 log = logger("node")
+
+# How often a node checks that its Unix socket still exists.
+SOCKET_CHECK_MS = 1_000
+
 
 _CLOSE_TIMEOUT_S = 1.0
 # Probes of containers and load balancers may go on without TLS.

@@ -5,13 +5,15 @@ from contextlib import suppress
 from pathlib import Path
 
 from perdure.core.errors import DataDirectoryLocked
-from perdure.core.limits import LOCK_POLL_MS
 from perdure.core.structured_logging import logger
 from perdure.server.process_signals import stop_signals
 from perdure.storage.data_directory import lock_folder
 from perdure.storage.disk import LOCK
 
 log = logger("node")
+
+# How often it tries the lock in the meantime.
+LOCK_POLL_MS = 50
 
 
 def wait_until_unlocked(folder: Path, timeout_ms: int) -> bool:

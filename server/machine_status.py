@@ -9,7 +9,11 @@ from collections.abc import Iterator, Sequence
 from enum import IntFlag
 
 from perdure.core.clock import Clock
-from perdure.core.limits import ENGINE_SILENCE_MS
+
+# An engine process that is silent for this long is reported as unresponsive. A busy event loop
+# never stalls for that long.
+ENGINE_SILENCE_MS = 10_000
+
 
 _SLOT_BYTES = 8
 _STATUS_BITS = 8

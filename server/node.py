@@ -11,7 +11,6 @@ from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core import structured_logging
 from perdure.core.errors import DiskFull, Draining
 from perdure.core.executor import run_in_executor
-from perdure.core.limits import CALLS_END_MS, SENDS_END_MS
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.builtin.services import BuiltinServices
 from perdure.node.config.model import Config
@@ -34,6 +33,11 @@ if TYPE_CHECKING:  # These are imported only by nodes that use them.
 
 
 log = structured_logging.logger("node")
+
+# When a node stops, calls may end for so long before the processes beside it are asked to.
+CALLS_END_MS = 2_000
+# Once its workers have exited, a node gives the last sends this long to be stored.
+SENDS_END_MS = 500
 
 
 class SupervisedWorkers(WorkerHealth, Protocol):

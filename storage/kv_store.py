@@ -16,17 +16,19 @@ import lmdb
 
 from perdure.core.errors import PartitionUnavailable, SnapshotDamaged, StoreUnreadable
 from perdure.core.failpoint import failpoint
-from perdure.core.limits import (
-    LMDB_COMMITS_PER_RELEASE,
-    LMDB_KEY_BYTES_MAX,
-    LMDB_MAP_BYTES_INITIAL,
-    LMDB_READERS_MAX,
-    LMDB_REOPEN_ROWS,
-    MIB,
-)
+from perdure.core.limits import LMDB_KEY_BYTES_MAX, LMDB_MAP_BYTES_INITIAL, MIB
 from perdure.storage.compaction import MissedChanges, Usage
 from perdure.storage.disk import sync_path
 from perdure.storage.lmdb_lock import lock_file_in_memory
+
+# Concurrent read transactions of a partition. SQL statements of all nodes need one each.
+LMDB_READERS_MAX = 1024
+# Mapped pages are released after this many commits. They would count as memory of the process.
+LMDB_COMMITS_PER_RELEASE = 4
+# A store is reopened after a commit of this many rows, to free LMDB's page buffers. A smaller
+# commit leaves at most about 5 MB of them.
+LMDB_REOPEN_ROWS = 1024
+
 
 COMPACTION_PREFIX = "compacting-"  # of the folder for a copy, inside the store's folder
 _DATA_FILE = "data.mdb"

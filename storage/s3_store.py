@@ -21,13 +21,7 @@ import msgspec
 from perdure.core.errors import ObjectStoreRefused, ObjectStoreUnavailable
 from perdure.core.invariant import invariant
 from perdure.core.keep_alive import keep_alive_options
-from perdure.core.limits import (
-    OBJECT_CONNECT_TIMEOUT_MS,
-    OBJECT_PART_BYTES,
-    OBJECT_READ_TIMEOUT_MS,
-    OBJECT_WHOLE_BYTES_MAX,
-    SNAPSHOT_TRANSFERS_MAX,
-)
+from perdure.core.limits import OBJECT_PART_BYTES, OBJECT_WHOLE_BYTES_MAX, SNAPSHOT_TRANSFERS_MAX
 from perdure.storage.object_store import (
     Absent,
     Condition,
@@ -37,6 +31,10 @@ from perdure.storage.object_store import (
     Match,
     StoredObject,
 )
+
+OBJECT_CONNECT_TIMEOUT_MS = 5_000
+OBJECT_READ_TIMEOUT_MS = 60_000
+
 
 _NO_LIBRARY = "snapshots in S3 require the boto3 package: pip install 'perdure[s3]'"
 _ATTEMPTS_MAX = 4

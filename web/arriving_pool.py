@@ -10,16 +10,17 @@ from collections.abc import Callable
 import msgspec
 from msgspec.structs import replace
 
-from perdure.core.limits import (
-    CONNECTED_PING_MS,
-    OVERDUE_PING_MS,
-    RELAY_ARRIVAL_MS_MAX,
-    STREAMS_PER_CONNECTION_MAX,
-    WORKERS_COMPARED_MAX,
-)
+from perdure.core.limits import RELAY_ARRIVAL_MS_MAX, STREAMS_PER_CONNECTION_MAX
 from perdure.web.client_connection import ClientConnection
 from perdure.web.origin_pool import NegotiatingProtocol, Pool, PoolContext
 from perdure.web.request_stream import Origin, RequestStream, StreamFailure
+
+# Pings on connections that services have opened. Proxies cut those without data after a minute.
+CONNECTED_PING_MS = 20_000
+# Once a worker has opened a new connection, its older ones have this long to answer overdue pings.
+OVERDUE_PING_MS = 5_000
+# A call goes to the least busy of this many workers, so its cost doesn't grow with their number.
+WORKERS_COMPARED_MAX = 16
 
 
 class Arrival(msgspec.Struct, frozen=True):

@@ -4,16 +4,23 @@ import msgspec
 
 from perdure.core import limits
 
+# If all connections are in use and one more can't be opened, it is tried again after this time.
+CONNECT_RETRY_MS = 1_000
+# A connection without requests is closed after this time.
+CONNECTION_IDLE_MS = 300_000
+# Maximum number of connections to one origin.
+CONNECTIONS_PER_ORIGIN_MAX = 1_024
+
 
 class ClientLimits(msgspec.Struct, frozen=True):
     """Limits of a client; tests lower them."""
 
-    connections_per_origin_max: int = limits.CONNECTIONS_PER_ORIGIN_MAX
+    connections_per_origin_max: int = CONNECTIONS_PER_ORIGIN_MAX
     requests_per_connection_max: int = limits.REQUESTS_PER_CONNECTION_MAX
     keep_alive_interval_ms: int = limits.KEEP_ALIVE_INTERVAL_MS
     keep_alive_timeout_ms: int = limits.KEEP_ALIVE_TIMEOUT_MS
-    idle_ms: int = limits.CONNECTION_IDLE_MS
-    connect_retry_ms: int = limits.CONNECT_RETRY_MS
+    idle_ms: int = CONNECTION_IDLE_MS
+    connect_retry_ms: int = CONNECT_RETRY_MS
     pause_ms_max: int | None = None
     """Limit for a pause of this process, in clusters only.
 

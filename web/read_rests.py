@@ -7,7 +7,10 @@ has other callers to work for. With few active streams there is none: it would d
 
 from collections.abc import Collection
 
-from perdure.core.limits import READ_REST_STREAMS_MIN, READS_COUNTED
+# Reads are coalesced on connections with this many active streams.
+READ_REST_STREAMS_MIN = 24
+# The active streams are counted over this many reads.
+READS_COUNTED = 128
 
 
 class ReadRests:

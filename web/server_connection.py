@@ -10,6 +10,7 @@ from math import inf
 from typing import Any, cast
 
 from perdure.core import limits
+from perdure.core.limits import KIB
 from perdure.core.structured_logging import logger
 from perdure.web.codec_interface import (
     Body,
@@ -30,6 +31,12 @@ from perdure.web.server_state import ServerState
 from perdure.web.socket_options import acknowledge, configure, dont_delay, reset_on_close
 
 log = logger("http")
+
+# A client has to connect again after this many responses that refuse its credentials.
+REJECTED_PER_CONNECTION_MAX = 10
+# Requests that an HTTP/1.1 client sends before it gets the response. Beyond it, reading pauses.
+PIPELINED_BYTES_MAX = 64 * KIB
+
 
 _UNAUTHORIZED = 401
 _BODILESS = frozenset((204, 304))
@@ -159,7 +166,7 @@ class ServerConnection(asyncio.Protocol):
         self._unflushed_bytes += len(body)
         if status == _UNAUTHORIZED:
             self._rejected_count += 1
-            if self._rejected_count == limits.REJECTED_PER_CONNECTION_MAX:
+            if self._rejected_count == REJECTED_PER_CONNECTION_MAX:
                 codec.shut_down()
         added = [server.date()]
         if status in _BODILESS:
@@ -202,7 +209,7 @@ class ServerConnection(asyncio.Protocol):
         if stream in self.streaming and self._codec is not None:
             self._codec.send(stream, data)
             self._unflushed_bytes += len(data)
-            if self._unflushed_bytes > limits.PIPELINED_BYTES_MAX:
+            if self._unflushed_bytes > PIPELINED_BYTES_MAX:
                 self._flush()
             else:
                 self._schedule_flush()
@@ -369,7 +376,7 @@ class ServerConnection(asyncio.Protocol):
         while True:
             for event in events:
                 self._dispatch(event)
-            if self._unflushed_bytes > limits.PIPELINED_BYTES_MAX:
+            if self._unflushed_bytes > PIPELINED_BYTES_MAX:
                 self._flush()
             if not self._deferred_events or self._is_write_paused:
                 break
@@ -474,7 +481,7 @@ class ServerConnection(asyncio.Protocol):
             return
         is_paused = self._unconsumed_bytes > limits.RECEIVE_PENDING_BYTES_HIGH or (
             not self.is_http2
-            and (self._is_write_paused or self._pipelined_bytes > limits.PIPELINED_BYTES_MAX)
+            and (self._is_write_paused or self._pipelined_bytes > PIPELINED_BYTES_MAX)
         )
         if is_paused != self._is_read_paused:
             self._is_read_paused = is_paused

@@ -14,6 +14,15 @@ from perdure.web.exchange import Application, Exchange
 if TYPE_CHECKING:
     from perdure.web.server_connection import ServerConnection
 
+# Timeout for a complete request head, from its first byte.
+REQUEST_HEAD_MS = 30_000
+# Longest pause of a client that sends a request body, and of one that reads a response.
+REQUEST_STALL_MS = 60_000
+RESPONSE_STALL_MS = 60_000
+# After a response to an unfinished request, the rest of the request is discarded for this long. If
+# the connection were closed at once, the client could lose the response.
+LINGER_MS = 2_000
+
 
 def connections_allowed() -> int:
     """Returns how many connections the process accepts.
@@ -32,10 +41,10 @@ class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
     connections_max: int = 0
     requests_per_connection_max: int = limits.REQUESTS_PER_CONNECTION_MAX
     idle_ms: int = limits.SERVER_IDLE_MS
-    head_ms: int = limits.REQUEST_HEAD_MS
-    request_stall_ms: int = limits.REQUEST_STALL_MS
-    response_stall_ms: int = limits.RESPONSE_STALL_MS
-    linger_ms: int = limits.LINGER_MS
+    head_ms: int = REQUEST_HEAD_MS
+    request_stall_ms: int = REQUEST_STALL_MS
+    response_stall_ms: int = RESPONSE_STALL_MS
+    linger_ms: int = LINGER_MS
 
     def __post_init__(self) -> None:
         if not self.connections_max:

@@ -13,7 +13,9 @@ from typing import Any, cast
 
 import msgspec
 
-from perdure.core.limits import TLS_HANDSHAKE_MS
+# Timeout for the handshake of TLS.
+TLS_HANDSHAKE_MS = 10_000
+
 
 _HANDSHAKE = 0x16  # the first byte of a TLS connection
 _READ_BYTES = 256 * 1024

@@ -12,8 +12,12 @@ from wsproto.events import BytesMessage, CloseConnection, Ping, TextMessage
 from wsproto.frame_protocol import CloseReason
 from wsproto.utilities import generate_accept_token, generate_nonce
 
-from perdure.core.limits import WEBSOCKET_MESSAGE_BYTES_MAX
+from perdure.core.limits import KIB
 from perdure.web.codec_interface import Headers
+
+# Proxies that reassemble WebSocket messages limit their size, some to 128 KiB.
+WEBSOCKET_MESSAGE_BYTES_MAX = 64 * KIB
+
 
 _VERSION = b"13"
 _KEY, _ACCEPT = b"sec-websocket-key", b"sec-websocket-accept"

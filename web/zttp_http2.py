@@ -10,7 +10,7 @@ from zttp import Data, EndOfMessage, NeedData, Request, Response
 
 from perdure.core.limits import (
     CONNECTION_WINDOW_BYTES,
-    FEED_BYTES_MAX,
+    KIB,
     RESETS_PER_CONNECTION_MAX,
     STREAM_WINDOW_BYTES,
     STREAMS_BEFORE_SETTINGS_MAX,
@@ -31,6 +31,10 @@ from perdure.web.codec_interface import (
 from perdure.web.refusals import HEAD_TOO_LARGE, http2_rejection
 from perdure.web.send_buffer import SendBuffer
 from perdure.web.zttp_events import STATUS_MAX, broken, lowered, request_head
+
+# Body bytes that the HTTP/2 library gets at once. It buffers what flow control holds back.
+FEED_BYTES_MAX = 64 * KIB
+
 
 _NO_ERROR = 0
 _INTERNAL_ERROR = 2

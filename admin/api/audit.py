@@ -11,11 +11,14 @@ from perdure.admin.api.leader_forwarding import ONE_PARTITION, by_partition_para
 from perdure.admin.api.partition_parts import query_other_nodes
 from perdure.admin.api.requests import Request
 from perdure.core.errors import NotImplementedHere
-from perdure.core.limits import AUDIT_PAGE_LINES_MAX
 from perdure.node.access.audit import Head, Line
 from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.audit_reader import read_newest, read_page
 from perdure.node.access.rights import Permission
+
+# Maximum number of lines in one response.
+AUDIT_PAGE_LINES_MAX = 1_000
+
 
 _AT = "/perdure/audit"
 LIMIT = parameters.number(

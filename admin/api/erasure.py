@@ -34,14 +34,7 @@ from perdure.core.ids import (
     partition_key_of,
     partition_of,
 )
-from perdure.core.limits import (
-    ADMIN_BODY_BYTES_MAX,
-    ERASURE_LISTED_MAX,
-    ERASURE_PAGE_ROWS,
-    ERASURE_RETRY_MS,
-    ERASURE_ROUNDS_MAX,
-    SCRUB_DELAY_MS,
-)
+from perdure.core.limits import ADMIN_BODY_BYTES_MAX, SCRUB_DELAY_MS
 from perdure.engine.apply_version import ERASURE
 from perdure.engine.erasure import caller_of, is_selected, object_selector
 from perdure.engine.erasure_commands import Erase, EraseState
@@ -59,6 +52,16 @@ from perdure.engine.tables.timers import outbox_counter
 from perdure.node.access.audit import ERASED_TEXT
 from perdure.node.access.rights import Permission
 from perdure.node.runtime.scrubber import schedule_scrub
+
+# An erasure proposes this many deletions at a time, so other calls wait only milliseconds.
+ERASURE_PAGE_ROWS = 200
+# It gives up after this many passes if matching invocations keep arriving.
+ERASURE_ROUNDS_MAX = 6
+# It retries a page for long enough to outlast a failover.
+ERASURE_RETRY_MS = 30_000
+# Objects in a request, and kept objects or callers in a report.
+ERASURE_LISTED_MAX = 1_000
+
 
 _STEP_AT, _REDACT_AT = f"{ERASURE_AT}/step", f"{ERASURE_AT}/redact"
 _POLL_S = 0.05

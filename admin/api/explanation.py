@@ -17,8 +17,11 @@ from perdure.admin.api.waiting_chain import LINKS_MAX, Chain, Link, describe, ob
 from perdure.admin.api.why import Action, actions_on
 from perdure.core.errors import NotFound, PerdureError
 from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
-from perdure.core.limits import WHY_MS_MAX
 from perdure.node.access.rights import Permission
+
+# Timeout for following a chain of waiting invocations through other nodes.
+WHY_MS_MAX = 200
+
 
 _ALONE = 1
 LINKS = parameters.number(

@@ -36,12 +36,16 @@ from perdure.core.ids import (
     parse_invocation_id,
     partition_of,
 )
-from perdure.core.limits import FIND_CANDIDATES_MAX, FIND_HITS_MAX
 from perdure.engine.tables.keys import after_prefix, object_group
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.caller import Caller
 from perdure.node.access.rights import Permission
 from perdure.node.registry.model import Registry, Service
+
+# Hits of a search by one word, and services or handlers that are looked at for it.
+FIND_HITS_MAX = 50
+FIND_CANDIDATES_MAX = 5_000
+
 
 _FOUND_AT = "/perdure/find"
 _TOGETHER = 3

@@ -72,7 +72,6 @@ from perdure.core.ids import (
     partition_of,
 )
 from perdure.core.limits import (
-    INSPECTION_MS_MAX,
     INSPECTION_PAGE_MAX,
     INSPECTION_ROWS_MAX,
     INSPECTION_ROWS_PER_ITERATION,
@@ -89,6 +88,10 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.caller import Caller
 from perdure.node.access.caller_message import to_message
 from perdure.node.access.rights import Permission
+
+# A list of the newest invocations ends after this time, as a shorter page.
+INSPECTION_MS_MAX = 60
+
 
 _LISTED_AT = "/perdure/invocations"
 _LOOKED_UP_AT = "/perdure/invocations/lookup"

@@ -13,17 +13,19 @@ from msgspec import UNSET
 
 from perdure.admin.api.json_types import Count, Given, Time
 from perdure.core.errors import PerdureError, TooManyRequests
-from perdure.core.limits import (
-    JOB_FAILED_IDS_MAX,
-    JOB_FAILURES_MAX,
-    JOB_INVOCATIONS_PER_SECOND,
-    JOB_INVOCATIONS_PER_STEP,
-    JOBS_KEPT_MAX,
-    JOBS_RUNNING_MAX,
-)
+from perdure.core.limits import JOBS_RUNNING_MAX
 from perdure.core.structured_logging import logger
 
 log = logger("admin")
+
+# Jobs change invocations in small steps, no faster than this, so that calls come first.
+JOB_INVOCATIONS_PER_SECOND = 500
+JOB_INVOCATIONS_PER_STEP = 25
+# Number of jobs that a node remembers, and of failures and failed ids that each job remembers.
+JOBS_KEPT_MAX = 100
+JOB_FAILURES_MAX = 20
+JOB_FAILED_IDS_MAX = 1_000
+
 
 Verb = Literal[
     "cancel",

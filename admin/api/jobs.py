@@ -47,13 +47,20 @@ from perdure.admin.invocation_status import STATUSES
 from perdure.core.entropy import ulid
 from perdure.core.errors import BadRequest, NotFound
 from perdure.core.ids import PartitionId
-from perdure.core.limits import JOB_IDS_MAX, JOB_PAGE_ROWS, JOB_PREVIEW_MS_MAX, JOB_PREVIEW_ROWS_MAX
+from perdure.core.limits import JOB_IDS_MAX
 from perdure.engine.apply_version import RUNS
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.caller_message import to_message
 from perdure.node.access.gate import require_any_target
 from perdure.node.access.rights import Permission
 from perdure.node.partition.hints import Topic
+
+# Number of invocations that a job reads at a time.
+JOB_PAGE_ROWS = 1_000
+# A preview of a job counts matches for this time. Rows that don't fit are counted up to a number.
+JOB_PREVIEW_MS_MAX = 2_000
+JOB_PREVIEW_ROWS_MAX = 1_000
+
 
 _JOBS_AT = "/perdure/jobs"
 _SAMPLE_COUNT = 10

@@ -35,8 +35,6 @@ from perdure.core.hashing import key_partition_key
 from perdure.core.ids import PartitionId, partition_key_of, partition_of
 from perdure.core.limits import (
     ADMIN_FORWARD_BYTES_MAX,
-    ADMIN_FORWARD_MS,
-    ADMIN_FORWARD_ONCE_MS,
     PARTITIONS_MAX,
     ROUTE_RETRY_MS_INITIAL,
     ROUTE_RETRY_MS_MAX,
@@ -47,6 +45,12 @@ from perdure.node.access.caller import Caller
 from perdure.node.access.caller_message import CallerMessage, to_message
 from perdure.node.partition.gateway import Gateway
 from perdure.node.partition.leader_directory import LeaderDirectory
+
+# Timeout of a request that is forwarded to another node.
+ADMIN_FORWARD_MS = 10_000
+# Timeout of a query whose response can omit a node that is late.
+ADMIN_FORWARD_ONCE_MS = 2_000
+
 
 PARTITION = "partition"
 ONE_PARTITION = parameters.number(

@@ -29,7 +29,6 @@ from perdure.admin.api.table_scan import store_of
 from perdure.core.errors import Conflict, NotFound
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import partition_of
-from perdure.core.limits import POOLS_SHOWN_MAX
 from perdure.engine.closed_pools import find_closed
 from perdure.engine.pool_rules import find_rule
 from perdure.engine.tables.partition_store import PartitionStore
@@ -44,6 +43,10 @@ from perdure.node.ruleset.rules import (
     remove_rules,
     version_of_rule,
 )
+
+# Scopes and limit keys that the admin API lists, those with the most waiting invocations first.
+POOLS_SHOWN_MAX = 1_000
+
 
 _LISTED_AT = "/perdure/limits"
 SCOPE = parameters.text("scope", "Return only this scope or shared pool.")

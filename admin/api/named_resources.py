@@ -10,7 +10,6 @@ from typing import Any, Literal
 
 from perdure.admin.api.context import Context
 from perdure.admin.api.stream_subscriptions import key_of
-from perdure.core.limits import FIND_KIND_MAX, FIND_NAMES_MAX
 from perdure.engine.tables.keys import after_prefix, key_range
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import is_pool
@@ -20,6 +19,12 @@ from perdure.node.access.caller import Caller
 from perdure.node.access.rights import Permission
 from perdure.node.sources.connectors import KAFKA, POSTGRES
 from perdure.node.streams.subscription_names import SERVICE, subscription_name
+
+# Hits of one kind, so that a thousand schedules hide no hook.
+FIND_KIND_MAX = 10
+# Names of each kind that a search compares in a partition, after those that begin with its word.
+FIND_NAMES_MAX = 1_000
+
 
 Kind = Literal[
     "schedule", "limit", "pool", "stream", "stream-subscription", "subscription", "kafka-cluster",

@@ -25,12 +25,7 @@ from perdure.admin.api.table_scan import store_of
 from perdure.core.errors import NotFound
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import InvocationId, format_invocation_id, partition_of
-from perdure.core.limits import (
-    OBJECT_INVOCATIONS_SHOWN,
-    OBJECT_PAGE_MAX,
-    OBJECT_QUEUE_POSITIONS_MAX,
-    PAYLOAD_SHOWN_BYTES,
-)
+from perdure.core.limits import PAYLOAD_SHOWN_BYTES
 from perdure.engine.objects import state_entries
 from perdure.engine.tables.invocations import Failure, FlowControl, filed_service, split_target_key
 from perdure.engine.tables.keys import (
@@ -45,6 +40,12 @@ from perdure.engine.tables.objects import Promise, WaitingInvocation
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.gate import check_permission
 from perdure.node.access.rights import Permission
+
+# Keys of an object list; invocations of one object, and places of its queue that are looked at.
+OBJECT_PAGE_MAX = 200
+OBJECT_INVOCATIONS_SHOWN = 100
+OBJECT_QUEUE_POSITIONS_MAX = 1_000
+
 
 _LISTED_AT = "/perdure/objects/{service}"
 PREFIX = parameters.text("prefix", "Return only keys that start with this prefix.")

@@ -6,10 +6,15 @@ from typing import Any
 
 from perdure.admin.api.requests import Response
 from perdure.admin.api.routes import Route
-from perdure.core.limits import WARNING_CHARACTERS_MAX, WARNINGS_LOGGED_MAX, WARNINGS_SENT_MAX
 from perdure.core.structured_logging import logger
 
 log = logger("admin")
+
+# Warnings about ignored parts of an admin request. Proxies limit the size of response headers.
+WARNINGS_SENT_MAX = 8
+WARNING_CHARACTERS_MAX = 200
+# So that a client that polls doesn't fill the log, a node remembers what it has logged.
+WARNINGS_LOGGED_MAX = 1000
 
 
 class RequestWarnings:

@@ -26,12 +26,7 @@ from perdure.admin.api.schedule_json import (
 from perdure.admin.api.table_scan import store_of
 from perdure.core.errors import BadRequest
 from perdure.core.hashing import key_partition_key
-from perdure.core.limits import (
-    SCHEDULE_BACKFILL_MAX,
-    SCHEDULE_BYTES_PER_RECORD,
-    SCHEDULE_PREVIEW_MAX,
-    SCHEDULE_RUNS_KEPT,
-)
+from perdure.core.limits import SCHEDULE_BACKFILL_MAX, SCHEDULE_BYTES_PER_RECORD, SCHEDULE_RUNS_KEPT
 from perdure.core.structured_logging import logger
 from perdure.engine.commands import (
     PauseSchedule,
@@ -68,6 +63,10 @@ from perdure.node.schedules.planned_times import read_times
 from perdure.node.schedules.zones import find_zone
 
 log = logger("admin")
+
+# Next times that a preview shows at most.
+SCHEDULE_PREVIEW_MAX = 100
+
 
 _AT = "/perdure/schedules"
 _PAGE_MAX = 200

@@ -8,10 +8,13 @@ from perdure.admin.api.requests import Request, Response, json_response
 from perdure.admin.api.routes import Success
 from perdure.admin.api.snapshot_json import Snapshots, SnapshotSet, SnapshotStarted, set_json
 from perdure.core.errors import SnapshotsUnavailable
-from perdure.core.limits import SNAPSHOT_RESPONSE_MS
 from perdure.node.access.rights import Permission
 from perdure.node.snapshots import snapshot_format
 from perdure.node.snapshots.scheduler import NO_DESTINATION
+
+# How long the request of an operator for a snapshot stays open. The snapshot is finished anyway.
+SNAPSHOT_RESPONSE_MS = 20_000
+
 
 ROUTES = Routes("node")
 

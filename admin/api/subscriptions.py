@@ -17,7 +17,7 @@ from perdure.admin.api.routes import Routing
 from perdure.admin.api.table_scan import store_of
 from perdure.core.errors import BadRequest, NotFound
 from perdure.core.ids import PartitionId, partition_of
-from perdure.core.limits import PARKED_READ_BYTES, PARKED_SHOWN_MAX
+from perdure.core.limits import MIB
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import OperatorResult
 from perdure.engine.commands import Invoke, ReleaseParked
@@ -41,6 +41,12 @@ from perdure.node.sources.settings import BEGINNING, END, redacted, split_sink
 from perdure.node.sources.statistics import SourcePartitionStatistics
 
 log = logger("admin")
+
+# Parked records that a request shows, tries again or deletes.
+PARKED_SHOWN_MAX = 100
+# It reads no further after so many bytes, because records of outboxes are stored whole.
+PARKED_READ_BYTES = 32 * MIB
+
 
 _AT = "/perdure/subscriptions/{subscription}"
 _SCAN_COUNT = 1_000

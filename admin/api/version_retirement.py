@@ -8,12 +8,14 @@ from perdure.admin.api.deployment_usage import DEPLOYMENTS_AT, DeploymentUsage, 
 from perdure.admin.api.partition_parts import query_partitions
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.ids import PartitionId
-from perdure.core.limits import VERSION_CHECK_MS
 from perdure.core.structured_logging import logger
 from perdure.node.connected.retirement import find_unserving, retire_versions
 from perdure.node.registry.model import Registry
 
 log = logger("admin")
+
+# How often a node checks for unused versions.
+VERSION_CHECK_MS = 1_800_000
 
 
 async def poll_forever(context: Context) -> None:

@@ -25,8 +25,12 @@ from perdure.cluster.metadata.register_store import MetadataStore
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.membership import MemberState, NodeRole
 from perdure.core.errors import BadRequest, MembershipRefused, MetadataUnavailable
-from perdure.core.limits import FD_TICK_MS, QUORUM_MOVE_MS
+from perdure.core.limits import FD_TICK_MS
 from perdure.node.access.rights import Permission
+
+# How long an operator's request to change the members stays open.
+QUORUM_MOVE_MS = 20_000
+
 
 NAMES = parameters.text("names", "The nodes, separated by commas.")
 AUTO = parameters.flag("auto", "Let the cluster replace failed or crowded voters afterwards.")

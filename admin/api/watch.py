@@ -12,16 +12,18 @@ from perdure.admin.api.permissions import limited_viewer
 from perdure.admin.api.requests import Request, Response, parse_invocation
 from perdure.core.errors import BadRequest, TooManyRequests
 from perdure.core.ids import InvocationId
-from perdure.core.limits import (
-    NOTIFICATIONS_BATCH_MS,
-    NOTIFICATIONS_PAUSE_MS,
-    WATCH_COMMENT_MS,
-    WATCH_STREAMS_MAX,
-)
+from perdure.core.limits import WATCH_STREAMS_MAX
 from perdure.node.access.caller import Caller
 from perdure.node.access.gate import check_permission
 from perdure.node.access.rights import Permission
 from perdure.node.partition.hints import ChangeFeed, PageSubscription, Topic
+
+# Change notifications are batched for this long, with a pause after each batch.
+NOTIFICATIONS_BATCH_MS = 250
+NOTIFICATIONS_PAUSE_MS = 500
+# On an idle stream, a comment at this interval keeps proxies from closing it.
+WATCH_COMMENT_MS = 15_000
+
 
 _TOPICS_MAX = 100
 _ALONE = ("overview", "cluster", "registry")

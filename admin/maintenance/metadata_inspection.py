@@ -13,11 +13,15 @@ from perdure.cluster.metadata.register_store import Registers, Versioned
 from perdure.cluster.protocol.membership import CLUSTER_KEY, NODES_PREFIX, ClusterMeta, NodeMeta
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.core.errors import MetadataUnavailable, NotFound
-from perdure.core.limits import METADATA_CHECK_MS, METADATA_RECHECK_MS
 from perdure.core.structured_logging import logger
 from perdure.node.access import sessions
 
 log = logger("metadata")
+
+# How often a node checks which members can be reached, and how often while one can't.
+METADATA_CHECK_MS = 10_000
+METADATA_RECHECK_MS = 1_000
+
 
 _TYPES: tuple[tuple[str, type[msgspec.Struct]], ...] = (
     (CLUSTER_KEY, ClusterMeta),

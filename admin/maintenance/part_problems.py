@@ -14,13 +14,18 @@ from perdure.admin.maintenance.problem_types import Problem, Severity, list_name
 from perdure.admin.maintenance.scrub_progress import find_stuck_scrubs
 from perdure.admin.maintenance.started_node import NodeComponents
 from perdure.core.durations import format_duration
-from perdure.core.limits import LONG_JOURNAL_ENTRIES, SLOW_QUEUE_MS
+from perdure.core.limits import LONG_JOURNAL_ENTRIES
 from perdure.node.connected.processes import WorkerInfo
 from perdure.node.registry.calls import HANDLER_PREFIX
 from perdure.node.runtime.base import RuntimeStatistics
 from perdure.node.sources.edits import address_of, kind_of, name_of
 from perdure.node.streams.subscription_names import id_of, without_path
 from perdure.node.webhooks.inbound import AWAKEABLE, split_handler
+
+# The status reports a handler once one of its invocations has queued for a slot for this long.
+# Ordinary bursts drain sooner.
+SLOW_QUEUE_MS = 60_000
+
 
 Failing = Mapping[str, str]
 """What doesn't work, by name, and why."""

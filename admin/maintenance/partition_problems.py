@@ -13,7 +13,11 @@ from perdure.cluster.protocol.table_digests import TablesComparison
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.core.durations import format_duration
 from perdure.core.errors import HistoryForsaken
-from perdure.core.limits import CHAIN_SEGMENTS_WARNING, REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
+from perdure.core.limits import REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
+
+# With this many segments in a partition's log, operators are warned that it isn't trimmed.
+CHAIN_SEGMENTS_WARNING = 200
+
 
 _WAITS = {
     "seal_quorum": "too few replicas are responding to find the end of its log",

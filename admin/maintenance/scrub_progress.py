@@ -3,9 +3,13 @@
 from perdure.admin.maintenance.started_node import NodeComponents
 from perdure.cluster.protocol.trim_policy import DurabilityMode
 from perdure.core.durations import format_duration
-from perdure.core.limits import SCRUB_DELAY_MS, SCRUB_OVERDUE_MS, SCRUB_PAUSE_MS_MAX
+from perdure.core.limits import SCRUB_DELAY_MS, SCRUB_PAUSE_MS_MAX
 from perdure.node.runtime.scrubber import ScrubTarget
 from perdure.node.runtime.snapshot_setup import trim_policy
+
+# A scrub that takes this much longer than estimated is reported as a problem.
+SCRUB_OVERDUE_MS = 3_600_000
+
 
 _CAUSES: dict[ScrubTarget, str] = {
     "tables": "they haven't been rewritten",

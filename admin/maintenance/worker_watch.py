@@ -15,7 +15,7 @@ from functools import partial
 import msgspec
 
 from perdure.core.clock import Clock
-from perdure.core.limits import WORKER_STATUS_BYTES_MAX, WORKER_STATUS_MS
+from perdure.core.limits import KIB
 from perdure.node.connected.processes import WorkerInfo
 from perdure.node.registry.catalogue import locate
 from perdure.node.registry.model import Deployment
@@ -24,6 +24,10 @@ from perdure.proto.worker_slots import STATUS_PATH, WorkerStatus, decode_status
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin
 from perdure.web.whole_response import WholeResponse, fetch
+
+# How often a node asks each worker for its status, and the size of the answer.
+WORKER_STATUS_MS = 5_000
+WORKER_STATUS_BYTES_MAX = 64 * KIB
 
 
 class StatusResponse(msgspec.Struct, frozen=True):

@@ -4,8 +4,11 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from perdure.core.limits import ENGINE_SCRAPE_MS
 from perdure.web.upgrade import UNIX, send_alone
+
+# How long a scrape waits for another engine process. Prometheus gives up after ten seconds.
+ENGINE_SCRAPE_MS = 5_000
+
 
 _HELP = b"# HELP "
 

@@ -14,13 +14,17 @@ from perdure.admin.sql.key_ranges import Order, Range, ScanRequirements
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError, QueryTooLarge
 from perdure.core.ids import InvocationId
-from perdure.core.limits import QUERY_PAUSE_MS, QUERY_SCAN_BYTES, QUERY_SCAN_ROWS
+from perdure.core.limits import QUERY_SCAN_BYTES, QUERY_SCAN_ROWS
 from perdure.engine.tables.keys import after_prefix
 from perdure.engine.tables.partition_store import TableId
 from perdure.engine.tables.ruleset import Rule
 from perdure.node.invoker.session_statistics import SessionStatistics
 from perdure.node.registry.model import Registry
 from perdure.storage.kv_store import Snapshot
+
+# A scan pauses for this time after it has worked for this time. The event loop can run meanwhile.
+QUERY_PAUSE_MS = 1
+
 
 _MERGE_ROWS_MIN = 8
 

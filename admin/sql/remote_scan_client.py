@@ -26,9 +26,12 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Request
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import OutcomeUnknown, PartitionUnavailable, QueryTooLarge, Unreachable
-from perdure.core.limits import QUERY_CANCEL_CHECK_MS, QUERY_OPEN_MS
+from perdure.core.limits import QUERY_OPEN_MS
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.partition.leader_directory import LeaderDirectory
+
+# How often a scan that waits for another node checks whether its statement was cancelled.
+QUERY_CANCEL_CHECK_MS = 250
 
 
 class RemoteReadView:

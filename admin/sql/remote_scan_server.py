@@ -35,14 +35,18 @@ from perdure.core.errors import (
 )
 from perdure.core.executor import Executor, SingleThreadExecutor
 from perdure.core.limits import (
+    QUERIES_MAX,
     QUERY_CHUNK_BYTES,
     QUERY_CHUNK_MS,
     QUERY_REMOTE_CHUNK_BYTES_MAX,
-    QUERY_REMOTE_SCAN_THREADS,
-    QUERY_REMOTE_SCANS_PER_PEER_MAX,
     QUERY_TIMEOUT_MS_MAX,
 )
 from perdure.node.registry.model import Registry
+
+# Statements of each other node that may read from this one, and the threads that they share.
+QUERY_REMOTE_SCANS_PER_PEER_MAX = 2 * QUERIES_MAX
+QUERY_REMOTE_SCAN_THREADS = 2
+
 
 _Key = tuple[int, int]
 _NextChunk = Callable[[], ScanChunk]

@@ -51,7 +51,7 @@ from perdure.core.ids import (
     partition_key_of,
     partition_of,
 )
-from perdure.core.limits import QUERY_ENTRY_JSON_BYTES_MAX, QUERY_SCAN_BYTES, QUERY_SCAN_ROWS
+from perdure.core.limits import MIB, QUERY_SCAN_BYTES, QUERY_SCAN_ROWS
 from perdure.engine.tables.invocations import Failure, Success, split_filed_service
 from perdure.engine.tables.journal import Entry, Event
 from perdure.engine.tables.journal_table import restore_entry
@@ -81,6 +81,10 @@ from perdure.engine.tables.streams import (
 from perdure.node.registry.model import Deployment, Service, ServiceType
 from perdure.node.streams.subscription_names import SERVICE, subscription_name, without_path
 from perdure.node.streams.subscription_state import MAIN, Subscription, decode_subscription
+
+# Larger journal entries have no JSON column. A byte may take four characters in JSON.
+QUERY_ENTRY_JSON_BYTES_MAX = 1 * MIB
+
 
 Column = Callable[[Any], Any]
 

@@ -9,7 +9,10 @@ from perdure.cli.checks.findings import Finding, Level
 from perdure.cli.errors import AdminApiError
 from perdure.cli.grants import last_use
 from perdure.core.clock import Clock
-from perdure.core.limits import KEY_UNUSED_MS
+
+# A key that hasn't been used for this long is reported.
+KEY_UNUSED_MS = 90 * 86_400_000
+
 
 _DAY_MS = 86_400_000
 

@@ -10,7 +10,10 @@ from perdure.cli.admin_client import AdminClient
 from perdure.cli.checks.findings import Finding, Level, ok
 from perdure.cli.disk import read_disk, summarize
 from perdure.core.clock import Clock
-from perdure.core.limits import CLOCK_SKEW_MS
+
+# Difference between the clocks of two machines. It makes timers fire early or late.
+CLOCK_SKEW_MS = 2_000
+
 
 Document = Mapping[str, object]
 

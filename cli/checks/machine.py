@@ -21,9 +21,6 @@ from perdure.core.limits import (
     DISK_FREE_AMPLE_BYTES,
     DISK_USED_CRITICAL_PERCENT,
     DISK_USED_WARNING_PERCENT,
-    OPEN_FILES_MIN,
-    SYNC_PROBES,
-    SYNC_SLOW_MS,
 )
 from perdure.node.bootstrap.advertised_address import advertised_cluster_address
 from perdure.node.bootstrap.metadata_member_config import listen_address
@@ -41,6 +38,13 @@ from perdure.storage.data_directory import (
     read_marker,
 )
 from perdure.storage.disk import sync_descriptor
+
+# Median time of a disk sync, and the number of syncs that are measured.
+SYNC_SLOW_MS = 20
+SYNC_PROBES = 32
+# Files and sockets that the system allows a process. Each connection and each log file is one.
+OPEN_FILES_MIN = 4_096
+
 
 _PROBE_BYTES = 4096
 _LOCK = "LOCK"

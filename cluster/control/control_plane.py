@@ -49,12 +49,14 @@ from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import MembershipRefused, NodeReplaced, PartitionUnavailable
-from perdure.core.limits import OFFER_WAIT_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
 from perdure.core.task_supervisor import Supervisor
 
 log = logger("membership")
+
+# How long a stopping node waits for other nodes to accept its leaderships.
+OFFER_WAIT_MS = 2_000
 
 
 class ControlPorts(msgspec.Struct, frozen=True, kw_only=True):

@@ -21,10 +21,13 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.transport.interface import Transport
 from perdure.core.clock import Clock
 from perdure.core.errors import MembershipRefused, MetadataConflict, MetadataUnavailable
-from perdure.core.limits import CONTROLLER_PAUSE_MS, CONTROLLER_TICK_MS
+from perdure.core.limits import CONTROLLER_TICK_MS
 from perdure.core.structured_logging import logger
 
 log = logger("controller")
+
+# Pause after a round that a change has started, so that one round handles several changes.
+CONTROLLER_PAUSE_MS = 50
 
 
 def view(membership: Membership, detector: FailureDetector) -> View | None:

@@ -35,7 +35,7 @@ from perdure.core.errors import (
     MetadataConflict,
     PerdureError,
 )
-from perdure.core.limits import JOIN_PAUSE_MS, REGISTER_EDIT_ROUNDS_MAX
+from perdure.core.limits import REGISTER_EDIT_ROUNDS_MAX
 from perdure.core.structured_logging import logger
 from perdure.storage.data_directory import (
     DIRECTORY_FORMAT_VERSION,
@@ -47,6 +47,10 @@ from perdure.storage.data_directory import (
 from perdure.storage.disk import Disk
 
 log = logger("membership")
+
+# Pause after another node took the node number that this one wanted. It doubles up to five times.
+JOIN_PAUSE_MS = 20
+
 
 PARTITIONS_PREFIX = "p/"
 

@@ -12,16 +12,16 @@ from perdure.cluster.metadata.register_store import Registers, Versioned
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import MetadataConflict, MetadataRegressed, MetadataUnavailable
-from perdure.core.limits import (
-    FORMATION_LOG_INTERVAL_MS,
-    REGISTER_NOTIFICATIONS_MAX,
-    REGISTER_REFRESH_MS,
-    REGISTER_RETRY_MS,
-)
+from perdure.core.limits import FORMATION_LOG_INTERVAL_MS, REGISTER_REFRESH_MS, REGISTER_RETRY_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import run_together
 
 log = logger("metadata")
+
+# With more changed registers than this, all are read at once. Each single read is a round of the
+# metadata quorum, and after the loss of a member every register counts as changed.
+REGISTER_NOTIFICATIONS_MAX = 16
+
 
 T = TypeVar("T")
 

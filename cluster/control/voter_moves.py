@@ -28,10 +28,13 @@ from perdure.cluster.protocol.voter_placement import VoterPlanner, VoterView, vo
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import MembershipRefused, MetadataConflict, MetadataUnavailable
-from perdure.core.limits import VOTER_CHECK_MS
 from perdure.core.structured_logging import logger
 
 log = logger("controller")
+
+# Interval at which the controller checks the metadata voters, if other nodes could replace them.
+VOTER_CHECK_MS = 10_000
+
 
 VOTERS_KEY = "voters"
 

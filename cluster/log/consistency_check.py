@@ -20,15 +20,19 @@ from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import LogDamaged, PerdureError
-from perdure.core.limits import (
-    DIGEST_EXTENT_RECORDS,
-    RECOVERY_REQUEST_MS,
-    VERIFY_CATCH_UP_MS,
-    VERIFY_POLL_MS,
-    VERIFY_THROTTLED_SHARE,
-    VERIFY_THROTTLED_WINDOW_RECORDS,
-    VERIFY_WINDOW_RECORDS,
-)
+from perdure.core.limits import RECOVERY_REQUEST_MS, VERIFY_POLL_MS
+
+# Replicas of a segment are compared in windows of this many records.
+VERIFY_WINDOW_RECORDS = 65_536
+# Each replica returns a checksum per this many records. Single records are compared only where
+# these checksums differ.
+DIGEST_EXTENT_RECORDS = 1_024
+# Before a comparison, replicas get this long to learn of the last commits.
+VERIFY_CATCH_UP_MS = 2_000
+# Scheduled comparisons use smaller windows and a tenth of the time, because nothing waits for them.
+VERIFY_THROTTLED_WINDOW_RECORDS = 4_096
+VERIFY_THROTTLED_SHARE = 0.1
+
 
 _TIMEOUT_S = RECOVERY_REQUEST_MS / 1000
 

@@ -18,19 +18,25 @@ import msgspec
 from perdure.core.clock import Clock
 from perdure.core.errors import LogFailed
 from perdure.core.executor import Executor
-from perdure.core.limits import (
-    DISK_FULL_RETRY_MS,
-    WAL_GROUP_BYTES_MAX,
-    WAL_INLINE_RARE_SYNC_MS_MAX,
-    WAL_INLINE_SYNC_MS_MAX,
-    WAL_MARK_IDLE_MS,
-)
+from perdure.core.limits import WAL_GROUP_BYTES_MAX
 from perdure.core.structured_logging import logger
 from perdure.storage.disk import DiskFullError
 from perdure.storage.wal import SegmentKey, Wal
 from perdure.storage.wal_format import FRAME_HEADER_BYTES, Frame, FrameType
 
 log = logger("wal")
+
+# After this time without a write, a MARK frame records the last synced group. Recovery can then
+# distinguish damage to that group from a torn write.
+WAL_MARK_IDLE_MS = 50
+# The event loop syncs the log itself while a sync takes no longer than this. Beyond it, handing the
+# group to the writer thread costs less than blocking the loop.
+WAL_INLINE_SYNC_MS_MAX = 0.5
+# The same limit while syncs are so rare that the loop is idle most of the time.
+WAL_INLINE_RARE_SYNC_MS_MAX = 4.0
+# How often a node with a full disk checks for free space.
+DISK_FULL_RETRY_MS = 1_000
+
 
 # Larger groups go to the thread: writing megabytes blocks the loop as long as a slow sync.
 _INLINE_BYTES_MAX = 256 * 1024

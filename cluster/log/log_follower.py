@@ -37,17 +37,19 @@ from perdure.cluster.protocol.log_types import Member, Release, SegmentKey, Segm
 from perdure.cluster.protocol.segment_chain import PartitionMeta, unsafe_close_of
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import LogDamaged, LogTrimmed, PerdureError, Unreachable
-from perdure.core.limits import (
-    READER_BATCH_MS,
-    READER_POLL_MS,
-    READER_RETRY_MS,
-    READER_SOURCE_MS,
-    RECOVERY_REQUEST_MS,
-)
+from perdure.core.limits import READER_SOURCE_MS, RECOVERY_REQUEST_MS
 from perdure.core.structured_logging import logger
 from perdure.storage.wal_format import Record
 
 log = logger("log")
+
+# A follower waits this long after a commit, to read several at once. Nothing waits for a follower.
+READER_BATCH_MS = 50
+# How often a follower asks other replicas for the end of the log, in case it missed a message.
+READER_POLL_MS = 2_000
+# Pause of a follower after a failed read.
+READER_RETRY_MS = 200
+
 
 _TIMEOUT_S = RECOVERY_REQUEST_MS / 1000
 _SOURCE_S = READER_SOURCE_MS / 1000

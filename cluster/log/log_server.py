@@ -37,11 +37,15 @@ from perdure.cluster.protocol.log_types import (
 )
 from perdure.cluster.protocol.message_codec import Message
 from perdure.cluster.protocol.segment_chain import PartitionMeta, unsafe_close_of
-from perdure.core.limits import OWN_DISK_LAG_MS_MAX, READ_CHUNK_BYTES_MAX, REPLICA_STAGED_BYTES_MAX
+from perdure.core.limits import MIB, OWN_DISK_LAG_MS_MAX, REPLICA_STAGED_BYTES_MAX
 from perdure.core.structured_logging import logger
 from perdure.storage.wal_format import Frame
 
 log = logger("log")
+
+# Records that are read from the log at once, for one message.
+READ_CHUNK_BYTES_MAX = 1 * MIB
+
 
 AckReceiver = Callable[[StoreAck | StoreRefused], None]
 

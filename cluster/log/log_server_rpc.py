@@ -30,7 +30,12 @@ from perdure.cluster.protocol.log_types import Member, StoreAck, StoreRefused
 from perdure.cluster.protocol.message_codec import Message, Peer, Request
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import PartitionUnavailable, PerdureError, Unreachable
-from perdure.core.limits import READ_INLINE_BYTES_MAX, RECOVERY_REQUEST_MS, REPLICA_STAGED_BYTES_MAX
+from perdure.core.limits import KIB, RECOVERY_REQUEST_MS, REPLICA_STAGED_BYTES_MAX
+
+# Up to this size, records are read over the session. More would delay its other messages, and get a
+# stream, which needs a new connection.
+READ_INLINE_BYTES_MAX = 256 * KIB
+
 
 R = TypeVar("R")
 

@@ -35,14 +35,15 @@ from perdure.cluster.protocol.message_codec import Message, Peer
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
-from perdure.core.limits import (
-    RECOVERY_REQUEST_MS,
-    RELEASE_DELAY_MS,
-    REPLICATION_ROUND_MS,
-    REPLICATION_TICK_MS,
-    STORE_BATCH_BYTES_MAX,
-)
+from perdure.core.limits import RECOVERY_REQUEST_MS, STORE_BATCH_BYTES_MAX
 from perdure.core.task_set import TaskSet
+
+# Replicas learn of a commit with the next records, or after this time at the latest.
+RELEASE_DELAY_MS = 50
+# How often a sequencer checks for missing acknowledgements while it waits for some.
+REPLICATION_TICK_MS = 50
+# How often sequencers send to deferred replicas.
+REPLICATION_ROUND_MS = 250
 
 
 class WrittenSegment(Protocol):

@@ -45,15 +45,16 @@ from perdure.core.errors import (
     RecordTooLarge,
 )
 from perdure.core.invariant import invariant
-from perdure.core.limits import (
-    RECORD_BYTES_MAX,
-    WAITING_BYTES_MAX,
-    WAITING_PROPOSALS_MAX,
-)
+from perdure.core.limits import MIB, RECORD_BYTES_MAX
 from perdure.core.structured_logging import logger
 from perdure.core.summary import Summary
 
 log = logger("log")
+
+# Proposals that wait for room in the window. Further ones are rejected with a request to retry.
+WAITING_PROPOSALS_MAX = 16_384
+WAITING_BYTES_MAX = 64 * MIB
+
 
 ReplicaProblem = ReplicaSealed | ReplicaLost | Stalled
 """Problems with replicas that a leader may react to while its log continues."""

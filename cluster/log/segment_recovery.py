@@ -21,10 +21,14 @@ from perdure.cluster.protocol.segment_recovery import (
     Wait,
 )
 from perdure.core.errors import LogDamaged, PerdureError, Unreachable
-from perdure.core.limits import RECOVERY_LOG_INTERVAL_MS, RECOVERY_REQUEST_MS, RECOVERY_RETRY_MS
+from perdure.core.limits import RECOVERY_REQUEST_MS, RECOVERY_RETRY_MS
 from perdure.core.structured_logging import logger
 
 log = logger("log")
+
+# How often a waiting recovery is logged again. It is logged at once when its reason changes.
+RECOVERY_LOG_INTERVAL_MS = 10_000
+
 
 R = TypeVar("R")
 T = TypeVar("T")

@@ -6,7 +6,10 @@ partitions alternate. Records are removed once they were read.
 
 from collections import deque
 
-from perdure.core.limits import RECENT_BYTES_MAX
+from perdure.core.limits import KIB
+
+# Latest records of a segment that are kept in memory until the follower on this node has read them.
+RECENT_BYTES_MAX = 256 * KIB
 
 
 class TailCache:

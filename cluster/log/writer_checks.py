@@ -14,7 +14,10 @@ from perdure.cluster.protocol.log_types import NodeId, SegmentParams, SegmentRef
 from perdure.cluster.protocol.quorum_math import Confirmations, rule_of
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import PerdureError
-from perdure.core.limits import PROBE_TIMEOUT_MS
+
+# Timeout for replicas to confirm that this node still leads. Reads wait for that.
+PROBE_TIMEOUT_MS = 2_000
+
 
 OnChecked = Callable[[bool], None]
 

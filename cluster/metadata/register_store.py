@@ -10,7 +10,10 @@ from typing import Protocol
 import msgspec
 
 from perdure.core.errors import MetadataTooLarge
-from perdure.core.limits import METADATA_KEY_BYTES_MAX, METADATA_VALUE_BYTES_MAX
+from perdure.core.limits import METADATA_VALUE_BYTES_MAX
+
+# Maximum size of a register's key.
+METADATA_KEY_BYTES_MAX = 512
 
 
 class Versioned(msgspec.Struct, frozen=True):

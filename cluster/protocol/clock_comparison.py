@@ -15,7 +15,12 @@ from collections.abc import Collection
 import msgspec
 
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.core.limits import CLOCK_ERROR_MS_MAX, CLOCK_READINGS
+
+# Others lead instead of a node whose clock is further from theirs than this. Synchronized clocks
+# differ by milliseconds, and a heartbeat is rarely late by seconds.
+CLOCK_ERROR_MS_MAX = 10_000
+# Readings of a node's clock that are compared: the least delayed one counts.
+CLOCK_READINGS = 4
 
 
 class Median(msgspec.Struct, frozen=True):

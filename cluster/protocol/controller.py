@@ -25,17 +25,21 @@ from perdure.cluster.protocol.nodeset_renewal import NodesetRenewal, has_outdate
 from perdure.cluster.protocol.placement import WorkerCandidate, place_leaders, place_replicas
 from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
 from perdure.core.hashing import hash_parts
-from perdure.core.limits import (
-    BALANCE_PAUSE_MS,
-    BALANCE_SETTLE_MS,
-    CLAIM_TIMEOUT_MS,
-    LEADER_MOVE_PAUSE_MS,
-    LEADER_MOVES_MAX,
-    REPLICA_CHANGES_MAX,
-    REPLICA_LAG_RECORDS_MAX,
-    REPLICA_REPAIR_MS,
-    SEGMENT_RENEWALS_MAX,
-)
+from perdure.core.limits import CLAIM_TIMEOUT_MS, REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
+
+# Replica sets that change at once. Each new replica may copy a whole partition.
+REPLICA_CHANGES_MAX = 8
+# Leaderships that a node hands over or takes over at once.
+LEADER_MOVES_MAX = 4
+# Pause of a node after moves that weren't urgent, for example for balance.
+LEADER_MOVE_PAUSE_MS = 10_000
+# Segments of a leader that are replaced at once because they lack replicas. There are many, because
+# the loss of one more node could make such a partition unavailable.
+SEGMENT_RENEWALS_MAX = 32
+# Leaderships are not balanced until a new controller has run for this long, nor for the pause after
+# a failover.
+BALANCE_SETTLE_MS = 10_000
+BALANCE_PAUSE_MS = 60_000
 
 
 class View(msgspec.Struct, frozen=True):

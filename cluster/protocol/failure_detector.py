@@ -22,12 +22,16 @@ from perdure.cluster.protocol.message_codec import Message
 from perdure.core.limits import (
     FD_DEAD_TICKS,
     FD_ISOLATED_TICKS,
-    FD_PEERS_PER_TICK,
     FD_PORT_CLOSED_TICKS,
-    FD_REPORT_TICKS,
     FD_RESET_TICKS,
     FD_SUSPECT_TICKS,
 )
+
+# Nodes that get a heartbeat per tick, at least. There is one more each time that the cluster
+# doubles.
+FD_PEERS_PER_TICK = 2
+# Once a second, a heartbeat also reports the replicas that its sender runs.
+FD_REPORT_TICKS = 4
 
 
 class AnnouncedState(IntEnum):

@@ -37,7 +37,12 @@ from perdure.core.errors import (
     WrongCluster,
     catalogue,
 )
+from perdure.core.limits import KIB
 from perdure.core.secret import Secret
+
+# Largest message of a handshake: names, ids, nonces. It is read before the sender is authenticated.
+FABRIC_HELLO_BYTES_MAX = 4 * KIB
+
 
 VERSION = 2
 VERSION_MIN = 2
@@ -255,7 +260,7 @@ class Handshake:
 
     def refusal(self, failure: PerdureError) -> bytes:
         """Returns the message to send before closing the stream."""
-        reason = failure.message.encode()[: limits.FABRIC_HELLO_BYTES_MAX // 4]
+        reason = failure.message.encode()[: FABRIC_HELLO_BYTES_MAX // 4]
         proof = self._prove(b"refused")
         text = reason.decode(errors="ignore")
         return _pack(HandshakeRefused(failure.code, text, proof))
@@ -275,7 +280,7 @@ class Handshake:
 
     def _unpack(self, frame: bytes) -> Message:
         """Returns the only message of a frame, or raises the refusal that it contains."""
-        if len(frame) > limits.FABRIC_HELLO_BYTES_MAX:
+        if len(frame) > FABRIC_HELLO_BYTES_MAX:
             raise IncompatibleNode("the received bytes are too long for a handshake message")
         try:
             messages = [received.message for received in FrameDecoder().messages(frame)]

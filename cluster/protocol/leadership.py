@@ -34,10 +34,6 @@ from perdure.cluster.protocol.message_codec import Message
 from perdure.cluster.protocol.segment_chain import Claim, PartitionMeta
 from perdure.core.invariant import invariant
 from perdure.core.limits import (
-    CLAIM_BACKOFF_MS_INITIAL,
-    CLAIM_BACKOFF_MS_MAX,
-    CLAIM_RANK_WAIT_MS,
-    CLAIM_RECHECK_MS,
     CLAIM_TIMEOUT_MS,
     CUT_OFF_PAUSE_MS,
     CUT_OFF_RESIGN_MS,
@@ -45,6 +41,15 @@ from perdure.core.limits import (
     NOMINATION_GRACE_MS,
     NOMINATION_VALID_MS,
 )
+
+# Each replica waits this much longer per rank before it claims, so that claims don't collide.
+CLAIM_RANK_WAIT_MS = 500
+# How long a node that hears only a minority waits for the leader once it reaches the metadata. That
+# is enough to connect again after a network partition.
+CLAIM_RECHECK_MS = 6_000
+# Pauses after a failed claim.
+CLAIM_BACKOFF_MS_INITIAL = 500
+CLAIM_BACKOFF_MS_MAX = 10_000
 
 
 class ReplicaState(Enum):

@@ -15,7 +15,12 @@ from perdure.cluster.protocol.nodesets import (
 )
 from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
-from perdure.core.limits import NODESET_RATINGS_MAX, NODESET_RETRY_MS
+
+# If a new segment didn't get the better nodeset that the controller expected, the leader sees the
+# cluster differently. The controller then waits this long, because each attempt pauses calls.
+NODESET_RETRY_MS = 5 * 60 * 1000
+# Nodesets that the controller rates in one round. Each takes up to half a millisecond.
+NODESET_RATINGS_MAX = 64
 
 
 class _Servers(msgspec.Struct, frozen=True):

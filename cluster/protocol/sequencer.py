@@ -35,20 +35,32 @@ from perdure.cluster.protocol.log_types import (
 from perdure.cluster.protocol.quorum_math import check_nodeset_size, committed_tail, rule_of
 from perdure.core.invariant import invariant
 from perdure.core.limits import (
-    COMMIT_STALL_MS,
     DEFERRED_BYTES_MAX,
     FABRIC_QUEUE_BYTES_HIGH,
-    PEER_IN_FLIGHT_BYTES_MAX,
-    PEER_NEARER_MS,
-    PEER_SLOW_MS,
+    MIB,
     REPLICA_BACKLOG_BYTES_MAX,
-    REPLICA_BACKLOG_MS_MAX,
     STORE_BATCH_BYTES_MAX,
-    STORE_RETRY_MS,
     WINDOW_BYTES_MAX,
     WINDOW_RECORDS_MAX,
 )
 from perdure.storage.wal_format import Record, encode_own_record, encode_record
+
+# Records of one segment that are sent to a replica and not acknowledged.
+PEER_IN_FLIGHT_BYTES_MAX = 32 * MIB
+# Records are sent again after this time without an acknowledgement. Sessions deliver in order and
+# report when they break, so this only happens if a response is lost.
+STORE_RETRY_MS = 2_000
+# A replica that takes longer than this to acknowledge is skipped if another one can take its place.
+PEER_SLOW_MS = 100
+# Across zones, a deferred replica replaces another one if it acknowledges this much sooner. Without
+# a margin, replicas at the same distance would keep changing places.
+PEER_NEARER_MS = 2
+# How long committed records stay in memory for a lagging replica. After that, it reads them from
+# other replicas.
+REPLICA_BACKLOG_MS_MAX = 10_000
+# Without a commit for this long, the leader chooses other replicas.
+COMMIT_STALL_MS = 5_000
+
 
 _OFFSETS_MAX = 1 << 31
 # Weight of a round trip that is longer than the estimate. A shorter one replaces the estimate.

@@ -35,11 +35,10 @@ import msgspec
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import Nodes
 from perdure.core.invariant import invariant
-from perdure.core.limits import (
-    DEAD_REPLICA_LAG_BYTES_MAX,
-    DEAD_REPLICA_LAG_MS_MAX,
-    TRIM_DELAY_MS,
-)
+from perdure.core.limits import DEAD_REPLICA_LAG_BYTES_MAX, TRIM_DELAY_MS
+
+# A dead replica prevents trimming for at most this long.
+DEAD_REPLICA_LAG_MS_MAX = 24 * 3_600_000
 
 
 class DurabilityMode(Enum):

@@ -19,7 +19,14 @@ from perdure.cluster.protocol.membership import (
     Nodes,
     WorkerState,
 )
-from perdure.core.limits import VOTER_REPAIR_MS, VOTER_RETRY_MS, VOTER_SETTLE_MS
+
+# A voter counts as failed after it hasn't voted for this long. Most nodes return earlier.
+VOTER_REPAIR_MS = 5 * 60 * 1000
+# The metadata moves automatically only after the same move has been the best one for this long,
+# with none of its nodes restarting. This is also the shortest time between two automatic moves.
+VOTER_SETTLE_MS = 2 * 60 * 1000
+# How long the controller prefers other nodes after a new voter has failed that check.
+VOTER_RETRY_MS = 30 * 60 * 1000
 
 
 class VoterView(msgspec.Struct, frozen=True, kw_only=True):

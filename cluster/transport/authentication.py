@@ -10,9 +10,14 @@ import msgspec
 
 from perdure.core import limits
 from perdure.core.errors import InvalidConfiguration
+from perdure.core.limits import KIB
 from perdure.core.secret import Secret
 from perdure.core.text_files import read_bytes, to_utf8
 from perdure.web.tls_files import explaining_failures, load_authority, load_pair, read_stamps
+
+# Files with keys, secrets and certificates. A private key has some hundred bytes.
+KEY_FILE_BYTES_MAX = 64 * KIB
+
 
 NODE_NAME = "node.perdure.internal"
 """The name in all certificates that are made from a secret: the handshake says which node it is."""
@@ -126,7 +131,7 @@ def read_secret(path: Path) -> ClusterSecret:
         InvalidConfiguration: the file can't be read, or the secret is too short.
     """
     with explaining_failures(path):
-        content = read_bytes(path)[: limits.KEY_FILE_BYTES_MAX]
+        content = read_bytes(path)[:KEY_FILE_BYTES_MAX]
     verbatim = content.strip()
     if len(verbatim) < limits.FABRIC_SECRET_BYTES_MIN:
         raise InvalidConfiguration(

@@ -6,7 +6,13 @@ Compression runs on the event loop, so it has a budget. Frames beyond that are s
 import zlib
 
 from perdure.cluster.protocol.message_codec import Deflated, encode
-from perdure.core import limits
+from perdure.core.limits import KIB, MIB
+
+# Frames to other zones are compressed from this size on, within a byte budget per tick and node.
+# At 12 to 22 ms per MB, that takes less than a tenth of the event loop's time.
+FABRIC_COMPRESSED_BYTES_MIN = 4 * KIB
+FABRIC_COMPRESSED_BYTES_PER_TICK = 4 * MIB
+
 
 _LEVEL = 1  # level 6 takes two or three times as long, and saves a few percent more
 _SAMPLE_BYTES = 2048
@@ -20,11 +26,11 @@ class Compressor:
         self.refill()
 
     def refill(self) -> None:
-        self._budget_bytes = limits.FABRIC_COMPRESSED_BYTES_PER_TICK
+        self._budget_bytes = FABRIC_COMPRESSED_BYTES_PER_TICK
 
     def compress(self, frame: bytes) -> bytes:
         """Returns a frame with the same messages: a smaller one if that is worth the time."""
-        if not limits.FABRIC_COMPRESSED_BYTES_MIN <= len(frame) <= self._budget_bytes:
+        if not FABRIC_COMPRESSED_BYTES_MIN <= len(frame) <= self._budget_bytes:
             return frame
         if len(frame) > 4 * _SAMPLE_BYTES:
             middle = len(frame) // 2

@@ -40,15 +40,27 @@ from perdure.core.task_supervisor import Supervisor
 
 log = logger("fabric")
 
+# Each side of a session sends at least one message per tick.
+FABRIC_TICK_MS = 1_000
+# Pauses between attempts to connect to a member again.
+FABRIC_RETRY_MS_INITIAL = 50
+FABRIC_RETRY_MS_MAX = 2_000
+# Maximum number of concurrent streams per peer.
+FABRIC_STREAMS_PER_PEER_MAX = 1_024
+# Concurrent handshakes. One more connection closes the one that has been silent the longest.
+FABRIC_HANDSHAKES_MAX = 64
+FABRIC_HANDSHAKE_MS = 5_000
+
+
 M = TypeVar("M", bound=Message)
 R = TypeVar("R")
 Q = TypeVar("Q", bound=Request[Any])
 
 _ANONYMOUS = Peer(GUEST, 0, 0, b"")
 _RETRY = RetryPolicy(
-    initial_interval_ms=limits.FABRIC_RETRY_MS_INITIAL,
+    initial_interval_ms=FABRIC_RETRY_MS_INITIAL,
     exponentiation_factor=2,
-    interval_ms_max=limits.FABRIC_RETRY_MS_MAX,
+    interval_ms_max=FABRIC_RETRY_MS_MAX,
     attempts_max=None,
 )
 
@@ -113,9 +125,7 @@ class Fabric:
         self._on_session: list[Callable[[Peer, bool], None]] = []
         self._on_port_closed: list[Callable[[NodeId], None]] = []
         self._is_closed = False
-        self._ticker = asyncio.get_running_loop().call_later(
-            limits.FABRIC_TICK_MS / 1000, self._tick
-        )
+        self._ticker = asyncio.get_running_loop().call_later(FABRIC_TICK_MS / 1000, self._tick)
 
     # --- Interface --------------------------------------------------------------------------------
 
@@ -364,7 +374,7 @@ class Fabric:
         if self._is_closed:
             stream.close()
             return
-        if len(self._pending_handshakes) >= limits.FABRIC_HANDSHAKES_MAX:
+        if len(self._pending_handshakes) >= FABRIC_HANDSHAKES_MAX:
             # The oldest one gives way: a flood of connections must not keep members out.
             oldest = next(iter(self._pending_handshakes))
             del self._pending_handshakes[oldest]  # now: its task may end after the next stream
@@ -389,7 +399,7 @@ class Fabric:
     async def _handle_stream(self, stream: FrameStream) -> None:
         accepted: tuple[Peer, Purpose] | None = None
         try:
-            async with asyncio.timeout(limits.FABRIC_HANDSHAKE_MS / 1000):
+            async with asyncio.timeout(FABRIC_HANDSHAKE_MS / 1000):
                 accepted = await self._handshaker.accept(stream)
         except (TimeoutError, ConnectionBroken, RejectedByPeer) as failure:
             self._handshaker.record_failure(failure, stream.remote, None)
@@ -407,7 +417,7 @@ class Fabric:
         session = self._make_session(stream, peer)
         if purpose == Purpose.SESSION and peer.node != GUEST:
             await self._run_inbound_session(session)
-        elif len(self._short_sessions) < limits.FABRIC_HANDSHAKES_MAX:
+        elif len(self._short_sessions) < FABRIC_HANDSHAKES_MAX:
             await self._run_short_session(session)
         else:
             stream.close()
@@ -437,7 +447,7 @@ class Fabric:
 
     async def _serve_stream(self, stream: FrameStream, peer: Peer) -> None:
         count = sum(other == peer for other in self._streams.values())
-        if peer.node == GUEST or count >= limits.FABRIC_STREAMS_PER_PEER_MAX:
+        if peer.node == GUEST or count >= FABRIC_STREAMS_PER_PEER_MAX:
             stream.close()
             return
         self._streams[stream] = peer
@@ -488,9 +498,7 @@ class Fabric:
             self._closing[node] = member.previous_closed or member.closed
 
     def _tick(self) -> None:
-        self._ticker = asyncio.get_running_loop().call_later(
-            limits.FABRIC_TICK_MS / 1000, self._tick
-        )
+        self._ticker = asyncio.get_running_loop().call_later(FABRIC_TICK_MS / 1000, self._tick)
         if self._compressor is not None:
             self._compressor.refill()
         for session in self._sessions():

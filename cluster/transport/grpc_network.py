@@ -49,6 +49,10 @@ from perdure.web.socket_options import do_nothing, dont_delay
 from perdure.web.tls import ServerTls
 from perdure.web.tls_files import CurrentContext
 
+# How long a closed connection may still send what was written to it.
+FABRIC_LINGER_MS = 1_000
+
+
 CONNECT = "/perdure.cluster.Node/Connect"
 _CODEC = "auto"
 
@@ -140,7 +144,7 @@ class GrpcNetwork:
         if self._leaving:
             await asyncio.wait(self._leaving)
         if server is not None:
-            await server.aclose(limits.FABRIC_LINGER_MS / 1000)
+            await server.aclose(FABRIC_LINGER_MS / 1000)
 
     def _serve(self, exchange: Exchange) -> "_Stream":
         stream = _Stream(exchange.remote, exchange)
@@ -341,7 +345,7 @@ class _Request:
         self._connection.close()
         # What was written may still leave, but a peer that doesn't read can't delay the end.
         loop = asyncio.get_running_loop()
-        loop.call_later(limits.FABRIC_LINGER_MS / 1000, self._transport.abort)
+        loop.call_later(FABRIC_LINGER_MS / 1000, self._transport.abort)
 
     # --- StreamListener -------------------------------------------------------------------------
 

@@ -22,15 +22,20 @@ from perdure.core import limits
 from perdure.core.entropy import Entropy
 from perdure.core.errors import NotAuthenticated, PerdureError, UnknownMember
 from perdure.core.limits import (
-    FABRIC_HANG_UP_GRACE_MS,
     FABRIC_NEW_MEMBER_GRACE_MS,
     FABRIC_REJECTED_ACTIVE_MS,
     FABRIC_REJECTED_LOG_INTERVAL_MS,
-    FABRIC_REJECTED_PEERS_MAX,
 )
 from perdure.core.structured_logging import logger
 
 log = logger("fabric")
+
+# Peers whose refusals are remembered. An attacker could use a new address each time.
+FABRIC_REJECTED_PEERS_MAX = 1_024
+# A node that starts may be too busy for handshakes. So those that end without a reason are reported
+# as refusals only if they last this long.
+FABRIC_HANG_UP_GRACE_MS = 30_000
+
 
 # A TLS alert of the other side is reported only as text. These words identify it.
 _TLS_WORDS = ("ssl", "certificate")

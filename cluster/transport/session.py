@@ -35,6 +35,11 @@ from perdure.core.structured_logging import logger
 
 log = logger("fabric")
 
+# A node that is silent for this many ticks is disconnected. Each node counts its own ticks, so that
+# it doesn't blame the others after it was paused itself.
+FABRIC_SILENT_TICKS_MAX = 4
+
+
 _NUMBER_MAX = 0xFFFF_FFFF
 
 
@@ -320,7 +325,7 @@ class Session:
     def tick(self) -> None:
         """Runs once per tick: sends a ping if idle, and ends silent and stalled sessions."""
         self._ticks_silent += 1
-        if self._ticks_silent > limits.FABRIC_SILENT_TICKS_MAX:
+        if self._ticks_silent > FABRIC_SILENT_TICKS_MAX:
             self.close("the other node was silent for too long")
             return
         outbox = self.outbox

@@ -24,13 +24,17 @@ from perdure.cluster.protocol.message_codec import (
 from perdure.cluster.transport.interface import Counters, StreamHandler
 from perdure.cluster.transport.network import FrameStream
 from perdure.cluster.transport.session import Outbox
-from perdure.core import limits
 from perdure.core.errors import PerdureError, Unreachable
+from perdure.core.limits import MIB
 from perdure.core.structured_logging import logger
 
 log = logger("fabric")
 
-_GRANT_BYTES = limits.FABRIC_STREAM_CREDIT_BYTES // 2
+# Flow control window: the bytes that a stream may send ahead of its receiver.
+FABRIC_STREAM_CREDIT_BYTES = 1 * MIB
+
+
+_GRANT_BYTES = FABRIC_STREAM_CREDIT_BYTES // 2
 _NUMBER = 1  # of the request; a stream has no other
 
 
@@ -85,7 +89,7 @@ class StreamServer:
         self._counters = counters
         self._outbox = Outbox(stream, counters)
         self._decoder = FrameDecoder()
-        self._credit = limits.FABRIC_STREAM_CREDIT_BYTES
+        self._credit = FABRIC_STREAM_CREDIT_BYTES
         self._changed = asyncio.Event()
 
     async def run(self, handler_for: Callable[[type[Message]], StreamHandler[Any] | None]) -> None:

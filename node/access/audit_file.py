@@ -15,13 +15,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from perdure.core.limits import (
-    AUDIT_FILE_BYTES_MAX,
-    AUDIT_FILES_MAX,
-    AUDIT_RESERVE_BYTES,
-    KIB,
-    MIB,
-)
+from perdure.core.limits import KIB, MIB
 from perdure.node.access.audit import (
     DELETED,
     REDACTED,
@@ -35,6 +29,13 @@ from perdure.node.access.audit import (
     shown_forms,
 )
 from perdure.storage.disk import DiskFullError, OsDisk, OsFile, make_durable_folder, sync_path
+
+# Files of a node, and the size at which the next one begins.
+AUDIT_FILES_MAX = 16
+AUDIT_FILE_BYTES_MAX = 64 * MIB
+# Kept free for changes that an operator makes while the disk is full.
+AUDIT_RESERVE_BYTES = 64 * KIB
+
 
 _NODE_ITSELF = "node"
 _RESERVE = "reserve"

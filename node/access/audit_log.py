@@ -20,20 +20,25 @@ from perdure.cluster.metadata.register_store import MetadataStore, Versioned
 from perdure.core.clock import Clock
 from perdure.core.errors import AuditUnwritable, DiskFull, MetadataUnavailable
 from perdure.core.executor import Executor, run_in_executor
-from perdure.core.limits import (
-    AUDIT_AGGREGATION_MS,
-    AUDIT_CLOSE_MS,
-    AUDIT_KINDS_MAX,
-    AUDIT_PUBLISH_MS,
-    AUDIT_READ_MS,
-    AUDIT_REJECTION_MS,
-)
 from perdure.core.structured_logging import logger
 from perdure.node.access.audit import AuditedRequest, Event, Head, Sealed
 from perdure.node.access.audit_file import AuditFiles
 from perdure.node.access.repeated_events import RepeatedEvents
 
 log = logger("audit")
+
+# The end of the log is published so long after a new line, together with those of this time.
+AUDIT_PUBLISH_MS = 200
+# Lines that stand for many are written at this interval.
+AUDIT_AGGREGATION_MS = 60_000
+# A node that stops waits this long to publish it.
+AUDIT_CLOSE_MS = 1_000
+# Refusals of a caller for the same reason, and readers of the same service, have a line each time.
+AUDIT_REJECTION_MS = 60_000
+AUDIT_READ_MS = 3_600_000
+# Callers and reasons that have lines of their own.
+AUDIT_KINDS_MAX = 1_000
+
 
 T = TypeVar("T")
 Batch = list[tuple[Event, "asyncio.Future[int] | None"]]

@@ -7,8 +7,11 @@ from pathlib import Path
 import msgspec
 
 from perdure.core.errors import BadRequest
-from perdure.core.limits import AUDIT_PAGE_BYTES
+from perdure.core.limits import MIB
 from perdure.node.access.audit_file import list_files
+
+# Size of the lines in one response.
+AUDIT_PAGE_BYTES = 1 * MIB
 
 
 class Page(msgspec.Struct, frozen=True):

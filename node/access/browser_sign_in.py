@@ -14,9 +14,12 @@ import msgspec
 
 from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest, CredentialsRefused
-from perdure.core.limits import SIGNED_IN_BYTES_MAX
 from perdure.node.access.rules import Claims, Issuer, Rule, has_claim
 from perdure.web.codec_interface import Headers
+
+# What a cookie keeps of a user. Browsers refuse cookies of more than 4 KiB.
+SIGNED_IN_BYTES_MAX = 2_500
+
 
 CALLBACK = "/perdure/sign-in/callback"
 _PAGES = "/ui/"

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from perdure.core.limits import REJECTED_NOTED, REJECTED_NOTED_MS
 from perdure.node.access.gate import Authenticator, PortStatistics
 from perdure.node.access.key_use import KeyUse
 from perdure.node.access.lazy_identities import LazyIdentities
@@ -15,6 +14,11 @@ from perdure.node.access.store import AccessStore
 
 if TYPE_CHECKING:  # imported with the first issuer
     from perdure.node.access.issuers import Issuers
+
+# So many requests with wrong credentials from one address are a finding, for this time after the
+# last one: a client with an old key, or an attack.
+REJECTED_NOTED = 100
+REJECTED_NOTED_MS = 3_600_000
 
 
 class PortAuthenticators(msgspec.Struct, frozen=True):

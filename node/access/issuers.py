@@ -17,17 +17,7 @@ import msgspec
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import CredentialsRefused, IssuerUnavailable, PerdureError, TooManyRequests
-from perdure.core.limits import (
-    HELD_REQUEST_MS,
-    ISSUER_KEYS_FRESH_MS,
-    ISSUER_KEYS_USED_MS,
-    ISSUER_RETRY_MS,
-    ISSUER_TIMEOUT_MS,
-    TOKEN_CHECKS_PER_ADDRESS,
-    TOKEN_CHECKS_PER_SECOND,
-    TOKENS_REMEMBERED,
-    TOKENS_REMEMBERED_MS,
-)
+from perdure.core.limits import HELD_REQUEST_MS, ISSUER_TIMEOUT_MS
 from perdure.core.structured_logging import logger
 from perdure.node.access.caller import Caller
 from perdure.node.access.issuer_client import IssuerClient
@@ -44,6 +34,19 @@ from perdure.node.access.tokens import (
 )
 
 log = logger("access")
+
+# A checked token is looked up by its digest for this long: a signature takes 0.4 ms.
+TOKENS_REMEMBERED_MS = 5 * 60_000
+TOKENS_REMEMBERED = 10_000
+# Signatures checked within a second: at most a tenth of a core. One client can't use all of them.
+TOKEN_CHECKS_PER_SECOND = 200
+TOKEN_CHECKS_PER_ADDRESS = 50
+# Keys of an issuer are fetched again after this time; sooner after a failure, or if one is unknown.
+ISSUER_KEYS_FRESH_MS = 3_600_000
+ISSUER_RETRY_MS = 30_000
+# While an issuer is away, its last keys stay in use.
+ISSUER_KEYS_USED_MS = 24 * 3_600_000
+
 
 _NAME_SAFE = "/:|@+=,~ "  # beside letters, digits and _.-
 

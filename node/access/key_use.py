@@ -13,7 +13,11 @@ import msgspec
 from perdure.cluster.metadata.register_store import Registers
 from perdure.core.clock import Clock
 from perdure.core.errors import MetadataUnavailable
-from perdure.core.limits import KEY_USE_POLL_MS, KEY_USE_WRITE_MS
+
+# A key's last use is tracked to the minute, and stored once an hour.
+KEY_USE_POLL_MS = 60_000
+KEY_USE_WRITE_MS = 3_600_000
+
 
 _PREFIX = "access-used/"
 Times = dict[bytes, int]

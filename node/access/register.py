@@ -11,14 +11,13 @@ import msgspec
 from msgspec.structs import replace
 
 from perdure.core.errors import BadRequest, Conflict, NotFound
-from perdure.core.limits import (
-    API_KEY_DIGESTS_MAX,
-    API_KEY_EXPIRES_SOON_MS,
-    API_KEY_NAME_MAX,
-    API_KEYS_MAX,
-)
+from perdure.core.limits import API_KEY_EXPIRES_SOON_MS, API_KEY_NAME_MAX, API_KEYS_MAX
 from perdure.node.access.rights import Grant
 from perdure.node.access.rules import Issuer, Proxy, Rule
+
+# Secrets of one key that are valid at the same time, while it is rolled.
+API_KEY_DIGESTS_MAX = 4
+
 
 KEY = "access"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]*", re.ASCII)

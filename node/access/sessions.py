@@ -15,8 +15,12 @@ from hashlib import sha256
 
 import msgspec
 
-from perdure.core.limits import SESSION_KEY_MS, SESSION_MS, SIGN_IN_MS
+from perdure.core.limits import SESSION_MS, SIGN_IN_MS
 from perdure.web.codec_interface import Headers
+
+# The keys that sign session cookies are rotated daily.
+SESSION_KEY_MS = 24 * 3_600_000
+
 
 KEY = "access-sessions"
 COOKIE = "perdure"

@@ -11,10 +11,15 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 
 from perdure.core.errors import CredentialsRefused
-from perdure.core.limits import ISSUER_KEYS_MAX, TOKEN_LEEWAY_S
 
 if TYPE_CHECKING:
     from jwt import PyJWK
+
+# Tolerated difference between the clocks of an issuer and of this node.
+TOKEN_LEEWAY_S = 60
+# Maximum number of signing keys per issuer.
+ISSUER_KEYS_MAX = 64
+
 
 Claims = Mapping[str, Any]
 

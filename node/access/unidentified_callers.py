@@ -2,7 +2,9 @@
 
 from typing import NamedTuple
 
-from perdure.core.limits import CALLER_USER_AGENT_BYTES_MAX, UNAUTHENTICATED_CALLERS_MAX
+# Callers without credentials that an open port remembers, by address and program.
+UNAUTHENTICATED_CALLERS_MAX = 256
+CALLER_USER_AGENT_BYTES_MAX = 200
 
 
 class CallerActivity(NamedTuple):

@@ -19,10 +19,15 @@ from perdure.cluster.transport.fabric import Fabric
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.cluster.transport.network import ConnectionBroken, FrameStream, Network
 from perdure.core.errors import MembershipRefused, PerdureError, Unreachable
-from perdure.core.limits import METADATA_TRY_MS, VOTER_DIAL_MS, VOTER_LISTEN_MS
+from perdure.core.limits import METADATA_TRY_MS
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.bootstrap.bootstrap_messages import CheckMemberPorts, MemberPortsChecked
 from perdure.node.bootstrap.metadata_member_config import member_address
+
+# Before a move, each new voter has this long to connect to the member ports of the others, which
+# stay open for the second time.
+VOTER_DIAL_MS = 5_000
+VOTER_LISTEN_MS = 20_000
 
 
 class MemberPorts:

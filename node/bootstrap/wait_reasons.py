@@ -12,11 +12,15 @@ from perdure.cluster.transport.authentication import TlsFiles
 from perdure.cluster.transport.interface import Transport
 from perdure.core.clock import Clock
 from perdure.core.errors import MetadataUnavailable, PerdureError, ResponseLost, Unreachable
-from perdure.core.limits import FORMATION_LOG_INTERVAL_MS, FORMATION_LOG_INTERVAL_MS_MAX
+from perdure.core.limits import FORMATION_LOG_INTERVAL_MS
 from perdure.core.retry import Backoff
 from perdure.core.structured_logging import logger
 from perdure.node.bootstrap.own_certificate import find_certificate_fault
 from perdure.node.config.model import Config
+
+# The interval between log messages doubles up to this value.
+FORMATION_LOG_INTERVAL_MS_MAX = 60_000
+
 
 _PROBE_S = 2.0
 _TLS_WORDS = ("ssl", "certificate", "encryption")

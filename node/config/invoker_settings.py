@@ -10,11 +10,11 @@ from perdure.core.limits import (
     EAGER_STATE_BYTES_MAX,
     FUNCTION_BODY_BYTES_MAX,
     FUNCTION_CALLS_MAX,
-    FUNCTION_COMPRESSION_BYTES_MIN,
     KEEP_ALIVE_INTERVAL_MS,
     KEEP_ALIVE_TIMEOUT_MS,
     KIB,
     MESSAGE_BYTES_MAX,
+    MIB,
 )
 from perdure.core.secret import Secret
 from perdure.node.config.modes import ALL_NODES
@@ -30,6 +30,10 @@ from perdure.node.config.value_types import (
     optional,
     size,
 )
+
+# Requests from this size on are compressed. For smaller ones it isn't worthwhile.
+FUNCTION_COMPRESSION_BYTES_MIN = 4 * MIB
+
 
 _SECOND_MS = 1_000
 _MINUTE_MS = 60 * _SECOND_MS

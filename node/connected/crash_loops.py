@@ -6,7 +6,12 @@ goodbye, and that a new process of the same program then connects from the same 
 
 from typing import NamedTuple
 
-from perdure.core.limits import CRASH_LOOP_CRASHES, CRASH_LOOP_MS, DEPARTED_WORKERS_MAX
+from perdure.core.limits import DEPARTED_WORKERS_MAX
+
+# This many crashes of a worker, each within this time of the last one, are a crash loop.
+CRASH_LOOP_CRASHES = 3
+CRASH_LOOP_MS = 120_000
+
 
 CrashSite = tuple[str, str]
 """A machine and a deployment."""

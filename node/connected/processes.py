@@ -11,7 +11,7 @@ from typing import Any, cast
 import msgspec
 
 from perdure.core.errors import IssuerUnavailable, PerdureError, TooManyRequests
-from perdure.core.limits import CONNECTED_CHECK_MS, DEPARTED_WORKERS_MAX
+from perdure.core.limits import DEPARTED_WORKERS_MAX
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
 from perdure.node.connected.crash_loops import CrashLoops
@@ -24,6 +24,10 @@ from perdure.web.request_stream import Origin, RequestStream, StreamFailure, Str
 from perdure.web.whole_response import WholeResponse, fetch
 
 log = logger("handlers")
+
+# How often such a service has to show its credentials again. A revoked key ends within a minute.
+CONNECTED_CHECK_MS = 45_000
+
 
 _CREDENTIALS = b"/credentials"
 _OK = 200

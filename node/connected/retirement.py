@@ -7,9 +7,11 @@ from collections.abc import Container
 
 from msgspec.structs import replace
 
-from perdure.core.limits import VERSION_KEPT_MS
 from perdure.node.registry.model import Registry
 from perdure.node.registry.versions import is_program
+
+# How long an unused version of a program is retained.
+VERSION_KEPT_MS = 86_400_000
 
 
 def find_unserving(registry: Registry) -> set[str]:

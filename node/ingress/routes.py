@@ -16,8 +16,12 @@ import msgspec
 from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound
 from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
 from perdure.core.ids import IdError, InvocationId, parse_awakeable_id, parse_invocation_id
-from perdure.core.limits import INGRESS_PATH_SLASHES_MAX, INGRESS_PATH_SLASHES_MIN
 from perdure.node.registry.model import ServiceType
+
+# Slashes in the path of a call, from the shortest route to the longest one.
+INGRESS_PATH_SLASHES_MIN = 2
+INGRESS_PATH_SLASHES_MAX = 7
+
 
 RESERVED = "restate"
 READY = "/ready"

@@ -19,7 +19,6 @@ from perdure.core.errors import (
     WebhookSecretUnusable,
 )
 from perdure.core.ids import IdError, parse_awakeable_id
-from perdure.core.limits import WEBHOOK_REJECTION_SHOWN_MS
 from perdure.core.structured_logging import logger
 from perdure.engine.commands import Invoke, Signal
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind
@@ -41,6 +40,11 @@ from perdure.web.exchange import Exchange
 from perdure.web.header_fields import combine
 
 log = logger("webhook")
+
+# A refused webhook is reported for so long. Many senders repeat it meanwhile. A stranger that knows
+# the URL doesn't raise an alarm for good.
+WEBHOOK_REJECTION_SHOWN_MS = 24 * 3600 * 1000
+
 
 _NOT_FORWARDED = frozenset({"connection", "host", "content-length", "transfer-encoding"})
 _RESERVED = ("x-restate-", "x-perdure-")

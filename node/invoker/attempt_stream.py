@@ -19,13 +19,10 @@ from perdure.core.errors import AbortTimeout, SelfCall, ServiceUnreachable
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.invariant import invariant
 from perdure.core.limits import (
-    DRAIN_MS,
     EFFECT_BYTES_PER_RECORD_MAX,
     EFFECTS_PER_RECORD_MAX,
-    ENTRY_CHUNK_BYTES,
-    KEY_HEADER_BYTES_MAX,
+    KIB,
     POOL_HOLD_MS_MAX,
-    RUN_HOLD_MS,
 )
 from perdure.engine.actions import Outcome, Recorded, Stale
 from perdure.engine.apply_version import LABELS, POOL_HOLDS, STREAM_WRITERS
@@ -57,6 +54,17 @@ from perdure.web.request_stream import RequestStream, StreamFailure
 
 if TYPE_CHECKING:  # most nodes trace nothing
     from perdure.node.tracing.attempt_spans import AttemptTrace
+
+# After the last frame of an attempt, further output of the service is discarded for this long.
+DRAIN_MS = 5_000
+# A command that starts a step waits this long for the next command, to share its log record.
+RUN_HOLD_MS = 50
+# Journal entries are sent in chunks of about this size, one HTTP/2 frame.
+ENTRY_CHUNK_BYTES = 16 * KIB
+# An object key is also sent in a header, for proxies that route by it. Longer ones are only in the
+# body, because many servers and proxies refuse a request with 8 KiB of headers.
+KEY_HEADER_BYTES_MAX = 2 * KIB
+
 
 _STREAMS_HEADER = b"x-perdure-streams"
 _STREAM_FRAMES_HEADER = (stream_frames.HEADER.encode(), stream_frames.VERSION.encode())

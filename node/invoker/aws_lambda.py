@@ -12,11 +12,15 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from perdure.core.keep_alive import keep_alive_options
-from perdure.core.limits import CONNECT_TIMEOUT_MS, FUNCTION_CALLS_MAX, FUNCTION_READ_TIMEOUT_MS
+from perdure.core.limits import CONNECT_TIMEOUT_MS, FUNCTION_CALLS_MAX
 from perdure.node.registry.model import Function
 
 if TYPE_CHECKING:
     from botocore.exceptions import BotoCoreError, ClientError
+
+# Functions run for at most 30 minutes. A connection that is silent for longer is dead.
+FUNCTION_READ_TIMEOUT_MS = 31 * 60 * 1000
+
 
 _NO_LIBRARY = (
     "calling AWS Lambda functions requires the botocore package: pip install 'perdure[lambda]'"

@@ -7,12 +7,15 @@ backlog of any size costs no memory, and a new leader doesn't have to read it.
 from collections.abc import Callable, Iterator
 
 from perdure.core.ids import InvocationId
-from perdure.core.limits import BACKLOG_WINDOW_COUNT
 from perdure.engine.apply_version import INVOKED_INDEX
 from perdure.engine.tables.invocations import Invoked, Status, split_status_key
 from perdure.engine.tables.invoked_index import Position
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.fair_queue import FairQueue
+
+# Invocations of one handler's backlog that a partition reads from its tables at a time.
+BACKLOG_WINDOW_COUNT = 128
+
 
 _SCAN_COUNT = 1024
 _BEFORE_ALL_IDS = InvocationId(b"")

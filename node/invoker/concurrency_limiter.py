@@ -24,15 +24,20 @@ from functools import partial
 from typing import Protocol
 
 from perdure.core.limits import (
-    ATTEMPTS_BUSY_MAX,
     ATTEMPTS_BUSY_SILENCE_MS_MAX,
     ATTEMPTS_BUSY_SILENCE_MS_MIN,
     UNSENT_BYTES_MAX,
-    UNSENT_CHECK_MS,
 )
 from perdure.node.invoker.fair_queue import FairQueue
 from perdure.node.registry.catalogue import Route
 from perdure.web.request_stream import Origin
+
+# Attempts that keep one service busy at once. Further ones wait. That is enough for processes on
+# many cores, and few enough for a single process that runs all of them on one core.
+ATTEMPTS_BUSY_MAX = 128
+# How often the unsent data is added up, at most: that takes time for each stream.
+UNSENT_CHECK_MS = 50
+
 
 # A silence this many times as long as the usual response time means that an attempt waits.
 _SILENCE_FACTOR = 4

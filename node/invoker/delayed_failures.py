@@ -3,9 +3,14 @@
 from collections import OrderedDict
 
 from perdure.core.ids import InvocationId
-from perdure.core.limits import DELAYED_CHECKS_MAX, DELAYED_CHECKS_MIN, PERSISTENT_FAILURES
+from perdure.core.limits import PERSISTENT_FAILURES
 from perdure.engine.tables.invocations import Invocation, Queued
 from perdure.engine.tables.partition_store import PartitionStore
+
+# Counting the invocations in long retry delays rereads their rows until it has confirmed this many,
+# and reads at most this many.
+DELAYED_CHECKS_MIN = 16
+DELAYED_CHECKS_MAX = 2_000
 
 
 class DelayedFailures:

@@ -7,13 +7,7 @@ admin API, so nothing is kept between them.
 import asyncio
 
 from perdure.core.clock import Clock
-from perdure.core.limits import (
-    DISCOVERY_RETRIES_MAX,
-    DISCOVERY_RETRY_INITIAL_MS,
-    DISCOVERY_TIMEOUT_MS,
-    FUNCTION_DISCOVERY_TIMEOUT_MS,
-    MANIFEST_BYTES_MAX,
-)
+from perdure.core.limits import MANIFEST_BYTES_MAX
 from perdure.core.structured_logging import logger
 from perdure.node.invoker.interfaces import FunctionClient
 from perdure.node.invoker.lambda_caller import FunctionStream
@@ -36,6 +30,13 @@ from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import RequestStream, StreamFailure, StreamListener
 
 log = logger("discovery")
+
+# Timeout and retry policy of discovery requests.
+DISCOVERY_TIMEOUT_MS = 10_000
+DISCOVERY_RETRIES_MAX = 4
+DISCOVERY_RETRY_INITIAL_MS = 100
+# Discovery takes longer than with other services if the function has to start first.
+FUNCTION_DISCOVERY_TIMEOUT_MS = 30_000
 
 
 class Discovery:

@@ -4,14 +4,14 @@ These functions run for every step, mostly with one or two effects. They use pla
 generator would cost more than its items.
 """
 
-from perdure.core.limits import (
-    EFFECT_BYTES_PER_RECORD_MAX,
-    EFFECTS_PER_RECORD_MAX,
-    HELD_EFFECTS_BYTES_MAX,
-    HELD_EFFECTS_MAX,
-)
+from perdure.core.limits import EFFECT_BYTES_PER_RECORD_MAX, EFFECTS_PER_RECORD_MAX
 from perdure.engine.attempt_effects import Append, CompleteRun, Effect
 from perdure.proto.frames import MessageType
+
+# Maximum number and size of the commands that wait to share a log record.
+HELD_EFFECTS_MAX = 64
+HELD_EFFECTS_BYTES_MAX = 16 * 1024
+
 
 _STORED = (Append, CompleteRun)
 _RUN_COMMAND = int(MessageType.RUN_COMMAND)

@@ -8,7 +8,10 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from perdure.core.limits import HANDLER_SHARE
+# Each handler may always run this fraction (1/n) of them, even if that exceeds the limit. Otherwise
+# a handler that hangs could block all others, also those that it waits for.
+HANDLER_SHARE = 10
+
 
 T = TypeVar("T")
 

@@ -21,7 +21,7 @@ from perdure.core.errors import (
     PerdureError,
 )
 from perdure.core.ids import InvocationId, format_invocation_id
-from perdure.core.limits import FAILED_ATTEMPTS_MAX, PERSISTENT_FAILURES
+from perdure.core.limits import PERSISTENT_FAILURES
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import NoOutput, Outcome, Recorded
 from perdure.engine.attempt_effects import (
@@ -74,6 +74,10 @@ from perdure.node.registry.catalogue import Route
 from perdure.proto.step_reports import StepFailure, StepReport
 
 log = logger("invoker")
+
+# Failed attempts of a running session whose times are known. Events leave out equal failures.
+FAILED_ATTEMPTS_MAX = 50
+
 NEEDS_CORRECTION = 572  # the code with which an SDK reports a bug in the user's code
 
 _REJECTED_RETRY_MS = 1_000.0

@@ -14,13 +14,7 @@ import msgspec
 
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId
-from perdure.core.limits import (
-    BACKING_OFF_MAX,
-    CONCURRENT_INVOCATIONS_MAX,
-    SESSIONS_PER_ITERATION_MAX,
-    SESSIONS_WITHOUT_WORKER_MAX,
-    STEPS_END_MS,
-)
+from perdure.core.limits import CONCURRENT_INVOCATIONS_MAX, STEPS_END_MS
 from perdure.engine.actions import Outcome
 from perdure.engine.attempt_effects import Yield
 from perdure.engine.commands import Effects
@@ -35,6 +29,17 @@ from perdure.node.invoker.invocation_session import NO_PIN, InvocationSession
 from perdure.node.invoker.retries import RetryState
 from perdure.node.invoker.slot_reclaimer import SlotReclaimer
 from perdure.node.invoker.step_owners import StepOwners
+
+# Invocations of a partition that wait for a retry, in addition to the running ones. Each needs a
+# few KiB of memory. Beyond it, others start only within their handler's share.
+BACKING_OFF_MAX = 2_000
+# Sessions that a partition starts for a handler while no worker is connected for it. They only
+# wait, so a few are enough to report the cause. The other invocations stay in the backlog.
+SESSIONS_WITHOUT_WORKER_MAX = 100
+# Sessions that a partition starts from its backlog in one iteration of the event loop. Filling all
+# slots at once would keep other calls waiting for half a second.
+SESSIONS_PER_ITERATION_MAX = 16
+
 
 # Attempts that end sooner never get a timer.
 _TIMER_GRACE_SECONDS = 0.05

@@ -5,7 +5,10 @@ aborted, and retried when half of the budget is free. Retrying earlier would slo
 The oldest reservation is never refused, so one attempt always completes and frees memory.
 """
 
-from perdure.core.limits import UNFINISHED_BYTES_MAX, UNFINISHED_BYTES_SMALL
+from perdure.core.limits import KIB, UNFINISHED_BYTES_MAX
+
+# Smaller incomplete messages don't count, because the network may cut any message.
+UNFINISHED_BYTES_SMALL = 64 * KIB
 
 
 class ReceiveBudget:

@@ -15,16 +15,16 @@ import msgspec
 
 from perdure.core.clock import Clock
 from perdure.core.errors import InvalidConfiguration
-from perdure.core.limits import (
-    IDENTITY_LEEWAY_S,
-    IDENTITY_TOKEN_REUSED_S,
-    IDENTITY_TOKENS_MAX,
-)
+from perdure.core.limits import IDENTITY_LEEWAY_S, IDENTITY_TOKEN_REUSED_S
 from perdure.core.text_files import read_utf8
 from perdure.web.codec_interface import Headers
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+# Cached tokens: one per handler, and one per frequently called object.
+IDENTITY_TOKENS_MAX = 4_096
+
 
 SERVICE_KEY_HEADER = b"x-restate-service-key"
 _SCHEME_HEADER = b"x-restate-signature-scheme"

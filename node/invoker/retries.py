@@ -11,13 +11,19 @@ Hooks and metrics use ``failures_in_a_row``, which counts failures regardless of
 import msgspec
 
 from perdure.core.entropy import Entropy
-from perdure.core.limits import PERSISTENT_FAILURES, RETRY_DELAY_KEEPS_SLOTS_MS, RETRY_DELAY_MS_MAX
+from perdure.core.limits import PERSISTENT_FAILURES
 from perdure.core.retry import with_jitter
 from perdure.engine.attempt_effects import AttemptFailed, BackOff, Effect, Fail, PauseAttempt
 from perdure.engine.tables.invocations import Failure, Invocation
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.node.invoker.attempt_protocol import Behavior, Failed
 from perdure.node.registry.model import InvocationRetryPolicy, OnMaxAttempts
+
+# During a longer retry delay, an invocation leaves its places in a scope to others.
+RETRY_DELAY_KEEPS_SLOTS_MS = 2_000
+# Longest delay that a service may request for a retry. A later date can't be represented.
+RETRY_DELAY_MS_MAX = 100 * 365 * 24 * 3600 * 1000
+
 
 # Servers close connections as they like. So many losses in a row are retried at once, uncounted.
 _SILENT_RETRIES_MAX = 3

@@ -9,7 +9,7 @@ import msgspec
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.executor import PoolExecutor
-from perdure.core.limits import DELIVERY_MS_MAX, FENCE_FRESH_MS, READ_REST_MS
+from perdure.core.limits import DELIVERY_MS_MAX, FENCE_FRESH_MS
 from perdure.core.structured_logging import logger
 from perdure.node.config.invoker_settings import InvokerConfig
 from perdure.node.config.model import Config
@@ -37,6 +37,10 @@ if TYPE_CHECKING:
     from perdure.node.invoker.request_identity import RequestIdentity
 
 log = logger("node")
+
+# A busy connection to a service is read at most once in this time, because each read wakes several
+# threads.
+READ_REST_MS = 1
 
 
 class FunctionClients:

@@ -5,10 +5,16 @@ from collections.abc import Callable, Mapping
 from operator import attrgetter
 
 from perdure.core.ids import InvocationId
-from perdure.core.limits import CONTENDED_CHECK_MS, CONTENDED_IDLE_MS, CONTENDED_IDLE_MS_PER_ENTRY
 from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.fair_queue import SlotPool
 from perdure.node.invoker.invocation_session import InvocationSession
+
+# While invocations queue for slots, attempts that have waited this long are suspended. Each journal
+# entry adds a millisecond, so that a replay always costs much less than the wait before it.
+CONTENDED_IDLE_MS = 1_000
+CONTENDED_IDLE_MS_PER_ENTRY = 1
+# How often a partition with queued invocations looks for such attempts.
+CONTENDED_CHECK_MS = 250
 
 
 class SlotReclaimer:

@@ -12,18 +12,22 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from perdure.core.ids import InvocationId
-from perdure.core.limits import (
-    CULPRIT_DEATHS,
-    CULPRITS_REMEMBERED_MAX,
-    ISOLATED_EXIT_WAIT_MS,
-    ISOLATED_WORKERS_MAX,
-    SUSPECT_DEATHS,
-    WORKER_POLL_MS,
-)
+from perdure.core.limits import WORKER_POLL_MS
 from perdure.engine.tables.invocations import Worker
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.proto.step_reports import StepCrash
 from perdure.proto.supervision import IsolatedExit, RunningStep
+
+# An invocation is a suspect once this many workers have died under it. One death is too common to
+# justify running hour-long steps one at a time.
+SUSPECT_DEATHS = 2
+# A suspect is paused once this many more have died.
+CULPRIT_DEATHS = 3
+CULPRITS_REMEMBERED_MAX = 10_000
+# Isolated workers that a node uses at a time, per deployment and machine. Each loads the program.
+ISOLATED_WORKERS_MAX = 4
+# How long a node waits for the parent to report that.
+ISOLATED_EXIT_WAIT_MS = 30_000
 
 
 class IsolatedWorker:

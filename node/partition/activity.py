@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from perdure.core.ids import InvocationId
-from perdure.core.limits import HISTORY_ENTRIES_MAX, HISTORY_ENTRY_BYTES, HISTORY_PAUSE_MS
+from perdure.core.limits import HISTORY_ENTRIES_MAX, KIB
 from perdure.engine.actions import (
     Action,
     CallRejected,
@@ -36,6 +36,12 @@ from perdure.node.partition.invocation_phases import (
     time_spent,
     with_waits,
 )
+
+# Reading a journal entry takes up to 6 us, and larger entries count as several. With this pause per
+# entry and handler, sampling all handlers costs 0.3 % of the CPU.
+HISTORY_ENTRY_BYTES = 16 * KIB
+HISTORY_PAUSE_MS = 2
+
 
 OVERVIEW, CLUSTER, REGISTRY = Topic("overview"), Topic("cluster"), Topic("registry")
 

@@ -11,7 +11,9 @@ from contextlib import suppress
 import msgspec
 
 from perdure.core.ids import IdError, InvocationId, parse_invocation_id
-from perdure.core.limits import NOTIFICATIONS_PENDING_MAX
+
+# Maximum number of change notifications that wait for one watcher.
+NOTIFICATIONS_PENDING_MAX = 1_000
 
 
 class Topic(msgspec.Struct, frozen=True):

@@ -16,13 +16,15 @@ from math import log2
 import msgspec
 
 from perdure.core.ids import InvocationId
-from perdure.core.limits import (
-    HISTORY_HANDLERS_MAX,
-    HISTORY_SAMPLES_MAX,
-    HISTORY_SLOWEST_COUNT,
-    HISTORY_STEPS_MAX,
-)
+from perdure.core.limits import HISTORY_SLOWEST_COUNT
 from perdure.node.partition.invocation_phases import Step, TimeBreakdown
+
+# Maximum number of handlers with their own history, which takes about 200 KiB each.
+HISTORY_HANDLERS_MAX = 60
+# Bounds on the samples and the steps that the history stores.
+HISTORY_SAMPLES_MAX = 128
+HISTORY_STEPS_MAX = 256
+
 
 FINE_MS, FINE_COUNT = 10_000, 360
 """Steps of the last hour."""

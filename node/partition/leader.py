@@ -17,7 +17,6 @@ from perdure.cluster.protocol.log_types import Proposal
 from perdure.core.clock import Clock
 from perdure.core.errors import OutcomeUnknown, PartitionUnavailable, PerdureError, ReadOnly
 from perdure.core.ids import InvocationId, partition_key_of
-from perdure.core.limits import EXPIRY_PAUSE_MS
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import (
     AbortAttempt,
@@ -81,6 +80,11 @@ if TYPE_CHECKING:  # only clusters have one
     from perdure.node.partition.leader_fence import Fence
 
 log = logger("partition")
+
+# Pause after each record that deletes expired data, because retention isn't urgent. Eight
+# partitions still delete some 10,000 invocations a second, as many as they can accept.
+EXPIRY_PAUSE_MS = 40
+
 
 _TERM_COMMANDS = (Announce, DataLoss)  # the first records of a term
 _NO_LOG = SegmentLogStatistics(0, 0, 0, 0, 0)

@@ -16,10 +16,15 @@ from collections.abc import Callable
 
 from perdure.cluster.log.segment_log import SegmentLog
 from perdure.core.clock import Clock
-from perdure.core.limits import FENCE_FRESH_MS, FENCE_RETRY_MS, FENCE_SAMPLE_MS
+from perdure.core.limits import FENCE_FRESH_MS
 from perdure.core.task_supervisor import spawn_critical
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.partition.processor import Proposed
+
+# How often the time of an append is recorded, to know what its commit confirms.
+FENCE_SAMPLE_MS = 50
+# Pause after replicas failed to confirm the leadership.
+FENCE_RETRY_MS = 100
 
 
 class Fence:

@@ -10,7 +10,6 @@ from collections.abc import Callable
 
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId
-from perdure.core.limits import RESULT_REQUESTS_PER_RECORD_MAX, RESULT_REQUESTS_RETRY_MS
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
 from perdure.engine.actions import Outcome
@@ -21,6 +20,12 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.schedules import schedule_address, split_schedule_key
 
 log = logger("partition")
+
+# Invocations for which one log record requests results again after a loss.
+RESULT_REQUESTS_PER_RECORD_MAX = 16
+# Pause after such a record was rejected.
+RESULT_REQUESTS_RETRY_MS = 250
+
 
 Propose = Callable[[RequestResults, Callable[[Outcome], None]], None]
 

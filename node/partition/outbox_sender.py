@@ -16,16 +16,19 @@ import msgspec
 
 from perdure.core.errors import PerdureError
 from perdure.core.invariant import invariant
-from perdure.core.limits import (
-    OUTBOX_ERA_COUNT,
-    OUTBOX_STALL_MS,
-    OUTBOX_TRIM_INTERVAL_MS,
-    OUTBOX_WINDOW_COUNT,
-)
+from perdure.core.limits import OUTBOX_ERA_COUNT
 from perdure.core.timer import Timer
 from perdure.engine.tables.keys import outbox_key, split_outbox_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing
+
+# Outbox messages to one partition that are sent and not acknowledged. Others stay in the table.
+OUTBOX_WINDOW_COUNT = 1_024
+# Messages are sent again after this time without an acknowledgement. A commit takes far less.
+OUTBOX_STALL_MS = 1_000
+# How often acknowledged messages are deleted from the outbox, together.
+OUTBOX_TRIM_INTERVAL_MS = 50
+
 
 _REJECTED_RETRY_SECONDS = 0.05
 _SCAN_COUNT = 1024

@@ -6,7 +6,6 @@ import msgspec
 
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import InvocationId, partition_of
-from perdure.core.limits import POOLS_MEASURED_MAX
 from perdure.engine.pool_rules import limit_of
 from perdure.engine.tables.invocations import modified_at_ms
 from perdure.engine.tables.partition_store import PartitionStore
@@ -19,6 +18,10 @@ from perdure.engine.tables.pools import (
     turn_key,
 )
 from perdure.node.partition.gateway import LocalPartition
+
+# Scopes and limit keys with metrics.
+POOLS_MEASURED_MAX = 200
+
 
 # Rows of a scope that are searched for the invocation that has waited longest.
 _ROWS_MAX = 200

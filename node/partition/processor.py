@@ -19,13 +19,7 @@ from perdure.core.errors import DataDirectoryTooNew, DiskFull, PartitionUnavaila
 from perdure.core.executor import Executor
 from perdure.core.ids import PartitionId
 from perdure.core.invariant import InvariantViolation, invariant
-from perdure.core.limits import (
-    BATCH_DELAY_FACTOR_MAX,
-    MEMTABLE_BYTES_MAX,
-    MEMTABLE_FLUSH_BYTES,
-    MEMTABLE_FLUSH_INTERVAL_MS,
-    PARTITIONS_SINGLE_NODE,
-)
+from perdure.core.limits import MEMTABLE_BYTES_MAX, MEMTABLE_FLUSH_BYTES, PARTITIONS_SINGLE_NODE
 from perdure.core.structured_logging import logger
 from perdure.engine.actions import Action, Outcome
 from perdure.engine.apply_version import APPLY_VERSION
@@ -36,6 +30,13 @@ from perdure.storage.kv_store import MapFull, Snapshot
 from perdure.storage.wal_format import ProducerKind, Record
 
 log = logger("partition")
+
+# With more partitions than a single node's default, each waits longer to batch its background
+# work, up to this factor. A node then does about as much of that work as with the default.
+BATCH_DELAY_FACTOR_MAX = 3
+# A memtable that hasn't reached its size limit is flushed after this interval.
+MEMTABLE_FLUSH_INTERVAL_MS = 1_000
+
 
 _PARTITION = int(ProducerKind.PARTITION)
 _FLUSH_RETRY_SECONDS = 1.0

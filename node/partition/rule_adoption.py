@@ -8,12 +8,14 @@ from collections.abc import Callable
 from typing import Protocol
 
 from perdure.core.errors import PerdureError
-from perdure.core.limits import RULE_SET_RETRY_MS
 from perdure.core.timer import Timer
 from perdure.engine.commands import AdoptRules
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import VERSION_KEY, RuleRow
 from perdure.node.ruleset.register import Ruleset
+
+# Pause after a log has refused a change of the rules that its partition goes by.
+RULE_SET_RETRY_MS = 500
 
 
 class RuleSource(Protocol):

@@ -12,7 +12,11 @@ from collections.abc import Callable
 
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
-from perdure.core.limits import TIMER_WINDOW_COUNT, TIMERS_PER_RECORD_MAX
+from perdure.core.limits import TIMERS_PER_RECORD_MAX
+
+# Timers of a partition that are kept in memory. Later ones are read from the table when needed.
+TIMER_WINDOW_COUNT = 512
+
 
 _REJECTED_RETRY_SECONDS = 0.1
 # Wake up at least this often, to notice a change of the wall clock.

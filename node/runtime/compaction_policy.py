@@ -2,16 +2,17 @@
 
 from collections.abc import Iterable
 
-from perdure.core.limits import (
-    COMPACTION_BUSY_INTERVAL_MS,
-    COMPACTION_BUSY_WAIT_MS,
-    COMPACTION_IDLE_INTERVAL_MS,
-    COMPACTION_IDLE_WAIT_MS,
-    COMPACTION_SLACK_BYTES,
-    COMPACTION_URGENT_INTERVAL_MS,
-    DISK_FREE_BYTES_MIN,
-)
+from perdure.core.limits import COMPACTION_SLACK_BYTES, DISK_FREE_BYTES_MIN
 from perdure.storage.compaction import Usage
+
+# How long oversized tables wait: after their last write, or while they are being written.
+COMPACTION_IDLE_WAIT_MS = 2_000
+COMPACTION_BUSY_WAIT_MS = 60_000
+# Minimum time between compactions of a partition: idle but regrown, busy, or short of disk space.
+COMPACTION_IDLE_INTERVAL_MS = 30_000
+COMPACTION_BUSY_INTERVAL_MS = 600_000
+COMPACTION_URGENT_INTERVAL_MS = 5_000
+
 
 # While space is short, a compaction must reclaim at least one part in this many of the file.
 _URGENT_PARTS = 16

@@ -10,7 +10,7 @@ import msgspec
 
 from perdure.cluster.log.group_commit import WalWriter
 from perdure.core.errors import DiskFull
-from perdure.core.limits import DISK_CHECK_INTERVAL_MS, DISK_CLEANUP_BYTES, DISK_RESUME_BYTES, MIB
+from perdure.core.limits import DISK_CHECK_INTERVAL_MS, MIB
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
 from perdure.engine.commands import (
@@ -32,6 +32,11 @@ from perdure.node.runtime.recovery import StoragePorts
 from perdure.storage.compaction import Usage
 
 log = logger("node")
+
+# The end of the reserve, which running invocations may not use: it is for purging and compacting.
+DISK_CLEANUP_BYTES = 16 * MIB
+# New work is accepted again with this much space above the reserve. Small log files come and go.
+DISK_RESUME_BYTES = 16 * MIB
 
 
 class DiskStatistics(msgspec.Struct, frozen=True):

@@ -11,12 +11,17 @@ from perdure.core.errors import (
     Unreachable,
 )
 from perdure.core.ids import InvocationId, format_invocation_id
-from perdure.core.limits import ROUTE_RESULT_RETENTION_MS
+from perdure.core.limits import ROUTE_TIMEOUT_MS
 from perdure.engine.actions import Accepted, Existing, Outcome
 from perdure.engine.commands import Command, Invoke, Signal
 from perdure.node.partition.gateway import FoundInvocation, LocalPartition, find_led
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.processor import OnApplied, OnLost
+
+# Results are retained for at least this long, so that a request that is repeated at the next leader
+# finds them.
+ROUTE_RESULT_RETENTION_MS = 2 * ROUTE_TIMEOUT_MS
+
 
 TRANSIENT = (PartitionUnavailable, Unreachable, Overloaded)
 """Errors after which a request is sent again, to the next leader or later to the same one."""

@@ -31,11 +31,15 @@ from perdure.cluster.protocol.trim_policy import (
 )
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
-from perdure.core.limits import DEAD_REPLICA_LAG_BYTES_MAX, TRIM_CHECK_MS, TRIM_NEW_REPLICA_MS
+from perdure.core.limits import DEAD_REPLICA_LAG_BYTES_MAX, TRIM_NEW_REPLICA_MS
 from perdure.core.structured_logging import logger
 from perdure.node.runtime.partition_replica import PartitionReplica
 
 log = logger("partition")
+
+# How often a leader decides up to where its log can be trimmed.
+TRIM_CHECK_MS = 2_000
+
 
 WITHOUT_SNAPSHOTS = TrimPolicy(mode=DurabilityMode.REPLICAS, delay_ms=TRIM_NEW_REPLICA_MS)
 """Policy without snapshots: records that all replicas have in their tables are no longer needed.

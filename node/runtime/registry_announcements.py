@@ -14,10 +14,13 @@ from perdure.cluster.protocol.message_codec import Message, Peer, Request
 from perdure.cluster.transport.deferred_responses import DeferredResponses
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import PerdureError
-from perdure.core.limits import REGISTRY_ANNOUNCEMENT_MS
 from perdure.core.structured_logging import logger
 
 log = logger("registry")
+
+# Timeout for other nodes to read the registry after a change. A registration returns at the latest
+# then.
+REGISTRY_ANNOUNCEMENT_MS = 2_000
 
 
 class RegistryRead(Message, frozen=True, tag=0x0420):

@@ -32,7 +32,6 @@ from perdure.core.ids import (
 from perdure.core.limits import (
     CONCURRENT_INVOCATIONS_MAX,
     FABRIC_QUEUE_BYTES_HIGH,
-    ROUTE_PUSHED_RESULT_MS,
     ROUTE_REQUEST_TIMEOUT_MS,
     ROUTE_RESULT_WAIT_MS,
     ROUTE_RETRY_MS_INITIAL,
@@ -79,6 +78,11 @@ from perdure.node.runtime.leader_requests import (
     propose_once,
     run_of,
 )
+
+# After that, the leader pushes the result. The caller waits this long for it before it asks,
+# because a pushed result is lost if the session ends.
+ROUTE_PUSHED_RESULT_MS = 2_000
+
 
 T = TypeVar("T")
 

@@ -16,7 +16,7 @@ import msgspec
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.executor import run_in_executor
 from perdure.core.ids import PartitionId, first_partition_key
-from perdure.core.limits import SCRUB_CHECK_MS, SCRUB_FORCED_ROUNDS_MAX, SCRUB_PAUSE_MS_MAX
+from perdure.core.limits import SCRUB_PAUSE_MS_MAX
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
 from perdure.core.task_supervisor import Supervisor
@@ -32,6 +32,12 @@ if TYPE_CHECKING:
     from perdure.node.snapshots.scheduler import SnapshotScheduler
 
 log = logger("node")
+
+# How often a node checks whether a scrub is due.
+SCRUB_CHECK_MS = 1_000
+# A forced scrub replaces all snapshots at most this often, then waits for the regular ones.
+SCRUB_FORCED_ROUNDS_MAX = 3
+
 
 T = TypeVar("T")
 ScrubTarget = Literal["tables", "log", "snapshots"]

@@ -16,7 +16,7 @@ import msgspec
 import perdure
 from perdure.core.entropy import Entropy
 from perdure.core.errors import DataDirectoryUnwritable, InvalidConfiguration
-from perdure.core.limits import MIB, PARTITIONS_MAX, SPLIT_BUFFER_BYTES
+from perdure.core.limits import MIB, PARTITIONS_MAX
 from perdure.engine.split_messages import deliver_messages
 from perdure.engine.split_rows import ChildRow, Split, divide_rows
 from perdure.engine.tables.memtable import ROW_OVERHEAD_BYTES
@@ -48,6 +48,10 @@ from perdure.node.streams.follower_split import divide_followers
 from perdure.storage.kv_store import LmdbStore, MapFull
 from perdure.storage.madvise import release_mapped_pages
 from perdure.storage.object_store import ObjectStore
+
+# Rows that `perdure snapshots split` holds in memory before it writes them.
+SPLIT_BUFFER_BYTES = 16 * MIB
+
 
 Progress = Callable[[str], None]
 """Receives a description of the current step, several times per second."""

@@ -23,15 +23,7 @@ from perdure.cluster.protocol.table_digests import (
 from perdure.core.clock import Clock
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.ids import first_partition_key
-from perdure.core.limits import (
-    DIGEST_SHARE,
-    TABLES_CHECK_MS,
-    TABLES_COMPARISON_MS_MAX,
-    TABLES_COMPARISON_MS_MIN,
-    TABLES_REPAIR_DELAY_MS,
-    TABLES_REPEAT_MS,
-    VERIFY_POLL_MS,
-)
+from perdure.core.limits import VERIFY_POLL_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.actions import Outcome
@@ -45,6 +37,18 @@ from perdure.node.snapshots.table_digest import TableDigest
 from perdure.storage.kv_store import Snapshot
 
 log = logger("partition")
+
+# Share of the event loop's time that computing a digest may take.
+DIGEST_SHARE = 0.1
+# How often a node looks at the reported digests.
+TABLES_CHECK_MS = 1_000
+# A comparison that lacks a replica, or comes after a repair, is repeated after this time.
+TABLES_REPEAT_MS = 600_000
+# A replica with wrong tables replaces them after this time. So all nodes learn of the difference.
+TABLES_REPAIR_DELAY_MS = 10_000
+# How long `perdure log verify` waits for the digests of large tables.
+TABLES_COMPARISON_MS_MIN = 10_000  # until a replica without a digest gets another chance
+TABLES_COMPARISON_MS_MAX = 900_000
 
 
 class TableComparer:

@@ -20,12 +20,7 @@ from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import DataDirectoryTooNew, PartitionUnavailable, PerdureError
 from perdure.core.executor import Executor, run_in_executor
 from perdure.core.ids import PartitionId
-from perdure.core.limits import (
-    TABLES_CHUNK_BYTES,
-    TABLES_CHUNK_ROWS,
-    TABLES_RETRY_MS,
-    TABLES_STALL_MS,
-)
+from perdure.core.limits import TABLES_CHUNK_BYTES, TABLES_CHUNK_ROWS
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_OLDEST, STORE_FORMAT_VERSION, Meta
 from perdure.engine.tables.partition_store import PartitionStore
@@ -37,6 +32,13 @@ if TYPE_CHECKING:  # only clusters transfer tables
     from perdure.node.snapshots.snapshot_source import SnapshotSource
 
 log = logger("partition")
+
+# Pause after no node could provide the tables.
+TABLES_RETRY_MS = 1_000
+# Timeout for the receiver to take the next chunk. Until then its source can't reuse disk pages. It
+# is long, because the receiver may have to delete large tables first.
+TABLES_STALL_MS = 600_000
+
 
 _FIRST, _BEYOND = b"", b"\xff"  # keys begin with the number of their table, which is lower
 Row = tuple[bytes, bytes]

@@ -5,14 +5,13 @@ A time counts as missed if the node was down, or so busy, that it is more than a
 
 import msgspec
 
-from perdure.core.limits import (
-    CLOCK_BACK_MS_MAX,
-    SCHEDULE_LATE_MS,
-    SCHEDULE_RUNS_KEPT,
-)
+from perdure.core.limits import CLOCK_BACK_MS_MAX, SCHEDULE_RUNS_KEPT
 from perdure.engine.tables.schedules import Definition, Schedule
 from perdure.node.schedules.planned_times import Timetable, read_times
 from perdure.node.schedules.zones import ZONE_DATA
+
+# A run that is later than this was missed, and is subject to `catch_up`.
+SCHEDULE_LATE_MS = 10_000
 
 
 class Decision(msgspec.Struct, frozen=True):

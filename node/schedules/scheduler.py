@@ -13,13 +13,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import NotImplementedHere, PerdureError
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import partition_of
-from perdure.core.limits import (
-    CLOCK_BACK_MS_MAX,
-    SCHEDULE_BYTES_PER_RECORD,
-    SCHEDULE_PLANS_PER_RECORD_MAX,
-    SCHEDULE_SCAN_COUNT,
-    SCHEDULE_TIME_SLICE_MS,
-)
+from perdure.core.limits import CLOCK_BACK_MS_MAX, SCHEDULE_BYTES_PER_RECORD
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
 from perdure.engine.actions import Action, RunCounted, ScheduleChanged, ScheduleDue
@@ -51,6 +45,14 @@ from perdure.node.schedules.planning import decide, needs_check
 from perdure.node.schedules.statistics import ScheduleCounters
 
 log = logger("schedules")
+
+# Runs that one log record starts, unless one schedule starts more at once.
+SCHEDULE_PLANS_PER_RECORD_MAX = 16
+# Computing the next times takes turns with other work after this time.
+SCHEDULE_TIME_SLICE_MS = 2.0
+# Rows that are read at once when all schedules of a partition are checked.
+SCHEDULE_SCAN_COUNT = 16
+
 
 _REJECTED_RETRY_S = 0.1
 _DECLARED_RETRY_S = 1.0

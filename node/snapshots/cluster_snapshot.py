@@ -17,19 +17,21 @@ from perdure.cluster.transport.interface import Transport
 from perdure.core.entropy import Entropy
 from perdure.core.errors import PartitionUnavailable, SnapshotsUnavailable, Unreachable
 from perdure.core.ids import PartitionId
-from perdure.core.limits import (
-    ROUTE_REQUEST_TIMEOUT_MS,
-    SNAPSHOT_CUT_MS,
-    SNAPSHOT_LEADER_RETRY_MS,
-    SNAPSHOT_LEADER_WAIT_MS,
-    SNAPSHOT_STORE_MS,
-)
+from perdure.core.limits import ROUTE_REQUEST_TIMEOUT_MS, SNAPSHOT_CUT_MS
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.snapshots.cluster_barrier import FREEZE, HOLD, PAUSE, SnapshotBarrier
 from perdure.node.snapshots.consistent_cut import MessageCounters, check_cut
 from perdure.node.snapshots.messages import CutStep, ReleaseCut, StoreCut
 from perdure.node.snapshots.saved_registers import ReadRegisters
 from perdure.node.snapshots.snapshot_format import SetMember
+
+# How long a cluster's snapshot waits for all partitions to have a leader, and the delay between
+# attempts. A hand-over takes less than a second, and a failover a few seconds.
+SNAPSHOT_LEADER_WAIT_MS = 10_000
+SNAPSHOT_LEADER_RETRY_MS = 500
+# Timeout for a node to copy and upload the partitions that it leads.
+SNAPSHOT_STORE_MS = 6 * 3_600_000
+
 
 T = TypeVar("T")
 

@@ -12,14 +12,19 @@ from zlib import crc32
 import msgspec
 
 from perdure.core.errors import SnapshotDamaged
-from perdure.core.limits import (
-    SNAPSHOT_PACK_BYTES,
-    SNAPSHOT_PACKS_PER_TIER,
-    SNAPSHOT_ROW_CHUNK_BYTES_MAX,
-    SNAPSHOT_ROW_CHUNK_BYTES_MIN,
-    SNAPSHOT_ROW_CHUNKS_TARGET,
-)
+from perdure.core.limits import KIB, MIB
 from perdure.node.snapshots.snapshot_format import Chunk, Pack
+
+# Average size of a row chunk in an incremental snapshot: what a changed row costs to upload. Chunks
+# grow with the tables, so that a manifest lists about ``SNAPSHOT_ROW_CHUNKS_TARGET`` at most.
+SNAPSHOT_ROW_CHUNK_BYTES_MIN = 16 * KIB
+SNAPSHOT_ROW_CHUNK_BYTES_MAX = 1 * MIB
+SNAPSHOT_ROW_CHUNKS_TARGET = 16_384
+# Row chunks are uploaded in packs of this size, one at a time. A pack is held in memory.
+SNAPSHOT_PACK_BYTES = 4 * MIB
+# Small packs are merged once this many have a similar size, so that a restore needs few requests.
+SNAPSHOT_PACKS_PER_TIER = 8
+
 
 Row = tuple[bytes, bytes]
 

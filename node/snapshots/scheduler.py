@@ -30,13 +30,6 @@ from perdure.core.errors import (
     SnapshotsUnavailable,
 )
 from perdure.core.invariant import invariant
-from perdure.core.limits import (
-    OBJECT_STORE_RETRY_MS,
-    OBJECT_STORE_TEST_MS,
-    SNAPSHOT_ALONE_FACTOR,
-    SNAPSHOT_CHECK_MS,
-    SNAPSHOT_SETS_READ_MS,
-)
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.partition.processor import Processor
@@ -47,6 +40,18 @@ from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet
 from perdure.node.snapshots.writer import SnapshotWriter, discard_images, pinned_by
 
 log = logger("snapshots")
+
+# How often a node checks whether a snapshot is due.
+SNAPSHOT_CHECK_MS = 1_000
+# Without a snapshot set for this many intervals, leaders take snapshots of single partitions.
+SNAPSHOT_ALONE_FACTOR = 2
+# How often a node reads which snapshot sets other nodes have taken.
+SNAPSHOT_SETS_READ_MS = 60_000
+# Pause after a failed snapshot.
+OBJECT_STORE_RETRY_MS = 30_000
+# How often it is tested that the store respects conditional writes. Some stores ignore conditions.
+OBJECT_STORE_TEST_MS = 24 * 3_600_000
+
 
 NO_DESTINATION = "no destination is set: set snapshots.destination and restart the node"
 

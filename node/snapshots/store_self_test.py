@@ -13,7 +13,6 @@ from typing import TypeVar
 from perdure.core.entropy import Entropy
 from perdure.core.errors import ObjectStoreUnavailable, PerdureError
 from perdure.core.executor import Executor, run_in_executor
-from perdure.core.limits import OBJECT_REWRITE_MS
 from perdure.storage.object_store import (
     ABSENT,
     Condition,
@@ -23,6 +22,10 @@ from perdure.storage.object_store import (
     ObjectStore,
     StoredObject,
 )
+
+# Some stores allow one write a second to the same object.
+OBJECT_REWRITE_MS = 1_100
+
 
 T = TypeVar("T")
 

@@ -10,9 +10,14 @@ from typing import Any
 
 import msgspec
 
-from perdure.core.limits import DIGEST_CHUNK_BYTES, DIGEST_CHUNK_ROWS
+from perdure.core.limits import KIB
 from perdure.engine.tables.meta import META_KEY
 from perdure.storage.kv_store import Snapshot
+
+# Digests are computed on the event loop, so they are computed in small chunks.
+DIGEST_CHUNK_ROWS = 256
+DIGEST_CHUNK_BYTES = 256 * KIB
+
 
 _BEYOND = b"\xff"  # keys begin with the number of their table, which is lower
 

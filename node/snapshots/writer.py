@@ -15,13 +15,16 @@ from perdure.core.clock import Clock
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign, SnapshotsUnavailable
 from perdure.core.executor import Executor, submit_to_executor
 from perdure.core.ids import PartitionId
-from perdure.core.limits import MIB, SNAPSHOT_GRACE_MS, SNAPSHOT_PRUNE_MS
+from perdure.core.limits import MIB, SNAPSHOT_GRACE_MS
 from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.consistent_cut import HeldPartition, Hold
 from perdure.node.snapshots.policy import Published
 from perdure.node.snapshots.repository import SnapshotRepository
 from perdure.node.snapshots.snapshot_format import Latest, Retained, SetMember, SnapshotSet
 from perdure.node.snapshots.table_backup import TableImage
+
+# Shortest interval between searches for unused packs. Each reads all manifests of a partition.
+SNAPSHOT_PRUNE_MS = 15 * 60_000
 
 
 class SnapshotWriterPorts(msgspec.Struct, frozen=True, kw_only=True):

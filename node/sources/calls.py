@@ -9,7 +9,7 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest
 from perdure.core.hashing import key_partition_key, source_record_uuid
 from perdure.core.ids import make_invocation_id
-from perdure.core.limits import KEY_BYTES_MAX, MESSAGE_BYTES_MAX, SOURCE_PARKED_BYTES_MAX
+from perdure.core.limits import KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB
 from perdure.engine.commands import Invoke
 from perdure.engine.notifications import input_entry
 from perdure.engine.sources import sample_sink
@@ -24,6 +24,10 @@ from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.gathering import CoalescedCall, CoalescingRule
 from perdure.node.registry.pool_members import HandlerPools
 from perdure.node.sources.interface import SourceRecord
+
+# A parked record that is larger is stored without its value, unless its source deletes it.
+SOURCE_PARKED_BYTES_MAX = 1 * MIB
+
 
 SUBSCRIPTION_HEADER = "restate.subscription.id"
 """Its name in compatible servers, on which handlers rely."""

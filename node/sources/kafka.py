@@ -15,15 +15,7 @@ from itertools import count
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from perdure.core.executor import PoolExecutor, run_in_executor, wait_for_answer
-from perdure.core.limits import (
-    KAFKA_BUFFERED_BYTES_MAX,
-    KAFKA_BUFFERED_MAX,
-    KAFKA_CHECK_MS,
-    KAFKA_POLL_MS,
-    KAFKA_REQUEST_MS,
-    SOURCE_BYTES_PER_BATCH,
-    SOURCE_RECORDS_PER_BATCH_MAX,
-)
+from perdure.core.limits import MIB, SOURCE_BYTES_PER_BATCH, SOURCE_RECORDS_PER_BATCH_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.sources.interface import (
@@ -39,6 +31,16 @@ if TYPE_CHECKING:  # an extra, which is loaded with the first subscription
     from confluent_kafka import KafkaError, Message, TopicPartition
 
 log = logger("sources")
+
+# Messages of a Kafka partition that wait in memory. With more, its broker isn't asked for others.
+KAFKA_BUFFERED_MAX = 2_048
+KAFKA_BUFFERED_BYTES_MAX = 8 * MIB
+# A thread waits for messages so long before it looks whether it is still needed.
+KAFKA_POLL_MS = 500
+# How often a topic is looked up, because it may have been made again, and offsets are committed.
+KAFKA_CHECK_MS = 5_000
+KAFKA_REQUEST_MS = 5_000
+
 
 T = TypeVar("T")
 

@@ -14,12 +14,10 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import PerdureError
 from perdure.core.limits import (
-    SOURCE_BATCHES_IN_FLIGHT_MAX,
     SOURCE_PARKED_MAX,
     SOURCE_RECORDS_PER_BATCH_MAX,
     SOURCE_RETRY_MS_INITIAL,
     SOURCE_RETRY_MS_MAX,
-    SOURCE_SAMPLES,
 )
 from perdure.core.retry import Backoff
 from perdure.core.structured_logging import logger
@@ -43,6 +41,12 @@ from perdure.node.sources.settings import OwnOptions, split_sink
 from perdure.node.sources.statistics import SourceCounters, SourcePartitionStatistics
 
 log = logger("sources")
+
+# Log records of a part that are not applied yet. The second one is prepared meanwhile.
+SOURCE_BATCHES_IN_FLIGHT_MAX = 2
+# Maximum number of a source partition's unfinished invocations that report their completion.
+SOURCE_SAMPLES = 200
+
 
 Propose = Callable[[Ingest, Callable[[Outcome], None], Callable[[PerdureError], None]], None]
 """Appends a command; exactly one callback is called. May raise PerdureError."""

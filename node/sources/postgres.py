@@ -16,13 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from perdure.core.limits import (
-    POSTGRES_COUNT_MS,
-    POSTGRES_COUNTED_MAX,
-    POSTGRES_POLL_MS,
-    POSTGRES_REQUEST_MS,
-    SOURCE_BYTES_PER_BATCH,
-)
+from perdure.core.limits import SOURCE_BYTES_PER_BATCH
 from perdure.core.task_set import TaskSet
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.sources.interface import SourceBatch, SourceRecord, SourceUnavailable
@@ -30,6 +24,14 @@ from perdure.node.sources.settings import revealed, split_sink, split_source
 
 if TYPE_CHECKING:  # an extra, which is loaded with the first subscription
     from psycopg import AsyncConnection, Error
+
+# An outbox is read this often if its database notifies of no new rows.
+POSTGRES_POLL_MS = 1_000
+POSTGRES_REQUEST_MS = 10_000
+# Rows that are left are counted this often, up to a number.
+POSTGRES_COUNT_MS = 5_000
+POSTGRES_COUNTED_MAX = 100_000
+
 
 PROPERTIES = frozenset(
     {

@@ -15,12 +15,7 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import PerdureError
 from perdure.core.ids import partition_of
-from perdure.core.limits import (
-    SOURCE_IDLE_MS,
-    SOURCE_PARTITIONS_REFRESH_MS,
-    SOURCE_RETRY_MS_INITIAL,
-    SOURCE_RETRY_MS_MAX,
-)
+from perdure.core.limits import SOURCE_RETRY_MS_INITIAL, SOURCE_RETRY_MS_MAX
 from perdure.core.retry import Backoff
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet, cancel_and_wait
@@ -43,6 +38,11 @@ from perdure.node.sources.statistics import (
 )
 
 log = logger("sources")
+
+# Parts of a source are looked up this often, for new ones.
+SOURCE_PARTITIONS_REFRESH_MS = 30_000
+# A node that reads no part of a subscription looks for new ones this often, and else disconnects.
+SOURCE_IDLE_MS = 300_000
 
 
 class SubscriptionTarget(msgspec.Struct, frozen=True):

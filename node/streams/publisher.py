@@ -11,7 +11,7 @@ from typing import TypeVar
 from perdure.core.batcher import Batcher
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError, TooManyRequests
-from perdure.core.limits import STREAM_RECORD_BYTES_MAX, STREAM_WAITING_BYTES_MAX
+from perdure.core.limits import KIB, MIB
 from perdure.core.summary import Summary
 from perdure.engine.actions import Outcome
 from perdure.engine.stream_commands import (
@@ -23,6 +23,12 @@ from perdure.engine.stream_commands import (
     StreamResult,
 )
 from perdure.node.partition.processor import OnApplied, OnLost
+
+# Maximum size of a record with batched appends.
+STREAM_RECORD_BYTES_MAX = 256 * KIB
+# Appends of a partition that wait for the log. Further ones are refused with 429.
+STREAM_WAITING_BYTES_MAX = 8 * MIB
+
 
 Addition = StreamAppend | Extension
 A = TypeVar("A", bound=Addition)

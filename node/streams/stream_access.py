@@ -14,7 +14,6 @@ from perdure.core.clock import Clock
 from perdure.core.errors import OutcomeUnknown, PartitionUnavailable, PerdureError
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import PartitionId, partition_of
-from perdure.core.limits import STREAM_BATCH_MS
 from perdure.core.summary import Summary, SummaryStatistics
 from perdure.core.task_set import cancel_and_wait
 from perdure.engine.stream_commands import StreamResult
@@ -47,6 +46,11 @@ from perdure.node.streams.requests import (
 from perdure.node.streams.stream_followers import Notify, StreamFollowers, ignore
 from perdure.node.streams.stream_readers import Cancel, Respond, Take
 from perdure.node.streams.subscription_backlog import BacklogStatistics, SubscriptionBacklogs
+
+# A partition's appends are batched for this long. Readers notice no difference, and a record with
+# its sync costs as much as 50 appends.
+STREAM_BATCH_MS = 10
+
 
 NamedRequest = Create | Write | Delete | Read | Describe | ReadInherited
 """A request for a stream with a name."""

@@ -15,7 +15,7 @@ import msgspec
 from perdure.core.errors import NotFound
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import partition_of
-from perdure.core.limits import STREAM_GROWTH_COUNT_MAX, STREAMS_FREE_MAX
+from perdure.core.limits import STREAMS_FREE_MAX
 from perdure.engine.objects import state_entries
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.partition_store import PartitionStore
@@ -30,6 +30,10 @@ from perdure.engine.tables.streams import (
 )
 from perdure.node.streams.requests import GrownStream, ReadGrowth, StreamChanges
 from perdure.node.streams.stream_patterns import Followed
+
+# Streams in one answer of a partition about what has grown.
+STREAM_GROWTH_COUNT_MAX = 1_000
+
 
 SERVICE = "perdure.StreamFollowers"
 

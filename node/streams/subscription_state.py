@@ -18,12 +18,15 @@ from perdure.core.limits import (
     SUBSCRIPTION_LEASE_MS,
     SUBSCRIPTION_RETRY_MS,
     SUBSCRIPTION_RETRY_MS_MAX,
-    SUBSCRIPTION_WAKE_STREAMS_MAX,
 )
 from perdure.node.registry.calls import HANDLER_PREFIX
 from perdure.node.streams.offsets import format_offset
 from perdure.node.streams.requests import START, GrownStream
 from perdure.node.streams.stream_patterns import Followed
+
+# Streams that a worker is woken for at once. The others come with the next wake.
+SUBSCRIPTION_WAKE_STREAMS_MAX = 1_000
+
 
 WEBHOOK, PULL_WAKE = "webhook", "pull-wake"
 BEGIN = format_offset(START)

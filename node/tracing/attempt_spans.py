@@ -9,7 +9,6 @@ from typing import Protocol
 
 import msgspec
 
-from perdure.core.limits import TRACE_EVENTS_MAX
 from perdure.engine.attempt_effects import Append, CompleteRun, Effect
 from perdure.engine.tables.journal import CallInfo, Entry
 from perdure.node.registry.callee import Callee, Resolver
@@ -26,6 +25,10 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.journal_commands import type_name
 from perdure.web.codec_interface import Headers
+
+# Commands that the span of an attempt lists. 128 is the usual limit for events of a span.
+TRACE_EVENTS_MAX = 128
+
 
 UNFINISHED = "the step didn't complete in this attempt"
 _WITHOUT_EVENT = frozenset((T.RUN_COMMAND, T.OUTPUT_COMMAND))

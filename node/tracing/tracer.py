@@ -11,7 +11,6 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import LABEL_METADATA
-from perdure.core.limits import TRACE_CONTEXTS_MAX
 from perdure.engine.tables.invocations import Failure, Result, SourceKind, Spec
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
@@ -32,6 +31,10 @@ from perdure.node.tracing.spans import (
 from perdure.proto import service_pb2 as pb
 from perdure.web.codec_interface import Headers
 from perdure.web.header_fields import combine
+
+# Invocations whose trace context is cached. For others it is read from the tables.
+TRACE_CONTEXTS_MAX = 10_000
+
 
 INVOCATION_ID = "restate.invocation.id"
 TARGET = "restate.invocation.target"

@@ -16,11 +16,11 @@ import perdure
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.limits import (
-    HOOK_RESPONSE_BYTES_MAX,
     HOOK_RETRIES_MS_MAX,
     HOOK_RETRY_INTERVAL_MS_MAX,
     HOOK_RETRY_MS,
     HOOK_TIMEOUT_MS,
+    KIB,
 )
 from perdure.engine.hooks import HOOK_HEADER
 from perdure.engine.tables.invocations import HandlerKind
@@ -48,6 +48,10 @@ from perdure.web.connection_pool import HttpClient
 from perdure.web.name_resolution import resolve_host
 from perdure.web.request_stream import Origin, StreamFailure
 from perdure.web.whole_response import WholeResponse, fetch
+
+# Maximum size of a receiver's response.
+HOOK_RESPONSE_BYTES_MAX = 64 * KIB
+
 
 SERVICE, HANDLER, FORWARD = "perdure.Webhooks", "deliver", "forward"
 _GONE = 410

@@ -15,7 +15,6 @@ from typing import (
     overload,
 )
 
-from perdure.core.limits import STATE_WARNING_BYTES, STATE_WARNING_INTERVAL_MS
 from perdure.proto.frames import MessageType
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import OutsideHandler
@@ -32,6 +31,12 @@ from perdure.sdk.source_location import find_user_code
 
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Object
+
+# A state field is sent and stored whole with each call. Above this size, that costs more than the
+# rest of a call, so the worker warns: at most once per interval for each field.
+STATE_WARNING_BYTES = 100_000
+STATE_WARNING_INTERVAL_MS = 3_600_000
+
 
 T = TypeVar("T")
 

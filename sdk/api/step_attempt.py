@@ -13,11 +13,14 @@ from functools import cache, partial
 from typing import Any, Protocol
 
 from perdure.core.executor import PoolExecutor
-from perdure.core.limits import STEP_PROCESS_EXIT_MS, STEP_THREAD_IDLE_MS
+from perdure.core.limits import STEP_PROCESS_EXIT_MS
 from perdure.sdk.api.current_step import CurrentStep, lock
 from perdure.sdk.api.django_connections import close_connections
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.slots import thread_limit
+
+# A step's thread closes its database connections once it has been idle this long.
+STEP_THREAD_IDLE_MS = 5_000
 
 
 class Execution(Protocol):

@@ -19,8 +19,6 @@ from perdure.core.entropy import SystemEntropy
 from perdure.core.limits import (
     HANDLER_UNSENT_BYTES_HIGH,
     PERSISTENT_FAILURES,
-    STEP_FAILURE_CHARACTERS_MAX,
-    STEP_FAILURE_REPORT_MS,
     STEP_PROGRESS_MS,
     STEP_THREADS_MAX,
     STEP_WAIT_MS,
@@ -73,6 +71,11 @@ from perdure.sdk.source_location import describe_function
 
 if TYPE_CHECKING:
     from perdure.sdk.api.steps import Step
+
+# A worker that retries a step by itself reports the failure this often, truncated to this length.
+STEP_FAILURE_REPORT_MS = 60_000
+STEP_FAILURE_CHARACTERS_MAX = 500
+
 
 P = ParamSpec("P")
 R = TypeVar("R")

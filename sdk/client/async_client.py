@@ -15,7 +15,7 @@ import msgspec
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.labels import APPLIED_HEADER
-from perdure.core.limits import CLIENT_TIMEOUT_MS, CLIENT_UPLOAD_BYTES_PER_SECOND_MIN
+from perdure.core.limits import CLIENT_TIMEOUT_MS, KIB
 from perdure.proto.automatic_keys import BUCKETS_HEADER, decode_buckets, make_key
 from perdure.sdk.api.calls import handler_of, target_of
 from perdure.sdk.api.current_step import awaiting_invocation
@@ -44,6 +44,10 @@ if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Object
     from perdure.sdk.client.erasure import Erasure
     from perdure.sdk.client.selection import Filters, Selection
+
+# A request gets an extra second for this many bytes of its body, so slow uploads can finish.
+CLIENT_UPLOAD_BYTES_PER_SECOND_MIN = 128 * KIB
+
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -7,8 +7,12 @@ protobuf. Tests compare every message with the generated bindings.
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from perdure.core.limits import ERROR_TEXT_CHARACTERS_MAX
+from perdure.core.limits import MIB
 from perdure.sdk.errors import Failure
+
+# Services cut the text of an error here. A message above the frame limit would hide its cause.
+ERROR_TEXT_CHARACTERS_MAX = MIB
+
 
 VOID, VALUE, FAILURE, INVOCATION_ID, STATE_KEYS = 4, 5, 6, 16, 17
 """Numbers of the fields that hold the result of a notification."""

@@ -5,7 +5,6 @@ import re
 import traceback
 from typing import NamedTuple
 
-from perdure.core.limits import FAULTS_NOTED_MAX
 from perdure.sdk.errors import (
     NeedsCorrection,
     PauseForPeople,
@@ -18,6 +17,10 @@ from perdure.sdk.protocol import wire
 from perdure.sdk.runtime.causes import find_fault, find_root, name_error
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.source_location import find_last_line, find_raising_line, skip_to_users
+
+# Causes of failures that a service remembers, so that it logs the exception of each once.
+FAULTS_NOTED_MAX = 10_000
+
 
 MISMATCH, PROTOCOL_VIOLATION, FAILED = 570, 571, 500
 NEEDS_CORRECTION = 572

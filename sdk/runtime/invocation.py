@@ -15,7 +15,7 @@ from random import Random
 from typing import Any, NoReturn
 
 from perdure.core.clock import Clock
-from perdure.core.limits import LONG_TIMER_MS, STEP_LASTING_MS, STEP_PROGRESS_MS, THREAD_WAIT_MS
+from perdure.core.limits import STEP_LASTING_MS, STEP_PROGRESS_MS
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.proto.step_reports import (
     NO_STEPS,
@@ -51,6 +51,12 @@ from perdure.sdk.runtime.slots import HandlerSlots
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.runtime.waiting import Condition, encode_suspension, find_condition
 from perdure.sdk.source_location import find_raising_line
+
+# The server is notified immediately of a sleep longer than this, the default inactivity timeout.
+LONG_TIMER_MS = 60_000
+# A handler that has waited for so long pauses, and frees its thread.
+THREAD_WAIT_MS = 1_000
+
 
 Read = Callable[[Notification], Any]
 """Returns the result in a notification, or raises the failure."""

@@ -6,10 +6,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-from perdure.core.limits import STEP_LASTING_MS, STEP_RESULT_KEPT_MS
+from perdure.core.limits import STEP_LASTING_MS
 from perdure.proto.step_reports import StepFailure, StepProgress, StepReport
 from perdure.sdk.errors import Failure
 from perdure.sdk.runtime.slots import Limit
+
+# The result of a step that has outlived its attempt is kept so long for the next one.
+STEP_RESULT_KEPT_MS = 300_000
 
 
 class LiveStep(Protocol):

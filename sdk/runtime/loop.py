@@ -25,7 +25,6 @@ from itertools import count
 from math import inf
 from typing import Any, NoReturn, Protocol, TypeVar
 
-from perdure.core.limits import HANDLER_CALLBACKS_MAX
 from perdure.sdk.errors import AttemptOver, OutsideStep, TerminalError
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.causes import drop_failure, drop_tracebacks
@@ -37,6 +36,11 @@ from perdure.sdk.source_location import (
     find_waiting_line,
     is_users,
 )
+
+# Callbacks of a handler between two waits. That many take ten seconds, in which its process does
+# nothing else: the handler waits for something that only arrives when all its tasks wait.
+HANDLER_CALLBACKS_MAX = 10_000_000
+
 
 T = TypeVar("T")
 _UNWIND_TURNS_MAX = 100

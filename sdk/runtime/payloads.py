@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from perdure.core.labels import DEADLINE_MESSAGE
-from perdure.core.limits import ENCODED_ERROR_TEXT_BYTES_MAX, ENCODED_EVENT_TEXT_BYTES_MAX
+from perdure.core.limits import KIB
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import Failure, TerminalError, UndecodablePayload
 from perdure.sdk.runtime.causes import name_error
@@ -15,6 +15,12 @@ from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.serialization.error_codec import from_failure, to_failure
 from perdure.sdk.serialization.json_text import join_items, split_items
 from perdure.sdk.serialization.payloads import TOKEN, PayloadCodec, make_token
+
+# An error's text is shortened before a codec encodes it, because truncated ciphertext is useless.
+# These leave room for base64 and for the codec's overhead within the two limits above.
+ENCODED_EVENT_TEXT_BYTES_MAX = 5 * KIB
+ENCODED_ERROR_TEXT_BYTES_MAX = 512 * KIB
+
 
 _METADATA = "perdure-encoded"  # holds all the metadata of a failure
 _HEAD_CHARACTERS = ENCODED_EVENT_TEXT_BYTES_MAX // 4

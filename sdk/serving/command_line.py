@@ -19,12 +19,7 @@ from typing import Any
 from perdure.core import structured_logging
 from perdure.core.child_process import arm_lifeline, reset_signals_in_forks
 from perdure.core.clock import SystemClock
-from perdure.core.limits import (
-    GC_THRESHOLDS,
-    REPEATED_SIGNAL_MS,
-    SERVICE_WORKER_STREAMS_MAX,
-    STEP_GRACE_MS,
-)
+from perdure.core.limits import GC_THRESHOLDS, REPEATED_SIGNAL_MS, STEP_GRACE_MS
 from perdure.core.memory import parse_memory
 from perdure.core.output_queue import queue_stderr
 from perdure.core.supervisor_link import Report, SupervisorLink
@@ -43,6 +38,11 @@ from perdure.sdk.serving.program import UnusableProgram, load_for_command
 from perdure.sdk.serving.program_version import name_of, version_of
 from perdure.sdk.serving.recycling import RecyclingEndpoint
 from perdure.web.exchange import Exchange
+
+# Of a service with several workers: how many requests a server may send over one connection at the
+# same time. It opens more connections then, and they are distributed more evenly.
+SERVICE_WORKER_STREAMS_MAX = 16
+
 
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _HOST, _PORT = "127.0.0.1", 9080

@@ -37,6 +37,11 @@ from perdure.web.upgrade import Answer, socket_path
 if TYPE_CHECKING:
     from perdure.web.server_connection import ServerConnection  # needs Unix; clients load this too
 
+# A worker replaces a connection on which nothing has arrived for this long, despite a ping. The
+# node may have noticed the break at once, so this must leave time within CONNECTED_RETURN_MS.
+CONNECTED_SILENCE_MS = 15_000
+
+
 PATH = "/perdure/connect"
 NODE_HEADER, NODES_HEADER = b"x-perdure-node", b"x-perdure-nodes"
 """Sent only by clusters: the node that uses a connection, and all the nodes that need one."""
@@ -225,7 +230,7 @@ class Connector:
         found = dict(response.headers)
         connection = self._endpoint.server.serve(response.transport, response.data)
         if not self._route.is_local:  # on a Unix socket, the kernel reports that the peer is gone
-            watch_silence(connection, limits.CONNECTED_SILENCE_MS, self._on_silence)
+            watch_silence(connection, CONNECTED_SILENCE_MS, self._on_silence)
         self._connections = {
             **{each: at for each, at in self._connections.items() if each.is_connected},
             connection: found.get(NODE_HEADER, b"").decode() or node,
@@ -237,7 +242,7 @@ class Connector:
             self._report(logging.INFO, f"Connected to {self._route}")
 
     def _on_silence(self) -> None:
-        seconds = limits.CONNECTED_SILENCE_MS / 1000
+        seconds = CONNECTED_SILENCE_MS / 1000
         line = f"No response from {self._route} for {seconds:g} s: reconnecting"
         self._report(logging.WARNING, line)
 

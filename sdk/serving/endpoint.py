@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import perdure
 from perdure.core.batcher import Batcher
 from perdure.core.clock import Clock, SystemClock
-from perdure.core.limits import AWAITING_ON_DELAY_MS, FRAME_BYTES_MAX, STREAM_EVENT_PAUSE_MS
+from perdure.core.limits import FRAME_BYTES_MAX, STREAM_EVENT_PAUSE_MS
 from perdure.proto import stream_frames
 from perdure.proto.step_reports import CLAIMS_PATH, STOP_PATH
 from perdure.proto.worker_slots import SLOTS_PATH, STATUS_PATH, encode
@@ -30,6 +30,10 @@ from perdure.web.exchange import Exchange
 
 if TYPE_CHECKING:
     from perdure.web.server import HttpServer
+
+# The server learns what a handler waits for if that takes longer.
+AWAITING_ON_DELAY_MS = 100
+
 
 INVOCATION_TYPE = "application/vnd.restate.invocation.v{}"
 SERVER = f"perdure-sdk-python/{perdure.__version__}"

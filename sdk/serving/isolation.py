@@ -20,6 +20,11 @@ from perdure.sdk.api import step_execution
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.web.exchange import Exchange
 
+# An isolated worker exits after it has been idle for this long.
+ISOLATED_IDLE_MS = 5_000
+# An isolated worker has died alone if its parent is still alive this much later.
+ISOLATED_ALONE_MS = 500
+
 
 class IsolatedWorkers:
     """The isolated children of this worker. ``command`` runs the program with ``perdure run``."""
@@ -82,7 +87,7 @@ class IsolatedWorkers:
         del self._watchers[worker]
         # Wait briefly: if something is killing all workers, the parent must die before it can blame
         # the invocation.
-        await asyncio.sleep(limits.ISOLATED_ALONE_MS / 1000 if code else 0)
+        await asyncio.sleep(ISOLATED_ALONE_MS / 1000 if code else 0)
         cause = "froze" if worker.was_frozen else f"died with {describe_exit(code)}"
         _respond(
             exchange, IsolatedExit(cause, msgspec.json.decode(running, type=list[RunningStep]))
@@ -102,6 +107,6 @@ async def serve_isolated(
     )
     await connected.wait()
     idle_ms = 0
-    while idle_ms < limits.ISOLATED_IDLE_MS:
+    while idle_ms < ISOLATED_IDLE_MS:
         await asyncio.sleep(limits.WORKER_POLL_MS / 1000)
         idle_ms = idle_ms + limits.WORKER_POLL_MS if endpoint.is_idle else 0

@@ -2,12 +2,15 @@
 
 import asyncio
 
-from perdure.core.limits import HANDLER_MEMORY_CHECK_MS, MIB
+from perdure.core.limits import MIB
 from perdure.core.memory import resident_bytes
 from perdure.core.supervisor_link import request_replacement
 from perdure.core.worker_group import WorkerOptions
 from perdure.sdk.serving.endpoint import Endpoint, Services
 from perdure.web.exchange import Exchange
+
+# How often a worker compares its memory with the limit.
+HANDLER_MEMORY_CHECK_MS = 1_000
 
 
 class RecyclingEndpoint(Endpoint):

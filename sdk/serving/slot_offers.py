@@ -6,11 +6,14 @@ from collections.abc import Mapping
 
 import msgspec
 
-from perdure.core.limits import SLOTS_POLL_MS, SLOTS_SETTLE_MS, STEP_LASTING_MS
+from perdure.core.limits import SLOTS_POLL_MS, STEP_LASTING_MS
 from perdure.proto.worker_slots import ServiceSlots, WorkerStatus, decode_wanted, encode
 from perdure.sdk.runtime.live_steps import LiveStep, Registry
 from perdure.sdk.runtime.slots import HandlerSlots, Slots
 from perdure.web.exchange import Exchange
+
+# How long a worker lets new attempts start their steps before it counts its free slots.
+SLOTS_SETTLE_MS = 10
 
 
 class SlotOffers:

@@ -20,7 +20,7 @@ from perdure.core import structured_logging
 from perdure.core.child_process import Child, fork_child
 from perdure.core.clock import Clock
 from perdure.core.errors import AddressInUse, InvalidConfiguration
-from perdure.core.limits import ENGINE_RESTART_MS_INITIAL, ENGINE_RESTART_MS_MAX, ENGINE_STOP_MS
+from perdure.core.limits import ENGINE_STOP_MS
 from perdure.core.output_queue import flush_output
 from perdure.core.retry import RestartBackoff
 from perdure.node.config.model import Config
@@ -31,6 +31,11 @@ from perdure.server.process_signals import REPORT_SIGNALS, stop_signals
 from perdure.server.ready_info import ReadyInfo
 
 log = structured_logging.logger("workers")
+
+# Pauses before a worker that has died is restarted.
+ENGINE_RESTART_MS_INITIAL = 100
+ENGINE_RESTART_MS_MAX = 10_000
+
 
 Work = Callable[[Config, Callable[[ReadyInfo], None]], int]
 """Runs a worker until it ends, in its own process, and returns the exit code."""

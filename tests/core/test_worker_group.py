@@ -12,7 +12,7 @@ import pytest
 from perdure.core import limits, worker_process
 from perdure.core.clock import SystemClock
 from perdure.core.supervisor_link import request_replacement
-from perdure.core.worker_group import WorkerFailed, WorkerGroup
+from perdure.core.worker_group import HANDLER_RESTART_MS_INITIAL, WorkerFailed, WorkerGroup
 
 pytestmark = pytest.mark.slow
 
@@ -142,7 +142,7 @@ def test_recycling_waits_while_too_many_workers_drain(
         (tmp_path / "busy").unlink()
         await recycling
 
-    monkeypatch.setattr(limits, "HANDLER_DRAINING_MAX", 1)
+    monkeypatch.setattr("perdure.core.worker_group.HANDLER_DRAINING_MAX", 1)
     run(tmp_path, scenario)
 
 
@@ -176,7 +176,7 @@ def test_reload_ends_a_crash_loop(tmp_path: Path) -> None:
         group.kill_all()
         await group.wait_until(lambda: not group.workers)
         started, _ = await group.reload(60)
-        await asyncio.sleep(2 * limits.HANDLER_RESTART_MS_INITIAL / 1000)
+        await asyncio.sleep(2 * HANDLER_RESTART_MS_INITIAL / 1000)
         await group.wait_until(lambda: group.workers == group.serving)
         assert started == [group.serving[0].child.pid]
 

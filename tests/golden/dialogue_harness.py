@@ -17,7 +17,6 @@ from tests.sim.loop import SimLoop
 
 from perdure.core.errors import Overloaded
 from perdure.core.ids import InvocationId, format_invocation_id
-from perdure.core.limits import ATTEMPTS_BUSY_MAX
 from perdure.engine.actions import (
     AbortAttempt,
     Action,
@@ -31,7 +30,7 @@ from perdure.engine.actions import (
 from perdure.engine.commands import Command, Effects, FireTimers, Invoke
 from perdure.engine.notifications import input_entry
 from perdure.engine.tables.invocations import Source, SourceKind, Success, Target
-from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiters
+from perdure.node.invoker.concurrency_limiter import ATTEMPTS_BUSY_MAX, ConcurrencyLimiters
 from perdure.node.invoker.interfaces import SessionPorts, StartFence
 from perdure.node.invoker.invoker import Invoker
 from perdure.node.registry.callee import CatalogueResolver, new_invocation_id

@@ -38,7 +38,6 @@ from tests.golden import frame_text
 from tests.golden.dialogue_harness import DialogueHarness, ServiceStream
 
 from perdure.core.ids import format_awakeable_id, format_invocation_id
-from perdure.core.limits import ATTEMPTS_BUSY_MAX
 from perdure.engine.apply_version import CONNECTED_HANDLERS, VERSIONS
 from perdure.engine.commands import (
     Cancel,
@@ -51,6 +50,7 @@ from perdure.engine.commands import (
 )
 from perdure.engine.tables.invocations import HandlerKind, Target
 from perdure.engine.tables.journal import EventKind
+from perdure.node.invoker.concurrency_limiter import ATTEMPTS_BUSY_MAX
 from perdure.node.registry.model import (
     Deployment,
     Handler,

@@ -6,8 +6,9 @@ from base64 import b64encode
 import pytest
 
 from perdure import AesGcmCodec, TerminalError, UndecodablePayload, decode_text
-from perdure.core.limits import ERROR_TEXT_CHARACTERS_MAX, EVENT_TEXT_CHARACTERS_MAX
+from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
 from perdure.engine.endings import outcome_of
+from perdure.sdk.protocol.wire import ERROR_TEXT_CHARACTERS_MAX
 from perdure.sdk.runtime.payloads import payloads_for
 
 OLD, NEW = bytes(range(32)), bytes(range(1, 33))

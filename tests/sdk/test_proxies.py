@@ -12,7 +12,6 @@ from tests.web.loopback import until
 from tests.web.proxies import ForwardProxy, ReverseProxy, clear_proxy_variables
 
 from perdure import App, Service, step
-from perdure.core import limits
 from perdure.core.limits import MIB
 from perdure.sdk.serving import connecting, server_route
 from perdure.sdk.serving.connecting import Connector, Program
@@ -206,7 +205,7 @@ def test_worker_connects_through_a_forward_proxy(
 def test_worker_replaces_a_connection_that_has_gone_silent(
     node: Server, others: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "CONNECTED_SILENCE_MS", 300)
+    monkeypatch.setattr("perdure.sdk.serving.connecting.CONNECTED_SILENCE_MS", 300)
 
     async def check() -> None:
         async with (

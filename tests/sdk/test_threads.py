@@ -11,8 +11,8 @@ from tests.sdk.test_surviving_steps import wait_until
 
 import perdure
 from perdure import Embedded, sync
-from perdure.core.limits import THREAD_WAIT_MS
 from perdure.sdk.runtime import threads
+from perdure.sdk.runtime.invocation import THREAD_WAIT_MS
 from perdure.sdk.runtime.threads import wait
 
 remote = perdure.Service("Remote", elsewhere=True)

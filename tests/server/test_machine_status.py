@@ -1,8 +1,7 @@
 """The status that the engine processes of a machine share."""
 
 from perdure.core.clock import SystemClock
-from perdure.core.limits import ENGINE_SILENCE_MS
-from perdure.server.machine_status import MachineStatus, Status
+from perdure.server.machine_status import ENGINE_SILENCE_MS, MachineStatus, Status
 
 
 class _HandClock(SystemClock):

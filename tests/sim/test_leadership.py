@@ -13,7 +13,7 @@ from tests.sim.simulated_leadership import FakeReplica, SimNode, SimulatedLeader
 
 from perdure.admin.maintenance.cluster_status import clustered_status
 from perdure.cluster.protocol import membership, segment_chain
-from perdure.cluster.protocol.controller import ControllerCore, Decision, View
+from perdure.cluster.protocol.controller import BALANCE_PAUSE_MS, ControllerCore, Decision, View
 from perdure.cluster.protocol.disk_generation import StartDecision
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leadership import ReplicaState
@@ -21,7 +21,7 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import StorageState, WorkerState
 from perdure.cluster.protocol.segment_chain import PartitionMeta, pin
 from perdure.core.errors import MembershipRefused, StoreAheadOfLog
-from perdure.core.limits import BALANCE_PAUSE_MS, CUT_OFF_RESIGN_MS, NOMINATION_GRACE_MS
+from perdure.core.limits import CUT_OFF_RESIGN_MS, NOMINATION_GRACE_MS
 
 # --- Scenarios ----------------------------------------------------------------------------------
 

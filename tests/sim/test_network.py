@@ -25,7 +25,9 @@ from tests.sim.seeds import batches, chosen
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer
+from perdure.cluster.transport.fabric import FABRIC_TICK_MS
 from perdure.cluster.transport.interface import PeerAddress, Respond
+from perdure.cluster.transport.session import FABRIC_SILENT_TICKS_MAX
 from perdure.core import limits
 from perdure.core.errors import PerdureError, ResponseLost, Unreachable
 
@@ -211,8 +213,8 @@ def test_one_way_cut_ends_session_on_both_sides(way: str) -> None:
         pending = asyncio.ensure_future(one.fabric.request(TWO, Echo("hello"), 60))
         await until(lambda: one.fabric.session(TWO) is None and two.fabric.session(ONE) is None)
         assert isinstance((await gather(pending))[0], ResponseLost)
-        ticks = limits.FABRIC_SILENT_TICKS_MAX + 2
-        assert asyncio.get_running_loop().time() < ticks * limits.FABRIC_TICK_MS / 1000
+        ticks = FABRIC_SILENT_TICKS_MAX + 2
+        assert asyncio.get_running_loop().time() < ticks * FABRIC_TICK_MS / 1000
         network_of(rig).heal()
         await until(lambda: is_up(one, two) and is_up(two, one))
         assert len(two.received) == (way == "back")
@@ -225,7 +227,7 @@ def test_session_survives_short_pause() -> None:
         one, two = await rig.pair()
         network_of(rig).isolate(two.peer_address.address)
         pending = asyncio.ensure_future(one.fabric.request(TWO, Echo("hello"), 60))
-        pause_ms = (limits.FABRIC_SILENT_TICKS_MAX - 1) * limits.FABRIC_TICK_MS
+        pause_ms = (FABRIC_SILENT_TICKS_MAX - 1) * FABRIC_TICK_MS
         await asyncio.sleep(pause_ms / 1000)
         network_of(rig).heal()
         assert await pending == Text("hello")
@@ -272,7 +274,7 @@ def test_new_generation_ends_old_session_at_once() -> None:
         later = await rig.start(peer(2, generation=2))
         later.fabric.set_directory({ONE: one.peer_address, TWO: later.peer_address})
         await until(lambda: is_up(one, later))
-        assert asyncio.get_running_loop().time() < limits.FABRIC_TICK_MS / 1000
+        assert asyncio.get_running_loop().time() < FABRIC_TICK_MS / 1000
         _check_alternation(one)
 
     on_sim(check)

@@ -15,7 +15,6 @@ from tests.sim.simulated_node import DAY_MS, PARTITIONS
 from perdure.core.errors import PerdureError
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id, partition_of
-from perdure.core.limits import ROUTE_PUSHED_RESULT_MS
 from perdure.engine.commands import Invoke
 from perdure.engine.notifications import input_entry
 from perdure.engine.tables.invocations import (
@@ -27,6 +26,7 @@ from perdure.engine.tables.invocations import (
     Target,
 )
 from perdure.node.runtime.partition_rpc import PartitionRpc
+from perdure.node.runtime.routed_gateway import ROUTE_PUSHED_RESULT_MS
 
 ROUND_TRIP_S = 0.2
 KEYS = {partition_of(key_partition_key(f"k{n}"), PARTITIONS): f"k{n}" for n in range(40)}

@@ -14,9 +14,17 @@ from tests.sim.disk import PowerLoss, SimDisk
 from tests.sim.ports import SimStore, SimTables
 
 from perdure.core.errors import PartitionUnavailable, SnapshotDamaged, StoreUnreadable
-from perdure.core.limits import LMDB_COMMITS_PER_RELEASE, LMDB_KEY_BYTES_MAX, LMDB_REOPEN_ROWS
+from perdure.core.limits import LMDB_KEY_BYTES_MAX
 from perdure.storage import lmdb_lock
-from perdure.storage.kv_store import KeyValueStore, LmdbStore, MapFull, Snapshot, read_rows
+from perdure.storage.kv_store import (
+    LMDB_COMMITS_PER_RELEASE,
+    LMDB_REOPEN_ROWS,
+    KeyValueStore,
+    LmdbStore,
+    MapFull,
+    Snapshot,
+    read_rows,
+)
 from perdure.storage.madvise import release_mapped_pages
 from perdure.storage.memory import MemoryStore, MemoryTables
 

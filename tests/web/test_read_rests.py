@@ -6,9 +6,8 @@ from collections.abc import Collection
 import pytest
 from tests.web.loopback import Echo, http_client, origin_at, run, send_request, serving
 
-from perdure.core.limits import READ_REST_STREAMS_MIN, READS_COUNTED
 from perdure.web.connection_pool import ClientLimits
-from perdure.web.read_rests import ReadRests
+from perdure.web.read_rests import READ_REST_STREAMS_MIN, READS_COUNTED, ReadRests
 
 
 def _read(rests: ReadRests, active: range, streams: range, count: int) -> list[bool]:

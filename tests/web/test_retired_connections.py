@@ -6,8 +6,8 @@ import pytest
 from tests.web.codec_pair import CODECS, VERSIONS
 from tests.web.loopback import Echo, http_client, origin_at, run, send_request, serving, until
 
-from perdure.core.limits import REJECTED_PER_CONNECTION_MAX
 from perdure.web.server import ServerLimits
+from perdure.web.server_connection import REJECTED_PER_CONNECTION_MAX
 
 over_server_codecs = pytest.mark.parametrize("codec", CODECS)
 over_versions = pytest.mark.parametrize("version", VERSIONS)

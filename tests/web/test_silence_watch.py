@@ -16,7 +16,8 @@ from tests.web.loopback import (
     until,
 )
 
-from perdure.core.limits import CONNECTED_RETURN_MS, CONNECTED_SILENCE_MS
+from perdure.core.limits import CONNECTED_RETURN_MS
+from perdure.sdk.serving.connecting import CONNECTED_SILENCE_MS
 from perdure.web.silence_watch import watch_silence
 
 _LIMIT_MS = 60

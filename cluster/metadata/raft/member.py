@@ -33,15 +33,15 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import UnauditedLibrary
 from perdure.core.invariant import invariant
-from perdure.core.limits import (
-    METADATA_ENTRIES_BYTES,
-    METADATA_ENTRIES_KEPT,
-    METADATA_JOURNAL_BYTES,
-)
+from perdure.core.limits import METADATA_ENTRIES_BYTES, METADATA_JOURNAL_BYTES
 from perdure.core.structured_logging import logger
 from perdure.storage.disk import Disk
 
 log = logger("metadata")
+
+# Log entries after a snapshot that cause the next one.
+METADATA_ENTRIES_KEPT = 10_000
+
 
 # pysyncobj 0.3.17: the first 16 digits of each file's sha256.
 AUDITED = {

@@ -34,13 +34,15 @@ from perdure.core.child_process import arm_lifeline
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import DataDirectoryDamaged, DataDirectoryLocked, PerdureError
-from perdure.core.limits import METADATA_STUCK_MS
 from perdure.core.output_queue import queue_stderr
 from perdure.core.task_supervisor import Supervisor
 from perdure.storage.data_directory import MEMBER_FOLDER
 from perdure.storage.disk import FolderLock, OsDisk
 
 log = structured_logging.logger("metadata")
+
+# A watchdog kills a member whose event loop is blocked for this long.
+METADATA_STUCK_MS = 15_000
 
 
 def folder_of(quorum: int) -> str:

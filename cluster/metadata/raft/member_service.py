@@ -47,14 +47,8 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import MemberStalled
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import (
-    METADATA_BARRIERS_IN_FLIGHT_MAX,
     METADATA_BYTES_MAX,
-    METADATA_CHANGES_KEPT,
-    METADATA_HEALTH_MS,
-    METADATA_IDLE_TICK_MS,
     METADATA_PAUSE_MS,
-    METADATA_STALLED_MS,
-    METADATA_TICK_MS,
     METADATA_TRY_MS,
     METADATA_WRITES_IN_FLIGHT_MAX,
 )
@@ -63,6 +57,21 @@ from perdure.core.task_set import TaskSet, cancel_and_wait
 from perdure.core.timer import Timer
 
 log = logger("metadata")
+
+# Concurrent log entries that a member commits for reads. A read that has to wait for one takes
+# twice as long.
+METADATA_BARRIERS_IN_FLIGHT_MAX = 8
+# Changed keys that are remembered for watchers. A watcher further behind is notified of all keys.
+METADATA_CHANGES_KEPT = 1_024
+# How often a member processes its messages and timers.
+METADATA_TICK_MS = 50
+# The same for an only member that awaits no commit.
+METADATA_IDLE_TICK_MS = 1_000
+# How often a member commits a test entry. If it is connected to a majority and commits nothing for
+# the second time, its process ends and is restarted.
+METADATA_HEALTH_MS = 2_000
+METADATA_STALLED_MS = 30_000
+
 
 _TERMS_PER_MINUTE_MAX = 20
 

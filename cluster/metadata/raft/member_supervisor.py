@@ -15,11 +15,15 @@ from perdure.cluster.metadata.raft.member_pipe import MemberPipe
 from perdure.core.child_process import Child, start_child
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
-from perdure.core.limits import METADATA_RESTART_FIRST_MS, METADATA_RESTART_MAX_MS
 from perdure.core.retry import RestartBackoff, with_jitter
 from perdure.core.structured_logging import logger
 
 log = logger("metadata")
+
+# Pauses before a member's process is restarted.
+METADATA_RESTART_FIRST_MS = 100
+METADATA_RESTART_MAX_MS = 10_000
+
 
 _STOP_S = 5.0
 

@@ -18,8 +18,12 @@ import msgspec
 from perdure.cluster.metadata.raft.raft_log import DurableJournal, Entry, storage_damaged
 from perdure.cluster.metadata.raft.state_machine import RegisterMap
 from perdure.core.errors import DataDirectoryDamaged
-from perdure.core.limits import METADATA_DUMP_CHUNK_BYTES
+from perdure.core.limits import KIB
 from perdure.storage.disk import Disk, DiskFullError
+
+# Chunks in which a snapshot is sent to a member that is behind.
+METADATA_DUMP_CHUNK_BYTES = 64 * KIB
+
 
 NAME = "dump"
 _MAGIC = b"PRDMETAD"

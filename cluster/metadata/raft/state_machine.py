@@ -17,7 +17,9 @@ from collections.abc import Iterable
 import msgspec
 
 from perdure.cluster.metadata.register_store import Versioned
-from perdure.core.limits import METADATA_OUTCOMES_KEPT
+
+# Results of requests that are remembered, so that a repeated request isn't executed twice.
+METADATA_OUTCOMES_KEPT = 4_096
 
 
 class Cas(msgspec.Struct, frozen=True, tag=1, array_like=True):

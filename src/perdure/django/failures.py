@@ -9,10 +9,14 @@ from collections.abc import Mapping
 from traceback import format_exception
 from typing import Any, NamedTuple
 
-from perdure.core.limits import DJANGO_TRACEBACK_CHARACTERS_MAX
+from perdure.core.limits import KIB
 from perdure.django.tasks_api import TaskError
 from perdure.sdk.errors import text_of
 from perdure.sdk.source_location import find_raising_line
+
+# The traceback of a failed task. Its middle is left out.
+DJANGO_TRACEBACK_CHARACTERS_MAX = 64 * KIB
+
 
 _MESSAGE = re.compile(r"AttemptFailed: attempt \d+ on (\S+) raised (([^\s:]+).*)", re.DOTALL)
 _CAUSED = "\nThe above exception was the direct cause of the following exception:\n"

@@ -10,7 +10,7 @@ from tests.admin.api.running_node import RunningNode, wait_for
 from tests.sdk.connected_processes import connected, write_program
 
 from perdure.admin.api import version_retirement
-from perdure.core.limits import VERSION_KEPT_MS
+from perdure.node.connected.retirement import VERSION_KEPT_MS
 from perdure.node.registry.model import Registry
 
 pytestmark = pytest.mark.slow

@@ -13,10 +13,17 @@ from tests.sim.loop import SimLoop, run
 
 from perdure.admin.api.watch import events
 from perdure.core.ids import format_invocation_id, make_invocation_id
-from perdure.core.limits import HISTORY_HANDLERS_MAX, NOTIFICATIONS_PENDING_MAX, WATCH_STREAMS_MAX
-from perdure.node.partition.hints import RESET, ChangeFeed, PageSubscription, Topic
+from perdure.core.limits import WATCH_STREAMS_MAX
+from perdure.node.partition.hints import (
+    NOTIFICATIONS_PENDING_MAX,
+    RESET,
+    ChangeFeed,
+    PageSubscription,
+    Topic,
+)
 from perdure.node.partition.invocation_history import (
     COARSE_MS,
+    HISTORY_HANDLERS_MAX,
     OTHERS,
     EndedInvocation,
     InvocationHistory,

@@ -15,11 +15,11 @@ from tests.node.sources.memory_source import MemoryBroker, Topic
 from tests.web.tcp_pair import tcp_pair
 from tests.web.test_arriving_pool import ORIGIN
 
-from perdure.admin.maintenance.part_problems import PARTS, part_problems
+from perdure.admin.maintenance.part_problems import PARTS, SLOW_QUEUE_MS, part_problems
 from perdure.admin.maintenance.problem_types import Severity
 from perdure.core.clock import SystemClock
 from perdure.core.ids import parse_invocation_id
-from perdure.core.limits import LONG_JOURNAL_ENTRIES, SLOW_QUEUE_MS
+from perdure.core.limits import LONG_JOURNAL_ENTRIES
 from perdure.node.config.model import Config
 from perdure.node.connected.processes import WorkerInfo
 from perdure.proto.worker_slots import WorkerStatus

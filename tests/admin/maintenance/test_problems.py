@@ -14,6 +14,7 @@ from perdure.admin.maintenance.cluster_status import ClusterStatus, MaintenanceR
 from perdure.admin.maintenance.handler_problems import HandlerFindings, Incompatibility
 from perdure.admin.maintenance.log_maintenance import Verification
 from perdure.admin.maintenance.metadata_inspection import MetadataStatus
+from perdure.admin.maintenance.partition_problems import CHAIN_SEGMENTS_WARNING
 from perdure.admin.maintenance.problem_types import Severity
 from perdure.admin.maintenance.problems import problems
 from perdure.cluster.log.consistency_check import LsnRange, SegmentReport
@@ -32,7 +33,6 @@ from perdure.cluster.protocol.segment_chain import SegmentMeta
 from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.table_digests import TablesComparison
 from perdure.cluster.transport.interface import Rejection
-from perdure.core.limits import CHAIN_SEGMENTS_WARNING
 
 UNUSABLE = CertificateFault("tls.certificate-file", "tls.key holds no private key")
 

@@ -13,6 +13,7 @@ from tests.engine.entries import OTHER, SERVICE, exclusive, output, run, set_sta
 
 from perdure.admin.sql import query_service as query_module
 from perdure.admin.sql.query_service import QueryLimits, Statement
+from perdure.admin.sql.remote_scan_server import QUERY_REMOTE_SCANS_PER_PEER_MAX
 from perdure.admin.sql.result_chunk import ResultFormat
 from perdure.admin.sql.scan_messages import CloseReadView, NextChunk, OpenReadView, OpenScan
 from perdure.core.errors import (
@@ -26,7 +27,6 @@ from perdure.core.errors import (
 )
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import format_invocation_id, make_invocation_id, partition_of
-from perdure.core.limits import QUERY_REMOTE_SCANS_PER_PEER_MAX
 from perdure.node.access.rights import make_grant
 
 pytestmark = pytest.mark.slow

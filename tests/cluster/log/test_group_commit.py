@@ -12,8 +12,8 @@ from tests.sim.disk import SimDisk
 from tests.sim.loop import SimLoop, run
 from tests.storage.sample_logs import open_log, store
 
+from perdure.cluster.log.group_commit import DISK_FULL_RETRY_MS, WAL_MARK_IDLE_MS
 from perdure.core.errors import LogFailed
-from perdure.core.limits import DISK_FULL_RETRY_MS, WAL_MARK_IDLE_MS
 from perdure.storage.wal import WalSizes
 from perdure.storage.wal_format import FrameType
 

@@ -6,18 +6,14 @@ from collections.abc import Awaitable, Callable
 import pytest
 from tests.cluster.simulated_nodes import SimulatedNodes, SlowDisk, simulate
 
+from perdure.cluster.log.log_follower import READER_BATCH_MS
+from perdure.cluster.log.replication_sender import REPLICATION_ROUND_MS, REPLICATION_TICK_MS
 from perdure.cluster.protocol.log_messages import ReadSegment
 from perdure.cluster.protocol.log_types import Member
+from perdure.cluster.protocol.sequencer import REPLICA_BACKLOG_MS_MAX
 from perdure.cluster.transport.fabric import Fabric
 from perdure.core.errors import LogDamaged, LogTrimmed
-from perdure.core.limits import (
-    DEFERRED_BYTES_MAX,
-    READER_BATCH_MS,
-    RECOVERY_REQUEST_MS,
-    REPLICA_BACKLOG_MS_MAX,
-    REPLICATION_ROUND_MS,
-    REPLICATION_TICK_MS,
-)
+from perdure.core.limits import DEFERRED_BYTES_MAX, RECOVERY_REQUEST_MS
 from perdure.storage.wal_format import Record
 
 Body = Callable[[SimulatedNodes], Awaitable[None]]
@@ -136,7 +132,7 @@ def test_follower_without_a_log_opens_no_connections_for_new_records(
 def _use_small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("perdure.cluster.log.log_server.READ_CHUNK_BYTES_MAX", 200)
     monkeypatch.setattr("perdure.cluster.log.log_server_rpc.READ_INLINE_BYTES_MAX", 100)
-    monkeypatch.setattr("perdure.core.limits.FABRIC_STREAM_CREDIT_BYTES", 200)
+    monkeypatch.setattr("perdure.cluster.transport.streaming.FABRIC_STREAM_CREDIT_BYTES", 200)
     monkeypatch.setattr("perdure.cluster.transport.streaming._GRANT_BYTES", 100)
 
 

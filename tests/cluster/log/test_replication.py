@@ -8,20 +8,16 @@ import pytest
 from tests.cluster.simulated_nodes import NodeProcess, SimulatedNodes, SlowDisk, simulate
 
 from perdure.cluster.log.partition_register import decode_meta, partition_key
+from perdure.cluster.log.replication_sender import REPLICATION_ROUND_MS, REPLICATION_TICK_MS
+from perdure.cluster.log.segment_recovery import RECOVERY_LOG_INTERVAL_MS
 from perdure.cluster.metadata.register_store import CasOutcome, MetadataStore, Unknown, Versioned
 from perdure.cluster.protocol.log_messages import SealSegment
 from perdure.cluster.protocol.log_types import REFUSED_WRONG_WRITER, NodeId, Store, StoreRefused
 from perdure.cluster.protocol.segment_recovery import Wait
-from perdure.cluster.protocol.sequencer import ReplicaLost, ReplicaSealed
+from perdure.cluster.protocol.sequencer import PEER_SLOW_MS, ReplicaLost, ReplicaSealed
 from perdure.core import limits
 from perdure.core.errors import MetadataConflict, OutcomeUnknown
-from perdure.core.limits import (
-    OWN_DISK_LAG_MS_MAX,
-    PEER_SLOW_MS,
-    RECOVERY_LOG_INTERVAL_MS,
-    REPLICATION_ROUND_MS,
-    REPLICATION_TICK_MS,
-)
+from perdure.core.limits import OWN_DISK_LAG_MS_MAX
 
 Body = Callable[[SimulatedNodes], Awaitable[None]]
 

@@ -9,7 +9,7 @@ from tests.cluster.log.log_server_harness import ME, LogServerHarness, run_loop
 from tests.sim.disk import SimDisk
 from tests.sim.loop import SimLoop, run
 
-from perdure.cluster.log.segment_log import SegmentLog
+from perdure.cluster.log.segment_log import WAITING_PROPOSALS_MAX, SegmentLog
 from perdure.cluster.protocol.log_messages import SealSegment
 from perdure.cluster.protocol.log_types import (
     CommittedRecord,
@@ -19,7 +19,7 @@ from perdure.cluster.protocol.log_types import (
     Writer,
 )
 from perdure.core.errors import DiskFull, Overloaded, RecordTooLarge
-from perdure.core.limits import RECORD_BYTES_MAX, WAITING_PROPOSALS_MAX, WINDOW_RECORDS_MAX
+from perdure.core.limits import RECORD_BYTES_MAX, WINDOW_RECORDS_MAX
 from perdure.storage.wal import WalSizes
 
 LARGE = WalSizes(first_file=1 << 22, file=1 << 22, free_min=0, reserve=1024)

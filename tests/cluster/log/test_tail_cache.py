@@ -3,8 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from perdure.cluster.log.tail_cache import TailCache
-from perdure.core.limits import RECENT_BYTES_MAX
+from perdure.cluster.log.tail_cache import RECENT_BYTES_MAX, TailCache
 
 
 def _records(first: int, count: int) -> tuple[bytes, ...]:

@@ -5,8 +5,9 @@ from typing import Any
 
 from tests.cluster.simulated_nodes import NodeProcess, SimulatedNodes, simulate
 
+from perdure.cluster.log.replication_sender import REPLICATION_ROUND_MS
+from perdure.cluster.log.writer_checks import PROBE_TIMEOUT_MS
 from perdure.cluster.protocol.log_messages import ConfirmWriter
-from perdure.core.limits import PROBE_TIMEOUT_MS, REPLICATION_ROUND_MS
 
 
 class _Questions:

@@ -21,9 +21,14 @@ from tests.cluster.metadata.backends import (
 )
 from tests.sim.registers import Found, Lost, Operation, Wrote, find_violation
 
-from perdure.cluster.metadata.register_store import Conflict, Registers, Versioned
+from perdure.cluster.metadata.register_store import (
+    METADATA_KEY_BYTES_MAX,
+    Conflict,
+    Registers,
+    Versioned,
+)
 from perdure.core.errors import MetadataTooLarge
-from perdure.core.limits import METADATA_KEY_BYTES_MAX, METADATA_VALUE_BYTES_MAX
+from perdure.core.limits import METADATA_VALUE_BYTES_MAX
 
 BACKENDS = ["local", "local on a simulated disk", "raft"]
 if shutil.which("etcd") is not None:

@@ -3,7 +3,11 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from perdure.cluster.protocol.clock_comparison import ClockComparison
+from perdure.cluster.protocol.clock_comparison import (
+    CLOCK_ERROR_MS_MAX,
+    CLOCK_READINGS,
+    ClockComparison,
+)
 from perdure.cluster.protocol.failure_detector import (
     AnnouncedState,
     FailureDetector,
@@ -11,7 +15,7 @@ from perdure.cluster.protocol.failure_detector import (
     HeartbeatCounter,
 )
 from perdure.cluster.protocol.log_types import NodeId, Writer
-from perdure.core.limits import CLOCK_ERROR_MS_MAX, CLOCK_READINGS, FD_ISOLATED_TICKS
+from perdure.core.limits import FD_ISOLATED_TICKS
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 DAY_MS = 86_400_000

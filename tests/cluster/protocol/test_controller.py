@@ -7,6 +7,12 @@ import pytest
 
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.controller import (
+    BALANCE_PAUSE_MS,
+    BALANCE_SETTLE_MS,
+    LEADER_MOVE_PAUSE_MS,
+    LEADER_MOVES_MAX,
+    REPLICA_CHANGES_MAX,
+    SEGMENT_RENEWALS_MAX,
     ControllerCore,
     Decision,
     MoveLeader,
@@ -44,17 +50,7 @@ from perdure.cluster.protocol.segment_chain import (
     pin,
 )
 from perdure.core.errors import MembershipRefused
-from perdure.core.limits import (
-    BALANCE_PAUSE_MS,
-    BALANCE_SETTLE_MS,
-    CLAIM_TIMEOUT_MS,
-    LEADER_MOVE_PAUSE_MS,
-    LEADER_MOVES_MAX,
-    REPLICA_CHANGES_MAX,
-    REPLICA_LAG_RECORDS_MAX,
-    REPLICA_REPAIR_MS,
-    SEGMENT_RENEWALS_MAX,
-)
+from perdure.core.limits import CLAIM_TIMEOUT_MS, REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
 
 ME = NodeId(1)
 

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from perdure.cluster.protocol import segment_chain
-from perdure.cluster.protocol.controller import ControllerCore, Decision, View
+from perdure.cluster.protocol.controller import BALANCE_SETTLE_MS, ControllerCore, Decision, View
 from perdure.cluster.protocol.failure_detector import (
     AnnouncedState,
     FailureDetector,
@@ -24,7 +24,6 @@ from perdure.cluster.protocol.membership import Addresses, ClusterMeta, NodeMeta
 from perdure.cluster.protocol.message_codec import encode
 from perdure.cluster.protocol.placement import WorkerCandidate, place_leaders, place_replicas
 from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
-from perdure.core.limits import BALANCE_SETTLE_MS
 
 ME = NodeId(1)
 ROUND_MS_MAX = 2_000

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from perdure.cluster.protocol.failure_detector import (
+    FD_REPORT_TICKS,
     AnnouncedState,
     Effect,
     FailureDetector,
@@ -28,7 +29,6 @@ from perdure.core.limits import (
     FD_DEAD_TICKS,
     FD_ISOLATED_TICKS,
     FD_PORT_CLOSED_TICKS,
-    FD_REPORT_TICKS,
     FD_RESET_TICKS,
     FD_SUSPECT_TICKS,
 )

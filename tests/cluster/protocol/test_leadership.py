@@ -24,6 +24,9 @@ from perdure.cluster.protocol.failure_detector import (
     Role,
 )
 from perdure.cluster.protocol.leadership import (
+    CLAIM_BACKOFF_MS_INITIAL,
+    CLAIM_BACKOFF_MS_MAX,
+    CLAIM_RANK_WAIT_MS,
     Abandon,
     Announce,
     Bootstrap,
@@ -43,9 +46,6 @@ from perdure.cluster.protocol.membership import NodeMeta
 from perdure.cluster.protocol.segment_chain import Replicas
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import (
-    CLAIM_BACKOFF_MS_INITIAL,
-    CLAIM_BACKOFF_MS_MAX,
-    CLAIM_RANK_WAIT_MS,
     CLAIM_TIMEOUT_MS,
     CUT_OFF_PAUSE_MS,
     CUT_OFF_RESIGN_MS,

@@ -22,6 +22,10 @@ from perdure.cluster.protocol.log_types import (
     Writer,
 )
 from perdure.cluster.protocol.sequencer import (
+    COMMIT_STALL_MS,
+    PEER_SLOW_MS,
+    REPLICA_BACKLOG_MS_MAX,
+    STORE_RETRY_MS,
     Committed,
     ReplicaLost,
     ReplicaSealed,
@@ -30,14 +34,7 @@ from perdure.cluster.protocol.sequencer import (
     Stopped,
 )
 from perdure.core.invariant import InvariantViolation
-from perdure.core.limits import (
-    COMMIT_STALL_MS,
-    PEER_SLOW_MS,
-    REPLICA_BACKLOG_MS_MAX,
-    STORE_RETRY_MS,
-    WINDOW_BYTES_MAX,
-    WINDOW_RECORDS_MAX,
-)
+from perdure.core.limits import WINDOW_BYTES_MAX, WINDOW_RECORDS_MAX
 from perdure.storage.wal_format import decode_record
 
 

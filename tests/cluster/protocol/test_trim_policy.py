@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeMeta, WorkerState, mark_lost
 from perdure.cluster.protocol.trim_policy import (
+    DEAD_REPLICA_LAG_MS_MAX,
     Durability,
     DurabilityMode,
     ReplicaDurability,
@@ -18,11 +19,7 @@ from perdure.cluster.protocol.trim_policy import (
     trim_floor,
 )
 from perdure.core.invariant import InvariantViolation
-from perdure.core.limits import (
-    DEAD_REPLICA_LAG_BYTES_MAX,
-    DEAD_REPLICA_LAG_MS_MAX,
-    TRIM_DELAY_MS,
-)
+from perdure.core.limits import DEAD_REPLICA_LAG_BYTES_MAX, TRIM_DELAY_MS
 
 NONE, REPLICAS, SNAPSHOT = DurabilityMode.NONE, DurabilityMode.REPLICAS, DurabilityMode.SNAPSHOT
 BALANCED, BOTH = DurabilityMode.BALANCED, DurabilityMode.BOTH

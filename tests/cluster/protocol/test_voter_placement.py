@@ -10,8 +10,14 @@ from msgspec.structs import replace
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import MemberState, NodeMeta, WorkerState, mark_lost
-from perdure.cluster.protocol.voter_placement import VoterPlanner, VoterView, voters_of
-from perdure.core.limits import VOTER_REPAIR_MS, VOTER_RETRY_MS, VOTER_SETTLE_MS
+from perdure.cluster.protocol.voter_placement import (
+    VOTER_REPAIR_MS,
+    VOTER_RETRY_MS,
+    VOTER_SETTLE_MS,
+    VoterPlanner,
+    VoterView,
+    voters_of,
+)
 
 STEP_MS = 60_000
 HOUR_MS = 3_600_000

@@ -12,14 +12,20 @@ from msgspec.structs import replace
 from tests.cluster.protocol.test_controller import ControllerHarness
 
 from perdure.cluster.protocol import placement
-from perdure.cluster.protocol.controller import MoveLeader, Nominate, SetReplicas, choose_successor
+from perdure.cluster.protocol.controller import (
+    BALANCE_SETTLE_MS,
+    MoveLeader,
+    Nominate,
+    SetReplicas,
+    choose_successor,
+)
 from perdure.cluster.protocol.failure_detector import AnnouncedState
 from perdure.cluster.protocol.leader_zones import leader_zones
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeMeta, mark_lost
 from perdure.cluster.protocol.placement import ReplicaSets, WorkerCandidate, place_replicas
 from perdure.cluster.protocol.segment_chain import LeaderPolicy
-from perdure.core.limits import BALANCE_SETTLE_MS, REPLICA_REPAIR_MS
+from perdure.core.limits import REPLICA_REPAIR_MS
 
 _PLACES = st.lists(
     st.tuples(st.sampled_from("abcd"), st.sampled_from("12")), min_size=1, max_size=8

@@ -10,7 +10,7 @@ from perdure.cluster.protocol.controller import MoveLeader, SetCluster
 from perdure.cluster.protocol.failure_detector import AnnouncedState
 from perdure.cluster.protocol.log_types import NodeId, SealOk
 from perdure.cluster.protocol.membership import ZoneQuorum, mark_lost
-from perdure.cluster.protocol.nodeset_renewal import NodesetRenewal
+from perdure.cluster.protocol.nodeset_renewal import NODESET_RETRY_MS, NodesetRenewal
 from perdure.cluster.protocol.segment_chain import Replicas
 from perdure.cluster.protocol.segment_recovery import (
     Copy,
@@ -23,7 +23,6 @@ from perdure.cluster.protocol.segment_recovery import (
 )
 from perdure.cluster.protocol.zone_quorum import ZoneQuorumState
 from perdure.core.errors import MembershipRefused
-from perdure.core.limits import NODESET_RETRY_MS
 
 
 def _cluster(zones: str, *, is_on: bool = False, hosts: str = "") -> ControllerHarness:

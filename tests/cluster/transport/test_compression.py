@@ -18,13 +18,9 @@ from tests.cluster.transport.fabric_harness import (
 )
 
 from perdure.cluster.protocol.message_codec import BadFrame, Deflated, FrameDecoder, encode
-from perdure.cluster.transport.compression import Compressor
-from perdure.core.limits import (
-    FABRIC_CHUNK_BYTES_MAX,
-    FABRIC_COMPRESSED_BYTES_PER_TICK,
-    FABRIC_FRAME_BYTES_MAX,
-    FABRIC_TICK_MS,
-)
+from perdure.cluster.transport.compression import FABRIC_COMPRESSED_BYTES_PER_TICK, Compressor
+from perdure.cluster.transport.fabric import FABRIC_TICK_MS
+from perdure.core.limits import FABRIC_CHUNK_BYTES_MAX, FABRIC_FRAME_BYTES_MAX
 
 TEXT = "".join(f'{{"order": {number}, "status": "paid"}}' for number in range(3_000))
 NOISE = random.Random(1).randbytes(FABRIC_CHUNK_BYTES_MAX)

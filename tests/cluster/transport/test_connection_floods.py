@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 from tests.cluster.transport.fabric_harness import FabricHarness, is_up, on_sim, peer, until
 
+from perdure.cluster.transport.fabric import FABRIC_HANDSHAKE_MS, FABRIC_HANDSHAKES_MAX
 from perdure.cluster.transport.network import FrameStream, Listener, Network
-from perdure.core import limits
 
 
 def test_members_connect_during_a_connection_flood() -> None:
@@ -14,12 +14,12 @@ def test_members_connect_during_a_connection_flood() -> None:
         one, two = await harness.start(peer(1)), await harness.start(peer(2))
         flood = [
             harness.net.network_of(9).connect(one.peer_address.address)
-            for _ in range(2 * limits.FABRIC_HANDSHAKES_MAX)
+            for _ in range(2 * FABRIC_HANDSHAKES_MAX)
         ]
         streams = await asyncio.gather(*flood)
         harness.connect(one, two)
         await until(lambda: is_up(two, one))
-        assert asyncio.get_running_loop().time() < limits.FABRIC_HANDSHAKE_MS / 1000
+        assert asyncio.get_running_loop().time() < FABRIC_HANDSHAKE_MS / 1000
         for stream in streams:  # each is closed in the end
             assert await stream.read() is None
 
@@ -77,10 +77,10 @@ def test_pending_handshakes_are_limited_within_one_loop_turn() -> None:
         network = _FloodedNetwork(harness.net.network_of(1))
         await harness.start(peer(1), network=network)
         assert network.listener is not None
-        flood = [_SilentStream() for _ in range(3 * limits.FABRIC_HANDSHAKES_MAX)]
+        flood = [_SilentStream() for _ in range(3 * FABRIC_HANDSHAKES_MAX)]
         for stream in flood:  # in one turn of the loop
             network.listener.accept(stream)
         open_streams = [stream for stream in flood if not stream.ended.is_set()]
-        assert open_streams == flood[-limits.FABRIC_HANDSHAKES_MAX :]
+        assert open_streams == flood[-FABRIC_HANDSHAKES_MAX:]
 
     on_sim(check)

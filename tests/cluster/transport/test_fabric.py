@@ -21,6 +21,7 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer
 from perdure.cluster.transport.deferred_responses import DeferredResponses
 from perdure.cluster.transport.interface import Respond
+from perdure.cluster.transport.streaming import FABRIC_STREAM_CREDIT_BYTES
 from perdure.core import limits
 from perdure.core.errors import (
     NotFound,
@@ -325,7 +326,7 @@ def test_streams_have_backpressure(on: Run) -> None:
             await anext(blobs)
             # A stream that isn't read must not delay requests.
             assert await one.fabric.request(TWO, Echo("beside it"), 5) == Text("beside it")
-            credit = limits.FABRIC_STREAM_CREDIT_BYTES // 10_000
+            credit = FABRIC_STREAM_CREDIT_BYTES // 10_000
             await until(lambda: len(made) > credit // 2)
             assert len(made) <= credit + 2
             for _ in range(300):

@@ -40,7 +40,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def quick_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "FABRIC_TICK_MS", 100)
+    monkeypatch.setattr("perdure.cluster.transport.fabric.FABRIC_TICK_MS", 100)
 
 
 # --- Silent connections ---------------------------------------------------------------------------

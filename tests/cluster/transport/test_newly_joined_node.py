@@ -6,9 +6,10 @@ import pytest
 from tests.cluster.transport.fabric_harness import FabricHarness, on_sim, peer
 
 from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.transport.handshake import FABRIC_HANG_UP_GRACE_MS
 from perdure.cluster.transport.interface import PeerAddress
 from perdure.core.errors import NotAuthenticated
-from perdure.core.limits import FABRIC_HANG_UP_GRACE_MS, FABRIC_REJECTED_ACTIVE_MS
+from perdure.core.limits import FABRIC_REJECTED_ACTIVE_MS
 
 TWO = NodeId(2)
 

@@ -8,9 +8,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from perdure.core.limits import AUDIT_RESERVE_BYTES
 from perdure.node.access.audit import AuditedRequest, Event, Head, Verifier, seal
-from perdure.node.access.audit_file import AuditFiles, list_files
+from perdure.node.access.audit_file import AUDIT_RESERVE_BYTES, AuditFiles, list_files
 from perdure.node.access.audit_reader import read_newest, read_page
 from perdure.storage.disk import OsFile
 

@@ -11,10 +11,10 @@ from tests.node.access.test_issuers import Clock, followed, has_tried
 from tests.web.loopback import Echo, connect, run, until
 
 from perdure.core.errors import CredentialsRefused, PerdureError
-from perdure.core.limits import HELD_BODY_BYTES_MAX, ISSUER_RETRY_MS
+from perdure.core.limits import HELD_BODY_BYTES_MAX
 from perdure.node.access.gate import AccessTable, Authenticator
 from perdure.node.access.identities import IdentityRules
-from perdure.node.access.issuers import Issuers
+from perdure.node.access.issuers import ISSUER_RETRY_MS, Issuers
 from perdure.node.access.register import Access, AuthMode, Port
 from perdure.node.access.rules import Issuer
 from perdure.web.codec_selection import make_server_codec

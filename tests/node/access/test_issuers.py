@@ -18,13 +18,13 @@ from perdure.core.errors import (
     NoRuleFits,
     TooManyRequests,
 )
-from perdure.core.limits import (
+from perdure.node.access.issuers import (
     ISSUER_KEYS_USED_MS,
     ISSUER_RETRY_MS,
     TOKEN_CHECKS_PER_ADDRESS,
     TOKEN_CHECKS_PER_SECOND,
+    Issuers,
 )
-from perdure.node.access.issuers import Issuers
 from perdure.node.access.rights import Permission
 from perdure.node.access.rules import Issuer, RuleText, check_issuer_url, read_rules
 

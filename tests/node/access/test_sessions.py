@@ -2,9 +2,10 @@
 
 from random import Random
 
-from perdure.core.limits import SESSION_KEY_MS, SESSION_MS
+from perdure.core.limits import SESSION_MS
 from perdure.node.access.sessions import (
     COOKIE,
+    SESSION_KEY_MS,
     Sessions,
     cookie_header,
     end_sessions,

@@ -1,7 +1,6 @@
 """Which crashes of workers count as a crash loop."""
 
-from perdure.core.limits import CRASH_LOOP_MS
-from perdure.node.connected.crash_loops import CrashLoops
+from perdure.node.connected.crash_loops import CRASH_LOOP_MS, CrashLoops
 
 PLACE = ("media-1", "dp_1")
 

@@ -1,7 +1,6 @@
 """Versions of programs that nothing needs go after a day."""
 
-from perdure.core.limits import VERSION_KEPT_MS
-from perdure.node.connected.retirement import find_unserving, retire_versions
+from perdure.node.connected.retirement import VERSION_KEPT_MS, find_unserving, retire_versions
 from perdure.node.registry.model import Deployment, Registry
 from perdure.node.registry.versions import PROGRAM, VERSION
 

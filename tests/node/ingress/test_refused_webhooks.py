@@ -6,9 +6,8 @@ from typing import Any
 import pytest
 
 from perdure.core.errors import WebhookRefused
-from perdure.core.limits import WEBHOOK_REJECTION_SHOWN_MS
 from perdure.engine.tables.ruleset import Webhook
-from perdure.node.ingress.webhooks import WebhookReceiver
+from perdure.node.ingress.webhooks import WEBHOOK_REJECTION_SHOWN_MS, WebhookReceiver
 
 
 def test_refusal_is_reported_for_a_day(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -21,10 +21,11 @@ from tests.conformance.services import install_packages, nodejs_binary
 from tests.ports import free_port
 
 from perdure.core.errors import InvalidConfiguration
-from perdure.core.limits import IDENTITY_LEEWAY_S, IDENTITY_TOKEN_REUSED_S, IDENTITY_TOKENS_MAX
+from perdure.core.limits import IDENTITY_LEEWAY_S, IDENTITY_TOKEN_REUSED_S
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.config.model import Config
 from perdure.node.invoker.request_identity import (
+    IDENTITY_TOKENS_MAX,
     RequestIdentity,
     SigningKey,
     create_signing_key,

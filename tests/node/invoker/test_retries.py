@@ -3,12 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from perdure.core.limits import RETRY_DELAY_MS_MAX
 from perdure.engine.attempt_effects import AttemptFailed, Fail, PauseAttempt
 from perdure.engine.tables.invocations import Failure
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.node.invoker.attempt_protocol import Behavior, Failed
-from perdure.node.invoker.retries import GiveUp, Retry, RetryState
+from perdure.node.invoker.retries import RETRY_DELAY_MS_MAX, GiveUp, Retry, RetryState
 from perdure.node.registry.model import InvocationRetryPolicy, OnMaxAttempts
 
 POLICY = InvocationRetryPolicy(

@@ -4,10 +4,15 @@ import asyncio
 
 import pytest
 
-from perdure.core.limits import ISOLATED_WORKERS_MAX
 from perdure.engine.tables.invocations import Worker
 from perdure.node.invoker import suspects
-from perdure.node.invoker.suspects import CrashHistory, IsolatedWorker, PoisonDetector, RunPermit
+from perdure.node.invoker.suspects import (
+    ISOLATED_WORKERS_MAX,
+    CrashHistory,
+    IsolatedWorker,
+    PoisonDetector,
+    RunPermit,
+)
 from perdure.proto.supervision import RunningStep
 
 DEAD = Worker("dead", "dp")

@@ -7,7 +7,8 @@ import pytest
 from tests.engine.engine_harness import FIRST_MS
 from tests.golden.playbook import Playbook
 
-from perdure.core.limits import CONTENDED_CHECK_MS, CONTENDED_IDLE_MS, DRAIN_MS
+from perdure.node.invoker.attempt_stream import DRAIN_MS
+from perdure.node.invoker.slot_reclaimer import CONTENDED_CHECK_MS, CONTENDED_IDLE_MS
 
 SLOTS = 3
 INACTIVITY_MS = 60_000

@@ -13,13 +13,14 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.transport.interface import StreamHandler
 from perdure.core.errors import HistoryForsaken, PartitionUnavailable
 from perdure.core.ids import PartitionId
-from perdure.core.limits import TABLES_RETRY_MS, TABLES_STALL_MS
 from perdure.engine.commands import RECORD_KIND_COMMAND, Announce, encode_command
 from perdure.engine.tables.meta import META_KEY, Meta, drop_partial
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor
 from perdure.node.partition.rpc_messages import CopyTables
 from perdure.node.runtime.table_transfer import (
+    TABLES_RETRY_MS,
+    TABLES_STALL_MS,
     TableDownload,
     TableServer,
     copy_tables,

@@ -15,7 +15,7 @@ from tests.sim.ports import SimClock, SimEntropy, SimExecutor
 from tests.sim.table_backup import image_of, rows_of
 
 from perdure.core.errors import SnapshotDamaged, SnapshotsUnavailable
-from perdure.core.limits import MIB, SNAPSHOT_GRACE_MS, SNAPSHOT_PRUNE_MS
+from perdure.core.limits import MIB, SNAPSHOT_GRACE_MS
 from perdure.engine.apply_version import INCREMENTAL_SNAPSHOTS
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
 from perdure.node.snapshots import snapshot_files
@@ -33,6 +33,7 @@ from perdure.node.snapshots.snapshot_format import (
     packs_prefix,
 )
 from perdure.node.snapshots.table_backup import LmdbTableBackup
+from perdure.node.snapshots.writer import SNAPSHOT_PRUNE_MS
 from perdure.storage.kv_store import LmdbStore, read_rows
 from perdure.storage.sealed_store import SealedStore
 

@@ -14,13 +14,7 @@ from tests.sim.ports import SimClock, SimEntropy
 from tests.sim.registered_service import make_catalogue
 
 from perdure.core.errors import Overloaded, PerdureError
-from perdure.core.limits import (
-    MESSAGE_BYTES_MAX,
-    SOURCE_IDLE_MS,
-    SOURCE_PARKED_BYTES_MAX,
-    SOURCE_PARKED_MAX,
-    SOURCE_PARTITIONS_REFRESH_MS,
-)
+from perdure.core.limits import MESSAGE_BYTES_MAX, SOURCE_PARKED_MAX
 from perdure.engine.actions import Outcome
 from perdure.engine.commands import AdoptRules, Ingest
 from perdure.engine.tables.invocations import Invoked
@@ -33,8 +27,14 @@ from perdure.node.registry.pool_members import HandlerPools, Pool
 from perdure.node.registry.templates import Template
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.sources import edits
+from perdure.node.sources.calls import SOURCE_PARKED_BYTES_MAX
 from perdure.node.sources.part_reading import ReadingPorts
-from perdure.node.sources.readers import SourceLeaderTask, SourceReaders
+from perdure.node.sources.readers import (
+    SOURCE_IDLE_MS,
+    SOURCE_PARTITIONS_REFRESH_MS,
+    SourceLeaderTask,
+    SourceReaders,
+)
 from perdure.proto import service_pb2 as pb
 
 ID = "sub_1"

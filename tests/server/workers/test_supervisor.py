@@ -7,9 +7,8 @@ import pytest
 
 from perdure.core.child_process import start_child
 from perdure.core.clock import SystemClock
-from perdure.core.limits import ENGINE_RESTART_MS_MAX
 from perdure.node.config.model import Config
-from perdure.server.workers.supervisor import EngineSupervisor
+from perdure.server.workers.supervisor import ENGINE_RESTART_MS_MAX, EngineSupervisor
 
 
 class _HandClock(SystemClock):
