@@ -18,9 +18,9 @@ from perdure.core.entropy import SystemEntropy, ulid
 from perdure.core.errors import PerdureError
 from perdure.core.executor import SingleThreadExecutor
 from perdure.core.ids import InvocationId, PartitionId, make_invocation_id, partition_key_of
-from perdure.engine.actions import Outcome
-from perdure.engine.commands import Invoke
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Result, Source, SourceKind, Target
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.registry.catalogue import Defaults, Route

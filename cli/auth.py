@@ -6,7 +6,7 @@ from typing import cast
 
 import click
 
-from perdure.admin.api.parameters import parse_time
+from perdure.admin.api.http.parameters import parse_time
 from perdure.cli.admin_client import AdminClient, Document, path_to, rows_of
 from perdure.cli.auth_sources import allow, disallow, distrust, rules, trust
 from perdure.cli.browser import open_page, ui_url
@@ -29,7 +29,7 @@ from perdure.core.entropy import SystemEntropy
 from perdure.core.limits import API_KEY_EXPIRES_SOON_MS, SESSION_MS
 from perdure.core.text_files import decode_text
 from perdure.node.access.keys import PREFIX
-from perdure.node.access.rights import Role, make_grant
+from perdure.node.access.permissions import Role, make_grant
 
 # A link of `perdure auth login` is clicked at once.
 LOGIN_LINK_MS = 60_000

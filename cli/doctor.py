@@ -30,8 +30,8 @@ from perdure.core.limits import ENGINE_PROCESSES_MAX
 from perdure.node.config.ignored_settings import find_ignored, server_mode
 from perdure.node.config.model import Config, advertised
 from perdure.node.config.resolution import ResolvedConfig
+from perdure.server.engine_processes.config import engine_process_count, process_configs
 from perdure.server.machine_config import needed_processes
-from perdure.server.workers.worker_config import engine_process_count, process_configs
 
 _CLUSTER = "/perdure/cluster"
 _UNAUTHORIZED = 401

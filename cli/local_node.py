@@ -37,7 +37,7 @@ def socket_in(base_dir: Path, node_name: str) -> Path | None:
     """Returns the socket of a running node. The first worker does for all, unless one is named."""
     path = base_dir / node_name / ADMIN_SOCKET
     if not os.path.lexists(path) and (base_dir / "workers.json").exists():
-        from perdure.server.workers.worker_config import engine_name
+        from perdure.server.engine_processes.config import engine_name
 
         path = base_dir / engine_name(1) / ADMIN_SOCKET
     if not os.path.lexists(path):

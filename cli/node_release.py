@@ -3,7 +3,7 @@
 import click
 
 from perdure.cli.options import CliContext
-from perdure.engine.apply_version import RUNS, version_of_release
+from perdure.engine.commands.apply_version import RUNS, version_of_release
 
 
 def check_release(context: CliContext, feature: str) -> None:

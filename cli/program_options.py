@@ -17,7 +17,7 @@ from perdure.core.worker_group import WorkerOptions
 from perdure.node.config.enums import LogFormat
 from perdure.node.config.resolution import ResolvedConfig
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE
-from perdure.server.handler_processes import HandlerOptions
+from perdure.server.local_workers import HandlerOptions
 
 log = logger("handlers")
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import click
 
 from perdure.cli.admin_client import Document
-from perdure.node.access.rights import Permission, Role, make_grant
+from perdure.node.access.permissions import Permission, Role, make_grant
 
 
 def names(context: click.Context, parameter: click.Parameter, value: str | None) -> list[str]:

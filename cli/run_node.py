@@ -25,16 +25,16 @@ from perdure.node.config.logging_setup import start_logging
 from perdure.node.config.model import Config
 from perdure.node.config.modes import Mode, Risk
 from perdure.node.config.resolution import DEFAULT, PLATFORM_PORT, ResolvedConfig
-from perdure.server.first_start import has_data
-from perdure.server.handler_processes import HandlerOptions
-from perdure.server.lock_wait import wait_until_unlocked
-from perdure.server.process import run
-from perdure.server.ready_info import ReadyInfo
-from perdure.server.workers.worker_config import (
+from perdure.server.engine_processes.config import (
     engine_process_count,
     prepare_engine_processes,
     process_configs,
 )
+from perdure.server.first_start import has_data
+from perdure.server.local_workers import HandlerOptions
+from perdure.server.lock_wait import wait_until_unlocked
+from perdure.server.process import run
+from perdure.server.ready_info import ReadyInfo
 from perdure.storage.data_directory import lock_folder
 
 if TYPE_CHECKING:  # only machines with several engine processes load it
@@ -96,7 +96,7 @@ def _serve_divided(
     config: Config, on_ready: Callable[[list[ReadyInfo]], None], handlers: HandlerOptions | None
 ) -> int:
     """Runs processes that form a cluster of their own."""
-    from perdure.server.workers.supervisor import SharedPorts, share_ports
+    from perdure.server.engine_processes.supervisor import SharedPorts, share_ports
 
     if not _wait_for_lock(config, config.base_dir):
         return 0
@@ -115,8 +115,8 @@ def _serve_machine(
     config: Config, on_ready: Callable[[list[ReadyInfo]], None], handlers: HandlerOptions | None
 ) -> int:
     """Runs processes that are nodes of the configured cluster."""
+    from perdure.server.engine_processes.supervisor import SharedPorts, share_ports
     from perdure.server.machine_status import MachineStatus
-    from perdure.server.workers.supervisor import SharedPorts, share_ports
 
     lock_folder(config.base_dir / config.node_name).release()  # reports a node that still runs
     with closing(SharedPorts()) as shared:
@@ -132,7 +132,7 @@ def _supervise(
     machine: "MachineStatus | None",
 ) -> int:
     """Runs the engine processes. Each has a share of the program's workers, at least one."""
-    from perdure.server.workers.supervisor import EngineSupervisor
+    from perdure.server.engine_processes.supervisor import EngineSupervisor
 
     if handlers is not None:
         share = max(handlers.process_count // len(configs), 1)

@@ -6,7 +6,7 @@ from perdure.cli.config_options import engine_processes_option, settings_options
 from perdure.cli.program_options import program_options
 from perdure.cli.run_node import emit_ready, serve
 from perdure.node.config.resolution import ResolvedConfig
-from perdure.server.handler_processes import HandlerOptions
+from perdure.server.local_workers import HandlerOptions
 from perdure.server.ready_info import ReadyInfo
 
 

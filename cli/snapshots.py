@@ -11,8 +11,8 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from perdure.admin.api.json_types import to_document
-from perdure.admin.api.snapshot_json import set_json
+from perdure.admin.api.cluster.snapshot_json import set_json
+from perdure.admin.api.http.json_types import to_document
 from perdure.cli.admin_client import Document, rows_of
 from perdure.cli.config_options import settings_options
 from perdure.cli.options import CliContext, CommandGroup, admin_options
@@ -166,7 +166,7 @@ def restore(
     from perdure.node.snapshots.restore import Target, find_set
     from perdure.node.snapshots.restore import restore as restore_set
     from perdure.node.snapshots.saved_registers import PORTS_CLOSED
-    from perdure.server.workers.worker_config import check_not_for_engine_processes
+    from perdure.server.engine_processes.config import check_not_for_engine_processes
 
     config = loaded.config
     check_not_for_engine_processes(config.base_dir)  # a single node couldn't start there

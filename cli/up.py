@@ -13,7 +13,7 @@ from perdure.cli.program_options import program_options
 from perdure.cli.run_node import emit_ready, serve
 from perdure.node.config.enums import LogLevel, UiMode
 from perdure.node.config.resolution import DEFAULT, ResolvedConfig
-from perdure.server.handler_processes import HandlerOptions
+from perdure.server.local_workers import HandlerOptions
 from perdure.server.ready_info import ReadyInfo
 
 

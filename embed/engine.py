@@ -27,8 +27,8 @@ from perdure.sdk.serving.endpoint import Endpoint
 from perdure.server.first_start import has_data
 from perdure.server.host_process import HostProcess
 from perdure.storage.memory import MemoryStorage
+from perdure.web.buffered_response import WholeResponse
 from perdure.web.in_process import InProcessServer
-from perdure.web.whole_response import WholeResponse
 
 _ADVICE = (
     "Only one process can use the data directory. To call its services from other processes, "

@@ -6,8 +6,8 @@ command. Messages to other partitions go through the outbox.
 
 from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
 from perdure.core.invariant import invariant
-from perdure.engine.actions import Action, Rejected, SendMessage, SetTimer
-from perdure.engine.commands import (
+from perdure.engine.commands.actions import Action, Rejected, SendMessage, SetTimer
+from perdure.engine.commands.commands import (
     Attach,
     Complete,
     Effects,
@@ -19,10 +19,10 @@ from perdure.engine.commands import (
     Signal,
     encode_stored_command,
 )
-from perdure.engine.erasure_commands import Erase
-from perdure.engine.pool_commands import PoolMessage, ReleaseSlot
-from perdure.engine.pool_queue import PoolTree
-from perdure.engine.stream_commands import StreamMessage
+from perdure.engine.commands.erasure_commands import Erase
+from perdure.engine.commands.pool_commands import PoolMessage, ReleaseSlot
+from perdure.engine.commands.stream_commands import StreamMessage
+from perdure.engine.pools.queue import PoolTree
 from perdure.engine.tables.invocations import FlowControl, Spec, filed_service
 from perdure.engine.tables.keys import is_hashed_group, object_group, outbox_key, timer_key
 from perdure.engine.tables.objects import Lock, ObjectNames

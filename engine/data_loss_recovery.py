@@ -22,13 +22,9 @@ from perdure.core.ids import (
 )
 from perdure.core.invariant import invariant
 from perdure.core.limits import OUTBOX_ERA_COUNT
-from perdure.engine import notifications
-from perdure.engine.accept import accept_call
-from perdure.engine.actions import ScanLostCalls
-from perdure.engine.admission import ALREADY_INVOKED, add_attacher
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.command_effects import attach_target, make_child
-from perdure.engine.commands import (
+from perdure.engine.commands.actions import ScanLostCalls
+from perdure.engine.commands.commands import (
     Attach,
     Complete,
     DataLoss,
@@ -38,9 +34,14 @@ from perdure.engine.commands import (
     RequestResults,
     SkipMessages,
 )
-from perdure.engine.completions import awaits_results
-from perdure.engine.gathered_callers import reported_callee, run_of_call
-from perdure.engine.lifecycle import encode_completion
+from perdure.engine.invocations import notifications
+from perdure.engine.invocations.accept import accept_call
+from perdure.engine.invocations.admission import ALREADY_INVOKED, add_attacher
+from perdure.engine.invocations.coalesced_callers import reported_callee, run_of_call
+from perdure.engine.invocations.completions import awaits_results
+from perdure.engine.invocations.journal_commands import attach_target, make_child
+from perdure.engine.invocations.lifecycle import encode_completion
+from perdure.engine.pools.ticket_renewal import report_members
 from perdure.engine.schedules import request_run_results
 from perdure.engine.sources import forget_samples
 from perdure.engine.tables.invocations import (
@@ -61,7 +62,6 @@ from perdure.engine.tables.timers import (
     outbox_counter,
     result_request_key,
 )
-from perdure.engine.ticket_renewal import report_members
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 

@@ -4,12 +4,17 @@ import hashlib
 from functools import partial
 
 from perdure.core.ids import InvocationId
-from perdure.engine import lifecycle
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.endings import ERASED
-from perdure.engine.erasure_commands import Erase, EraseState, ErasureCommand, ScheduleScrub
-from perdure.engine.invocation_streams import drop_streams
+from perdure.engine.commands.erasure_commands import (
+    Erase,
+    EraseState,
+    ErasureCommand,
+    ScheduleScrub,
+)
+from perdure.engine.invocations import lifecycle
+from perdure.engine.invocations.invocation_streams import drop_streams
 from perdure.engine.objects import drop_object
+from perdure.engine.outcomes import ERASED
 from perdure.engine.tables.invocations import (
     FROM_SERVICES,
     HandlerKind,

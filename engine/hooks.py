@@ -16,11 +16,10 @@ from perdure.core.ids import (
     make_invocation_id,
     partition_key_of,
 )
-from perdure.engine.actions import HookCalled
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.attempt_effects import Attempted
-from perdure.engine.commands import Effects, Invoke
-from perdure.engine.endings import outcome_of
+from perdure.engine.commands.actions import HookCalled
+from perdure.engine.commands.commands import Effects, Invoke
+from perdure.engine.commands.effects import Attempted
 from perdure.engine.hook_events import (
     CANCELED,
     COMPLETED,
@@ -35,7 +34,8 @@ from perdure.engine.hook_events import (
     make_event,
     with_payload,
 )
-from perdure.engine.notifications import input_entry
+from perdure.engine.invocations.notifications import input_entry
+from perdure.engine.outcomes import outcome_of
 from perdure.engine.tables.invocations import (
     FROM_HOOKS,
     Failure,

@@ -3,10 +3,10 @@
 import base64
 import hashlib
 
-from perdure.engine import notifications
-from perdure.engine.actions import OperatorResult
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands import Complete, CompletePromise, PatchState
+from perdure.engine.commands.actions import OperatorResult
+from perdure.engine.commands.commands import Complete, CompletePromise, PatchState
+from perdure.engine.invocations import notifications
 from perdure.engine.tables.invocations import (
     CallerSink,
     Failure,

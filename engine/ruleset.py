@@ -3,12 +3,12 @@
 from msgspec.structs import replace
 
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.apply_version import DECLARED_LIMITS
-from perdure.engine.commands import AdoptRules
-from perdure.engine.pools import on_rules_changed
+from perdure.engine.commands.apply_version import DECLARED_LIMITS
+from perdure.engine.commands.commands import AdoptRules
+from perdure.engine.invocations.pools import on_rules_changed
+from perdure.engine.pools.ticket_renewal import on_order_changed
 from perdure.engine.sources import on_subscriptions_changed
 from perdure.engine.tables.ruleset import Rule
-from perdure.engine.ticket_renewal import on_order_changed
 
 
 def adopt(context: ApplyContext, command: AdoptRules) -> None:

@@ -20,16 +20,15 @@ from perdure.core.limits import (
     SCHEDULE_SPANS_MAX,
     SCHEDULES_MAX,
 )
-from perdure.engine import notifications
-from perdure.engine.actions import (
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import (
     OperatorResult,
     RunCounted,
     RunsAccepted,
     ScheduleChanged,
     ScheduleDue,
 )
-from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands import (
+from perdure.engine.commands.commands import (
     Complete,
     Invoke,
     Kill,
@@ -46,6 +45,7 @@ from perdure.engine.commands import (
     decode_command,
     encode_stored_command,
 )
+from perdure.engine.invocations import notifications
 from perdure.engine.tables.invocations import CallerSink, SinkType
 from perdure.engine.tables.schedules import (
     SCHEDULE_COUNTER,

@@ -9,14 +9,14 @@ back to the part, and the leader estimates from them how many have not ended.
 
 import msgspec
 
-from perdure.engine.actions import (
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import (
     Ingested,
     OperatorResult,
     SourcePartitionChanged,
     SubscriptionsChanged,
 )
-from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands import Ingest, ReleaseParked, SourceCommand
+from perdure.engine.commands.commands import Ingest, ReleaseParked, SourceCommand
 from perdure.engine.tables.invocations import CallerSink, SinkType
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Subscription

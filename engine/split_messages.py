@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator, Sequence
 
 from perdure.core.errors import SnapshotDamaged
 from perdure.core.ids import PartitionId
-from perdure.engine.actions import SetTimer
-from perdure.engine.apply_version import APPLY_VERSION, check_known
-from perdure.engine.commands import (
+from perdure.engine.commands.actions import SetTimer
+from perdure.engine.commands.apply_version import APPLY_VERSION, check_known
+from perdure.engine.commands.commands import (
     Command,
     FireTimers,
     RaiseApplyVersion,

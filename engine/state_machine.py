@@ -10,26 +10,16 @@ import msgspec
 from perdure.core.ids import PartitionId
 from perdure.core.invariant import invariant
 from perdure.core.limits import CLOCK_BACK_MS_MAX, OUTBOX_ERA_COUNT
-from perdure.engine import (
-    completions,
-    data_loss_recovery,
-    erasure,
-    lifecycle,
-    objects,
-    pools,
-    ruleset,
-    schedules,
-    shared_pools,
-    sources,
-    stream_forks,
-    streams,
-    ticket_renewal,
-)
-from perdure.engine.accept import accept_call
-from perdure.engine.actions import Action, LeaderAnnounced, MessageApplied, Outcome
+from perdure.engine import data_loss_recovery, erasure, objects, ruleset, schedules, sources
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.apply_version import APPLY_VERSION, FLOW_CONTROL, INVOKED_INDEX, check_known
-from perdure.engine.commands import (
+from perdure.engine.commands.actions import Action, LeaderAnnounced, MessageApplied, Outcome
+from perdure.engine.commands.apply_version import (
+    APPLY_VERSION,
+    FLOW_CONTROL,
+    INVOKED_INDEX,
+    check_known,
+)
+from perdure.engine.commands.commands import (
     AdoptRules,
     Announce,
     Attach,
@@ -67,12 +57,8 @@ from perdure.engine.commands import (
     StartRuns,
     TrimOutbox,
 )
-from perdure.engine.effects import apply_effects
-from perdure.engine.erasure_commands import Erase, EraseState, ScheduleScrub
-from perdure.engine.gathered_callers import leave_run
-from perdure.engine.invocation_streams import open_stream
-from perdure.engine.journal_writer import build_invoked_index
-from perdure.engine.pool_commands import (
+from perdure.engine.commands.erasure_commands import Erase, EraseState, ScheduleScrub
+from perdure.engine.commands.pool_commands import (
     AcquireSlot,
     ForgetMembers,
     HoldPool,
@@ -80,10 +66,7 @@ from perdure.engine.pool_commands import (
     ReleaseSlot,
     SlotDecision,
 )
-from perdure.engine.pool_queue import PoolTree
-from perdure.engine.rerun import rerun
-from perdure.engine.restart import restart
-from perdure.engine.stream_commands import (
+from perdure.engine.commands.stream_commands import (
     CreateStream,
     DeleteStream,
     ForkDecision,
@@ -92,6 +75,17 @@ from perdure.engine.stream_commands import (
     ReleaseFork,
     TrimStream,
 )
+from perdure.engine.invocations import completions, lifecycle, pools
+from perdure.engine.invocations.accept import accept_call
+from perdure.engine.invocations.attempts import apply_effects
+from perdure.engine.invocations.coalesced_callers import leave_run
+from perdure.engine.invocations.invocation_streams import open_stream
+from perdure.engine.invocations.journal_writer import build_invoked_index
+from perdure.engine.invocations.rerun import rerun
+from perdure.engine.invocations.restart import restart
+from perdure.engine.pools import shared_pools, ticket_renewal
+from perdure.engine.pools.queue import PoolTree
+from perdure.engine.streams import forks, streams
 from perdure.engine.tables.keys import outbox_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import inbound_counter
@@ -252,11 +246,11 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case TrimStream():
             return streams.trim(context, command)
         case ForkStream():
-            stream_forks.fork(context, command)
+            forks.fork(context, command)
         case ForkDecision():
-            stream_forks.decide(context, command)
+            forks.decide(context, command)
         case ReleaseFork():
-            stream_forks.release(context, command)
+            forks.release(context, command)
         case CompareTables():
             pass  # the record marks a state of the tables
         case AdoptRules():

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import PerdureError
 from perdure.core.unix_sockets import ADMIN_SOCKET
-from perdure.node.access.gate import Authenticator
+from perdure.node.access.authenticator import Authenticator
 from perdure.node.ingress import responses
-from perdure.node.ingress.free_requests import CONNECT
+from perdure.node.ingress.public_routes import CONNECT
 from perdure.web.exchange import Application, Exchange
 
 if TYPE_CHECKING:  # loaded with the first program that connects

@@ -10,23 +10,23 @@ from collections.abc import Iterable
 
 import msgspec
 
-from perdure.admin.api import version_retirement
 from perdure.admin.api.application import AdminApplication
-from perdure.admin.api.context import Context
-from perdure.admin.api.leader_forwarding import LeaderForwarder
+from perdure.admin.api.deployments import version_retirement
+from perdure.admin.api.http.context import Context
+from perdure.admin.api.http.forwarding import LeaderForwarder
+from perdure.admin.maintenance.component_problems import count_worker_problems
 from perdure.admin.maintenance.handler_problems import (
     HandlerFindings,
     find_incompatibilities,
     find_missing_hosts,
 )
-from perdure.admin.maintenance.part_problems import count_worker_problems
+from perdure.admin.maintenance.node_components import NodeComponents
 from perdure.admin.maintenance.problems import problems
 from perdure.admin.maintenance.service import MaintenanceService
-from perdure.admin.maintenance.started_node import NodeComponents
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.admin.metrics.node_statistics import NodeStatistics
 from perdure.admin.metrics.process_stats import read_process
-from perdure.admin.metrics.removed_names import without_removed
+from perdure.admin.metrics.stale_series import without_removed
 from perdure.admin.sql.query_service import QueryLimits, QueryService
 from perdure.node.partition.pool_statistics import read_pools
 from perdure.node.registry.versions import count_workers

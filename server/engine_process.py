@@ -16,7 +16,7 @@ from perdure.server.machine_config import DRAINED
 from perdure.server.machine_status import MachineStatus, Status
 
 if TYPE_CHECKING:  # the admin API is loaded after the ingress has opened
-    from perdure.admin.api.context import Context
+    from perdure.admin.api.http.context import Context
 
 # How often an engine process in a cluster publishes its status to the others on its machine.
 ENGINE_REPORT_MS = 500
@@ -58,7 +58,7 @@ class EngineProcess:
     def _read_status(self) -> Status:
         if self.context is None or self._health.is_stopping:
             return Status.NONE
-        from perdure.admin.api.node_info import check_health
+        from perdure.admin.api.cluster.node_info import check_health
 
         status = Status.SERVING
         if self._health.is_ready():

@@ -17,7 +17,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import AddressInUse, InvalidConfiguration
 from perdure.core.limits import LAST_REQUEST_MS
 from perdure.core.structured_logging import logger
-from perdure.node.access.gate import Authenticator, OnHead
+from perdure.node.access.authenticator import Authenticator, OnHead
 from perdure.node.config.model import Config, advertised
 from perdure.node.config.tls_settings import TlsConfig
 from perdure.node.config.values import Address
@@ -26,7 +26,7 @@ from perdure.web.exchange import Application, Exchange
 
 if TYPE_CHECKING:  # loaded with the first port: an embedded node may have none
     from perdure.server.admin_socket import AdminSocket
-    from perdure.web.held_port import HeldPort
+    from perdure.web.prebound_socket import HeldPort
     from perdure.web.server import HttpServer
     from perdure.web.tls import ServerTls
     from perdure.web.tls_files import CurrentContext
@@ -100,7 +100,7 @@ class HttpListeners:
         Raises:
             AddressInUse: another process listens there.
         """
-        from perdure.web.held_port import HeldPort
+        from perdure.web.prebound_socket import HeldPort
 
         held = HeldPort()
         try:
@@ -111,7 +111,7 @@ class HttpListeners:
 
     async def share(self, name: Listener, bound: socket.socket) -> None:
         """Uses a port of another process, which keeps it open when this one ends."""
-        from perdure.web.held_port import HeldPort
+        from perdure.web.prebound_socket import HeldPort
 
         self._held[name] = held = HeldPort()
         await held.share(bound)

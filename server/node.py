@@ -26,10 +26,10 @@ from perdure.server.shutdown import Shutdown, StopStep
 from perdure.server.startup import CoreComponents, Startup
 
 if TYPE_CHECKING:  # These are imported only by nodes that use them.
-    from perdure.admin.maintenance.started_node import NodeComponents
+    from perdure.admin.maintenance.node_components import NodeComponents
     from perdure.core.worker_group import WorkerGroup
-    from perdure.node.runtime.connected_setup import ConnectedPrograms
     from perdure.server.administration import Administration
+    from perdure.server.setup.workers import ConnectedPrograms
 
 
 log = structured_logging.logger("node")
@@ -134,7 +134,7 @@ class Node:
         return self.administration
 
     def _for_operators(self, components: CoreComponents) -> "NodeComponents":
-        from perdure.admin.maintenance.started_node import NodeComponents
+        from perdure.admin.maintenance.node_components import NodeComponents
         from perdure.admin.maintenance.worker_watch import WorkerWatch
 
         clock, zone = self._host_process.clock, self.config.cluster.zone or ""

@@ -9,7 +9,7 @@ CLUSTER_MODULES = (
     "perdure.admin.metrics.http_endpoint",
     "perdure.cluster.protocol.protobuf_codec",
     "perdure.node.bootstrap.cluster_bootstrap",
-    "perdure.node.runtime.cluster_setup",
+    "perdure.server.setup.cluster",
 )
 
 

@@ -27,9 +27,9 @@ from perdure.node.process_setup import (
     set_up_process,
     tune_garbage_collection,
 )
-from perdure.server.handler_processes import HandlerOptions, LocalWorkers, start_local_workers
 from perdure.server.host_process import HostProcess
 from perdure.server.listeners import HttpListeners
+from perdure.server.local_workers import HandlerOptions, LocalWorkers, start_local_workers
 from perdure.server.node import Node
 from perdure.server.process_signals import handle_report_signals, stop_signals
 from perdure.server.ready_info import ReadyInfo

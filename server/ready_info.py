@@ -8,7 +8,7 @@ import msgspec
 import perdure
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core import structured_logging
-from perdure.node.access.doors import PortAuthenticators
+from perdure.node.access.port_auth import PortAuthenticators
 from perdure.node.runtime.base import Runtime
 
 if TYPE_CHECKING:  # a node loads the one that it needs

@@ -18,12 +18,11 @@ from perdure.cluster.metadata.register_store import Registers
 from perdure.core import structured_logging
 from perdure.core.entropy import SystemEntropy
 from perdure.core.task_supervisor import Supervisor, run_together
-from perdure.node.access.doors import PortAuthenticators
+from perdure.node.access.port_auth import PortAuthenticators
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.builtin.services import BuiltinServices
 from perdure.node.config.model import Config
 from perdure.node.config.service_defaults import to_defaults
-from perdure.node.connected.workers import Workers
 from perdure.node.ingress.application import IngressApplication, IngressOptions
 from perdure.node.ingress.node_health import NodeHealth
 from perdure.node.invoker.discovery import Discovery
@@ -35,20 +34,21 @@ from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.compactor import CompactionPorts
-from perdure.node.runtime.door_setup import make_authenticators
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.interfaces import RuntimePorts
 from perdure.node.runtime.options import runtime_options
-from perdure.node.runtime.rule_setup import open_rules
 from perdure.node.runtime.scrubber import Scrubber
 from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
-from perdure.node.runtime.stream_setup import NodeStreams
 from perdure.node.tracing.tracer_type import Tracer
 from perdure.node.webhooks.endpoints import NodeWebhooks
+from perdure.node.workers.workers import Workers
 from perdure.server.first_start import needs_restore, restore_single_node
 from perdure.server.host_process import HostProcess
 from perdure.server.listeners import HttpListeners
 from perdure.server.ready_info import ReadyInfo, report_ready
+from perdure.server.setup.auth import make_authenticators
+from perdure.server.setup.rules import open_rules
+from perdure.server.setup.streams import NodeStreams
 from perdure.server.shutdown import Shutdown, StopStep
 from perdure.storage.disk import Disk
 from perdure.web.connection_pool import HttpClient
@@ -59,12 +59,12 @@ if TYPE_CHECKING:  # These are imported only by nodes that use them.
     from perdure.cluster.transport.interface import Transport
     from perdure.node.access.audit_log import AuditLog
     from perdure.node.bootstrap.cluster_bootstrap import BootstrapResult
-    from perdure.node.connected.other_nodes import OtherNodes
-    from perdure.node.connected.processes import WorkerInfo
-    from perdure.node.runtime.connected_setup import ConnectedPrograms
     from perdure.node.runtime.snapshot_setup import NodeSnapshots
     from perdure.node.tracing.export import Tracing
+    from perdure.node.workers.connections import WorkerInfo
+    from perdure.node.workers.relay import OtherNodes
     from perdure.server.engine_process import EngineProcess
+    from perdure.server.setup.workers import ConnectedPrograms
 
 
 log = structured_logging.logger("node")
@@ -413,7 +413,7 @@ class Startup:
     def _open_tracing(self, identity: Identity) -> "tuple[Tracing | None, Tracer | None]":
         if self._config.tracing_endpoint is None:
             return None, None
-        from perdure.node.runtime.tracing_setup import open_tracing
+        from perdure.server.setup.tracing import open_tracing
 
         tracing, tracer = open_tracing(self._config, identity, self._clock, self.entropy)
         self._shutdown.add(
@@ -488,7 +488,7 @@ class Startup:
         if metadata.cluster is None:
             runtime: Runtime = SingleNodeRuntime(metadata.identity, ports, options)
         else:
-            from perdure.node.runtime.cluster_setup import make_cluster_runtime
+            from perdure.server.setup.cluster import make_cluster_runtime
 
             assert stores.snapshots is not None
             runtime, others = make_cluster_runtime(
@@ -521,7 +521,7 @@ class Startup:
         workers: Workers,
         others: "OtherNodes | None",
     ) -> "ConnectedPrograms":
-        from perdure.node.runtime.connected_setup import ConnectedPrograms
+        from perdure.server.setup.workers import ConnectedPrograms
 
         return ConnectedPrograms(
             stores.registry,
@@ -595,7 +595,7 @@ class Startup:
         """Returns the audit log, if people operate the node."""
         if not self._host.has_operators:
             return None
-        from perdure.node.runtime.audit_setup import open_audit_log
+        from perdure.server.setup.audit import open_audit_log
 
         return await self._wait_for_cluster(
             open_audit_log(self._config, registers, self._host, self.entropy)

@@ -16,7 +16,7 @@ from tests.namespaces.compose import read_image
 from perdure.core.limits import ENGINE_STOP_MS
 from perdure.node.config.model import Config
 from perdure.node.config.resolution import resolve
-from perdure.server.workers.worker_config import process_configs
+from perdure.server.engine_processes.config import process_configs
 
 ROOT = Path(__file__).resolve().parent.parent
 DEPLOY = ROOT / "deploy"

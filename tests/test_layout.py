@@ -87,7 +87,7 @@ FENCES = {
         "cli/checks/certificates.py",
         "cli/private_authority.py",
         "sdk/serving/identity.py",
-        "storage/sealed_store.py",
+        "storage/encrypted_store.py",
     ),
     "jwt": ("node/access/tokens.py", "node/invoker/request_identity.py", "sdk/serving/identity.py"),
     "confluent_kafka": ("node/sources/kafka.py", "node/sources/kafka_properties.py"),
@@ -99,7 +99,7 @@ FENCES = {
         "sdk/api/once/django.py",
     ),
     "datafusion": ("admin/sql/",),
-    "cronsim": ("node/schedules/planned_times.py",),
+    "cronsim": ("node/schedules/occurrences.py",),
     "click": ("cli/",),
     "prometheus_client": ("admin/metrics/exposition.py",),
     "opentelemetry": (

@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.rooms import ROOT
 
 import perdure
-from perdure.engine.apply_version import VERSIONS
+from perdure.engine.commands.apply_version import VERSIONS
 
 # An image tag, or a version in Chart.yaml.
 _STATED_VERSION = re.compile(

@@ -13,9 +13,9 @@ from contextlib import suppress
 
 from perdure.core.keep_alive import keep_alive_options
 from perdure.core.limits import CONNECT_TIMEOUT_MS
+from perdure.web.buffered_response import WholeResponse, timed_out
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import Origin, StreamFailure
-from perdure.web.whole_response import WholeResponse, timed_out
 
 # Idle connections that a SyncClient keeps open. Further threads reconnect for each request.
 BLOCKING_IDLE_CONNECTIONS_MAX = 32

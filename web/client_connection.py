@@ -26,7 +26,7 @@ from perdure.web.codec_interface import (
     Writable,
     describe_code,
 )
-from perdure.web.read_rests import ReadRests
+from perdure.web.read_coalescing import ReadRests
 from perdure.web.request_stream import RequestStream, StreamFailure
 from perdure.web.socket_options import acknowledgement_of, configure, do_nothing, is_host_alive
 

@@ -23,7 +23,7 @@ from perdure.web.request_stream import Origin, RequestStream, StreamListener
 __all__ = ["ClientLimits", "ClientStatistics", "CodecFactory", "HttpClient"]
 
 if TYPE_CHECKING:  # no start needs it
-    from perdure.web.arriving_pool import Arrival, ArrivingPool, WorkerPresence
+    from perdure.web.reverse_pool import Arrival, ArrivingPool, WorkerPresence
 
 
 class HttpClient:
@@ -97,7 +97,7 @@ class HttpClient:
         self, origin: Origin, arrival: "Arrival", transport: asyncio.Transport
     ) -> ClientConnection:
         """Uses a connection that a process of ``origin`` has opened."""
-        from perdure.web.arriving_pool import ArrivingPool  # no start needs it
+        from perdure.web.reverse_pool import ArrivingPool  # no start needs it
 
         pool = self._pools.get(origin) or self._add_pool(origin)
         assert isinstance(pool, ArrivingPool)
@@ -106,7 +106,7 @@ class HttpClient:
     def _add_pool(self, origin: Origin) -> Pool:
         pool: Pool
         if origin.is_connected:
-            from perdure.web.arriving_pool import ArrivingPool
+            from perdure.web.reverse_pool import ArrivingPool
 
             pool = ArrivingPool(origin, self._context, lambda *args: self.on_workers_changed(*args))
         else:

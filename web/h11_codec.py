@@ -15,7 +15,7 @@ from perdure.web.codec_interface import (
     check_fields,
     has_length,
 )
-from perdure.web.refusals import HEAD_TOO_LARGE
+from perdure.web.error_responses import HEAD_TOO_LARGE
 
 
 class Client:

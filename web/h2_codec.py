@@ -32,7 +32,7 @@ from perdure.web.codec_interface import (
     check_fields,
     check_size,
 )
-from perdure.web.refusals import HEAD_TOO_LARGE, JSON_TYPE, rejection_body
+from perdure.web.error_responses import HEAD_TOO_LARGE, JSON_TYPE, rejection_body
 from perdure.web.send_buffer import SendBuffer
 
 _STREAM_MAX = 2**31 - 1

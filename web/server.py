@@ -20,7 +20,7 @@ from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
 from perdure.web.codec_interface import ServerCodec
 from perdure.web.exchange import Application, Exchange
-from perdure.web.held_port import BACKLOG, HeldPort
+from perdure.web.prebound_socket import BACKLOG, HeldPort
 from perdure.web.server_connection import ServerConnection
 from perdure.web.server_state import ServerLimits
 from perdure.web.tls import ServerTls, TlsProtocol

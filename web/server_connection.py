@@ -24,8 +24,8 @@ from perdure.web.codec_interface import (
     ServerCodec,
 )
 from perdure.web.codec_selection import detect_version
+from perdure.web.error_responses import http1_rejection
 from perdure.web.exchange import Exchange
-from perdure.web.refusals import http1_rejection
 from perdure.web.request_bodies import IncomingBodies
 from perdure.web.server_state import ServerState
 from perdure.web.socket_options import acknowledge, configure, dont_delay, reset_on_close

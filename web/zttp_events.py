@@ -3,7 +3,7 @@
 import zttp
 
 from perdure.web.codec_interface import Broken, Headers, RequestHead
-from perdure.web.refusals import HEAD_TOO_LARGE
+from perdure.web.error_responses import HEAD_TOO_LARGE
 
 STATUS_MAX = 599
 """The highest status that zttp can send, although HTTP allows three digits."""

@@ -28,7 +28,7 @@ from perdure.web.codec_interface import (
     Writable,
     check_size,
 )
-from perdure.web.refusals import HEAD_TOO_LARGE, http2_rejection
+from perdure.web.error_responses import HEAD_TOO_LARGE, http2_rejection
 from perdure.web.send_buffer import SendBuffer
 from perdure.web.zttp_events import STATUS_MAX, broken, lowered, request_head
 

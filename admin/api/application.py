@@ -11,77 +11,38 @@ from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
-from perdure.admin.api import (
+from perdure.admin.api import unsupported
+from perdure.admin.api.auth import (
     access,
     api_keys,
-    cluster,
-    databases,
-    deployment_removal,
-    deployments,
-    disk,
-    erasure,
-    erasure_status,
-    explanation,
-    find,
-    gathering,
-    history,
-    hooks,
-    hosts,
     identity_sources,
-    in_flight,
-    ingress_call,
-    invocation_batches,
-    invocation_detail,
-    invocation_listing,
-    invocation_times,
-    invocations,
-    issuer_sign_in,
-    jobs,
-    kafka,
-    limit_rules,
-    limits,
-    logs,
-    node_info,
-    objects,
-    overview,
-    pool_members,
-    pool_places,
-    promises,
-    query,
-    replay,
-    schedules,
+    session,
+    sign_in,
+    token_explanation,
+)
+from perdure.admin.api.auth import audit as audit_endpoints
+from perdure.admin.api.cluster import disk, hosts, logs, node_info, nodes, snapshots, voters, zones
+from perdure.admin.api.cluster import metadata as metadata_endpoints
+from perdure.admin.api.dashboard import history, in_flight, overview, query, search, views, watch
+from perdure.admin.api.deployments import (
+    deployments,
+    removal,
     serdes,
     services,
-    session,
-    snapshots,
-    sources,
-    state,
-    stream_subscriptions,
-    streams,
-    subscriptions,
-    token_explanation,
-    unsupported,
-    views,
-    voters,
-    watch,
-    webhooks,
     worker_reload,
     workers,
-    zones,
 )
-from perdure.admin.api import audit as audit_endpoints
-from perdure.admin.api import metadata as metadata_endpoints
-from perdure.admin.api.context import Context, Endpoint, Routes, respond
-from perdure.admin.api.invocations import FROM_ENTRY, FROM_STEP
-from perdure.admin.api.json_types import Document
-from perdure.admin.api.leader_forwarding import ForwardRequest
-from perdure.admin.api.openapi.admin_document import api_document
-from perdure.admin.api.payload_response import RANGE
-from perdure.admin.api.permissions import check_invocation, check_request, names_invocation
-from perdure.admin.api.request_fields import check_fields, check_query
-from perdure.admin.api.request_recorder import RequestRecorder, client_address
-from perdure.admin.api.request_warnings import RequestWarnings
-from perdure.admin.api.requests import (
+from perdure.admin.api.erasure import erase, progress
+from perdure.admin.api.flow_control import coalescing, limit_rules, limits, pool_members
+from perdure.admin.api.http.context import Context, Endpoint, Routes, respond
+from perdure.admin.api.http.forwarding import ForwardRequest
+from perdure.admin.api.http.json_types import Document
+from perdure.admin.api.http.payload_response import RANGE
+from perdure.admin.api.http.permissions import check_invocation, check_request, names_invocation
+from perdure.admin.api.http.request_fields import check_fields, check_query
+from perdure.admin.api.http.request_recorder import RequestRecorder, client_address
+from perdure.admin.api.http.request_warnings import RequestWarnings
+from perdure.admin.api.http.requests import (
     Chunks,
     Request,
     Response,
@@ -89,19 +50,45 @@ from perdure.admin.api.requests import (
     json_response,
     parse_invocation,
 )
-from perdure.admin.api.routes import Match, Route, Router
-from perdure.admin.ui.browser_guard import browser_guard
+from perdure.admin.api.http.routes import Match, Route, Router
+from perdure.admin.api.invocations import (
+    actions,
+    batches,
+    detail,
+    explanation,
+    ingress_call,
+    jobs,
+    listing,
+    queue_position,
+    replay,
+    times,
+)
+from perdure.admin.api.invocations.actions import FROM_ENTRY, FROM_STEP
+from perdure.admin.api.objects import objects, promises, state
+from perdure.admin.api.openapi.admin_document import api_document
+from perdure.admin.api.triggers import (
+    databases,
+    hooks,
+    kafka,
+    schedules,
+    sources,
+    stream_subscriptions,
+    streams,
+    subscriptions,
+    webhooks,
+)
+from perdure.admin.ui.csrf import browser_guard
 from perdure.admin.ui.site import Site
 from perdure.core.errors import BodyTooLarge, PerdureError, TooManyRequests
 from perdure.core.ids import partition_key_of
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.core.structured_logging import logger
-from perdure.engine.apply_version import RUNS
+from perdure.engine.commands.apply_version import RUNS
 from perdure.node.access.audit_log import AuditStatistics
+from perdure.node.access.authenticator import rejection_headers
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.caller_message import from_message, to_message
-from perdure.node.access.gate import rejection_headers
-from perdure.node.access.rights import PublicAccess
+from perdure.node.access.permissions import PublicAccess
 from perdure.node.config.enums import UiMode
 from perdure.node.partition.activity import REGISTRY
 from perdure.web.server import Exchange
@@ -126,30 +113,30 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *in_flight.ROUTES,
     *history.ROUTES,
     *watch.ROUTES,
-    *find.ROUTES,
+    *search.ROUTES,
     *deployments.ROUTES,
     *workers.ROUTES,
     *worker_reload.ROUTES,
     *services.ROUTES,
     *serdes.ROUTES,
     *state.ROUTES,
-    *invocations.ROUTES,
-    *invocation_batches.ROUTES,
+    *actions.ROUTES,
+    *batches.ROUTES,
     *jobs.ROUTES,
-    *erasure.ROUTES,
-    *erasure_status.ROUTES,
+    *erase.ROUTES,
+    *progress.ROUTES,
     *ingress_call.ROUTES,
     *objects.ROUTES,
     *streams.ROUTES,
     *stream_subscriptions.ROUTES,
     *promises.ROUTES,
     *views.ROUTES,
-    *invocation_listing.ROUTES,
-    *invocation_detail.ROUTES,
+    *listing.ROUTES,
+    *detail.ROUTES,
     *explanation.ROUTES,
-    *invocation_times.ROUTES,
+    *times.ROUTES,
     *replay.ROUTES,
-    *deployment_removal.ROUTES,
+    *removal.ROUTES,
     *query.ROUTES,
     *schedules.ROUTES,
     *kafka.ROUTES,
@@ -157,7 +144,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *subscriptions.ROUTES,
     *sources.ROUTES,
     *snapshots.ROUTES,
-    *cluster.ROUTES,
+    *nodes.ROUTES,
     *hosts.ROUTES,
     *logs.ROUTES,
     *metadata_endpoints.ROUTES,
@@ -170,11 +157,11 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *identity_sources.ROUTES,
     *audit_endpoints.ROUTES,
     *token_explanation.ROUTES,
-    *issuer_sign_in.ROUTES,
+    *sign_in.ROUTES,
     *limits.ROUTES,
-    *gathering.ROUTES,
+    *coalescing.ROUTES,
     *pool_members.ROUTES,
-    *pool_places.ROUTES,
+    *queue_position.ROUTES,
     *limit_rules.ROUTES,
     *unsupported.ROUTES,
     *_OWN,

@@ -1,9 +1,9 @@
 """Features that compatible clients ask for and perdure lacks: clear refusals."""
 
-from perdure.admin.api.context import Context, Routes
-from perdure.admin.api.requests import Request
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.requests import Request
 from perdure.core.errors import NotImplementedHere
-from perdure.node.access.rights import Permission
+from perdure.node.access.permissions import Permission
 
 ROUTES = Routes("not here")
 

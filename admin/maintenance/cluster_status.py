@@ -14,9 +14,9 @@ from msgspec.structs import replace
 import perdure
 from perdure.admin.maintenance.certificates import CertificateExpiry, CertificateFault
 from perdure.admin.maintenance.handler_problems import HandlerFindings
-from perdure.admin.maintenance.held_back import HeldBack, find_held_back
 from perdure.admin.maintenance.log_maintenance import Verification
 from perdure.admin.maintenance.metadata_inspection import MetadataStatus
+from perdure.admin.maintenance.pending_features import HeldBack, find_held_back
 from perdure.cluster.control.controller import view
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.controller import View, acting_leader, controller

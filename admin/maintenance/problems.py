@@ -10,12 +10,12 @@ from msgspec.structs import replace
 
 import perdure
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus
+from perdure.admin.maintenance.component_problems import part_problems
 from perdure.admin.maintenance.connection_problems import certificate_problems, connection_problems
 from perdure.admin.maintenance.handler_problems import handler_problems
-from perdure.admin.maintenance.held_back import held_back_problems
 from perdure.admin.maintenance.node_shortage import regain_nodes
-from perdure.admin.maintenance.part_problems import part_problems
 from perdure.admin.maintenance.partition_problems import partition_problems
+from perdure.admin.maintenance.pending_features import held_back_problems
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
 from perdure.admin.maintenance.zone_problems import (
     nodes_without_own_advice,

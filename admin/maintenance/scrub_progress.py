@@ -1,6 +1,6 @@
 """Estimates when erased data leaves a node's files, and finds scrubs that fail or are overdue."""
 
-from perdure.admin.maintenance.started_node import NodeComponents
+from perdure.admin.maintenance.node_components import NodeComponents
 from perdure.cluster.protocol.trim_policy import DurabilityMode
 from perdure.core.durations import format_duration
 from perdure.core.limits import SCRUB_DELAY_MS, SCRUB_PAUSE_MS_MAX

@@ -14,11 +14,11 @@ from perdure.admin.maintenance.cluster_status import (
     MaintenanceResults,
     read_cluster_status,
 )
+from perdure.admin.maintenance.component_problems import find_failing
 from perdure.admin.maintenance.handler_problems import HandlerFindings
 from perdure.admin.maintenance.log_maintenance import CompareTables, LogMaintenance
 from perdure.admin.maintenance.metadata_inspection import MetadataInspector
-from perdure.admin.maintenance.part_problems import find_failing
-from perdure.admin.maintenance.started_node import NodeComponents
+from perdure.admin.maintenance.node_components import NodeComponents
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import Addresses
 from perdure.cluster.protocol.segment_chain import PartitionMeta

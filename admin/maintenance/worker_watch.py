@@ -16,14 +16,14 @@ import msgspec
 
 from perdure.core.clock import Clock
 from perdure.core.limits import KIB
-from perdure.node.connected.processes import WorkerInfo
 from perdure.node.registry.catalogue import locate
 from perdure.node.registry.model import Deployment
 from perdure.node.registry.registry_store import RegistryStore
+from perdure.node.workers.connections import WorkerInfo
 from perdure.proto.worker_slots import STATUS_PATH, WorkerStatus, decode_status
+from perdure.web.buffered_response import WholeResponse, fetch
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin
-from perdure.web.whole_response import WholeResponse, fetch
 
 # How often a node asks each worker for its status, and the size of the answer.
 WORKER_STATUS_MS = 5_000

@@ -34,7 +34,7 @@ from perdure.admin.metrics.node_statistics import NodeStatistics
 from perdure.admin.metrics.stream_metrics import collect_streams
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.engine.tables.schedules import RunStatus
-from perdure.node.access.gate import PortStatistics
+from perdure.node.access.authenticator import PortStatistics
 from perdure.node.invoker.attempt_stats import AttemptEnd, AttemptStatistics
 from perdure.node.schedules.statistics import ScheduleStatistics
 from perdure.node.webhooks.statistics import WebhookStatistics

@@ -17,8 +17,8 @@ from perdure.core.executor import Executor
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import spawn_critical
-from perdure.node.access.gate import Authenticator, check_permission, rejection_headers
-from perdure.node.access.rights import Permission
+from perdure.node.access.authenticator import Authenticator, check_permission, rejection_headers
+from perdure.node.access.permissions import Permission
 from perdure.node.ingress.node_health import NodeHealth
 from perdure.web.server import Exchange
 

@@ -10,7 +10,7 @@ from perdure.admin.maintenance.problem_types import Problem
 from perdure.admin.metrics.listener_statistics import ListenerStatistics
 from perdure.admin.metrics.process_stats import ProcessStatistics
 from perdure.admin.sql.query_service import QueryStatistics
-from perdure.node.access.gate import PortStatistics
+from perdure.node.access.authenticator import PortStatistics
 from perdure.node.ingress.request_stats import IngressStatistics
 from perdure.node.partition.pool_statistics import PoolStatistics
 from perdure.node.runtime.base import RuntimeStatistics

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from perdure.admin.sql import json_operators, row_limits
+from perdure.admin.sql import json_operators, row_security
 from perdure.admin.sql.arrow_datasets import Table, TableDataset
 from perdure.admin.sql.key_ranges import ScanRequirements
 from perdure.admin.sql.lazy_imports import arrow, datafusion
@@ -26,7 +26,7 @@ from perdure.core.limits import (
     QUERY_CHUNK_MS,
     QUERY_MEMORY_BYTES,
 )
-from perdure.node.access.rights import Grant
+from perdure.node.access.permissions import Grant
 
 _OPTIONS = {
     "datafusion.sql_parser.dialect": "postgres",
@@ -122,8 +122,8 @@ def plan(
                 name for other in same for name in other.filter_columns or ()
             )
         if grants is not None:
-            table.filter_columns |= row_limits.limited_columns(scan.table)
-            table.limits = row_limits.limit_rows(scan.table, grants)
+            table.filter_columns |= row_security.limited_columns(scan.table)
+            table.limits = row_security.limit_rows(scan.table, grants)
     return Planned(frame, tables, table_scans)
 
 

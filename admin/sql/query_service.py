@@ -39,7 +39,7 @@ from perdure.core.limits import (
     ROUTE_RETRY_MS_MAX,
 )
 from perdure.core.retry import Backoff
-from perdure.node.access.rights import Grant
+from perdure.node.access.permissions import Grant
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.leader_directory import LeaderDirectory
 from perdure.node.registry.model import Registry

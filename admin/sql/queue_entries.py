@@ -28,7 +28,7 @@ from perdure.admin.sql.read_view import RawRow, ReadView
 from perdure.admin.sql.status_index import ranges_of_statuses
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import format_edit_id, format_invocation_id, format_queue_id
-from perdure.engine.endings import outcome_of
+from perdure.engine.outcomes import outcome_of
 from perdure.engine.tables.invocations import (
     Completed,
     FlowControl,

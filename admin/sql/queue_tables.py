@@ -15,8 +15,8 @@ from perdure.admin.sql.read_view import ReadView
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import InvocationId, format_invocation_id, format_queue_id
 from perdure.core.limits import QUERY_SCAN_ROWS
-from perdure.engine.closed_pools import ClosedPool, find_closed
-from perdure.engine.pool_rules import find_rule
+from perdure.engine.pools.rules import find_rule
+from perdure.engine.pools.saturation import ClosedPool, find_closed
 from perdure.engine.tables.invocations import split_filed_service
 from perdure.engine.tables.keys import sequence_suffix, split_object_group
 from perdure.engine.tables.objects import Lock, ObjectNames, Waiting, WaitingInvocation

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from perdure.admin.ui.joining import FIRST, join_modules
+from perdure.admin.ui.bundler import FIRST, join_modules
 from perdure.web.codec_interface import Headers
 
 ROOT = "/ui/"

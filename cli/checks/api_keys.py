@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, cast
 
-from perdure.admin.api.parameters import parse_time
+from perdure.admin.api.http.parameters import parse_time
 from perdure.cli.admin_client import AdminClient
 from perdure.cli.checks.findings import Finding, Level
 from perdure.cli.errors import AdminApiError

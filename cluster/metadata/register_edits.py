@@ -6,8 +6,8 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from perdure.cluster.metadata.later_fields import encode_change
 from perdure.cluster.metadata.register_store import Conflict, MetadataStore, Versioned
+from perdure.cluster.metadata.unknown_fields import encode_change
 from perdure.core.errors import MetadataConflict, MetadataUnavailable
 from perdure.core.limits import METADATA_PAUSE_MS, REGISTER_EDIT_ROUNDS_MAX
 

@@ -26,9 +26,9 @@ from perdure.cluster.transport.interface import (
     TransportStatistics,
 )
 from perdure.cluster.transport.network import ConnectionBroken, FrameStream, Network
-from perdure.cluster.transport.pipes import ExpectedPipes, PipeExpected, Take
 from perdure.cluster.transport.session import Handlers, Session
 from perdure.cluster.transport.streaming import StreamServer, receive_stream
+from perdure.cluster.transport.tunnels import ExpectedPipes, PipeExpected, Take
 from perdure.core import limits
 from perdure.core.entropy import Entropy
 from perdure.core.errors import NotAuthenticated, PerdureError, Unreachable

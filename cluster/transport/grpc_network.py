@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from weakref import WeakSet
 
 from perdure.cluster.protocol.message_codec import BadFrame
-from perdure.cluster.transport import old_wires, pipes
+from perdure.cluster.transport import legacy_protocol, tunnels
 from perdure.cluster.transport.authentication import (
     Certificates,
     make_context,
@@ -31,7 +31,7 @@ from perdure.cluster.transport.grpc_framing import (
     trailers,
 )
 from perdure.cluster.transport.network import ConnectionBroken, FrameStream, Listener
-from perdure.cluster.transport.single_calls import SingleCalls
+from perdure.cluster.transport.unary_rpc import SingleCalls
 from perdure.core import limits
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
@@ -96,8 +96,8 @@ class GrpcNetwork:
     async def open_pipe(self, address: str, ticket: str) -> tuple[asyncio.Transport, bytes]:
         from perdure.web.upgrade import SingleRequest  # no start needs it
 
-        headers = [(b"connection", b"Upgrade"), (b"upgrade", pipes.PROTOCOL)]
-        request = SingleRequest("GET", address, pipes.PATH + ticket, headers)
+        headers = [(b"connection", b"Upgrade"), (b"upgrade", tunnels.PROTOCOL)]
+        request = SingleRequest("GET", address, tunnels.PATH + ticket, headers)
         timeout_s = limits.FABRIC_CONNECT_MS / 1000
         try:
             tls = self._tls_options(address)
@@ -210,9 +210,9 @@ class GrpcNetwork:
 
         def reject_plain(transport: asyncio.Transport, data: bytes) -> None:
             error: PerdureError = NotAuthenticated("the dialling process doesn't use TLS")
-            if old_wires.is_hello(data):
-                error = old_wires.upgrade_error()
-                transport.write(old_wires.rejection())
+            if legacy_protocol.is_hello(data):
+                error = legacy_protocol.upgrade_error()
+                transport.write(legacy_protocol.rejection())
             listener.reject(address_of(transport.get_extra_info("peername")), error)
 
         def on_failed(peer: Any, reason: str) -> None:
@@ -354,7 +354,7 @@ class _Request:
             remote = self.stream.remote
             self._fail(f"{remote} responded with HTTP status {status}: no node runs there")
         elif dict(headers).get(b"grpc-status", b"0") != b"0":
-            self._fail(old_wires.upgrade_error().message)
+            self._fail(legacy_protocol.upgrade_error().message)
 
     def on_body(self, data: bytes) -> None:
         self.stream.on_data(data)

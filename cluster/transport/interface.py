@@ -22,7 +22,7 @@ import msgspec
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Message, Peer, Request
-from perdure.cluster.transport.pipes import PipeExpected, Take
+from perdure.cluster.transport.tunnels import PipeExpected, Take
 from perdure.core.errors import PerdureError
 from perdure.core.structured_logging import logger
 

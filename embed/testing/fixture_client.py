@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from perdure.embed.embedded_node import URL
 from perdure.sdk.client.async_client import Client
-from perdure.web.whole_response import WholeResponse
+from perdure.web.buffered_response import WholeResponse
 
 if TYPE_CHECKING:
     from perdure.embed.testing.durable import Durable

@@ -27,7 +27,7 @@ def encode_rule(pattern: str, options: LimitOptions) -> bytes:
         ValueError: the pattern or a value is invalid.
     """
     # Most tests never load the admin API.
-    from perdure.admin.api.limit_json import LimitRule, rule_from
+    from perdure.admin.api.flow_control.limit_json import LimitRule, rule_from
     from perdure.node.ruleset.register import Ruleset
     from perdure.node.ruleset.rules import RuleChange, parse_pattern, put_rules
 

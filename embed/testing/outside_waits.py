@@ -4,7 +4,7 @@ import sys
 from collections.abc import Iterable, Iterator
 
 from perdure.core.ids import InvocationId
-from perdure.engine.notifications import CANCEL_SIGNAL
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import Invoked, Suspended
 from perdure.engine.tables.partition_store import PartitionStore

@@ -250,7 +250,7 @@ class Scheduled(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
     """The invocation waits for its execution time.
 
     ``group`` identifies the calls that it debounces or batches until then, if any. See
-    ``gathering.py``.
+    ``coalescing.py``.
     """
 
     spec: Spec

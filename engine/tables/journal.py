@@ -14,8 +14,8 @@ import msgspec
 
 from perdure.core.ids import InvocationId
 from perdure.core.labels import Labels
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.futures import Future
-from perdure.engine.tables.gathering import CoalescingOptions
 from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.keys import text_suffix
 

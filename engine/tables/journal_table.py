@@ -16,7 +16,7 @@ The partition key keeps the chunks of an object together, so a flush changes few
 from collections.abc import Callable
 
 from perdure.core.invariant import InvariantViolation
-from perdure.engine.apply_version import CHUNKED_STATE
+from perdure.engine.commands.apply_version import CHUNKED_STATE
 from perdure.engine.tables.chunking import children_of, is_leaf, join_value, split_value
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.keys import PARTITION_KEY_BYTES

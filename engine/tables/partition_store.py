@@ -17,7 +17,7 @@ import msgspec
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
-from perdure.engine.tables.gathering import CoalescedInput, OpenGroup
+from perdure.engine.tables.coalescing import CoalescedInput, OpenGroup
 from perdure.engine.tables.invocations import CallerSink, Invocation, Result, Status
 from perdure.engine.tables.invoked_index import InvokedIndex
 from perdure.engine.tables.journal import Event

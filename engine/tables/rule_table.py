@@ -47,7 +47,7 @@ class RuleTable:
         self.rows: dict[str, RuleRow] = {}
         self.version = 0
         self.rules: dict[str, Rule] = {}
-        # What ``engine/pool_rules.py`` has found in these rules.
+        # What ``engine/pools/rules.py`` has found in these rules.
         self.found_rules: dict[bytes, tuple[str, Rule] | None] = {}
         self.ranks: dict[str, int] = {}
         self.connections: dict[str, Connection] = {}

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from perdure.engine.tables.gathering import CoalescingRow
+from perdure.engine.tables.coalescing import CoalescingRow
 from perdure.engine.tables.invocations import Target
 
 VERSION_KEY = "version"

@@ -16,8 +16,8 @@ from perdure.core.errors import InvalidConfiguration, UnreadableConfiguration
 from perdure.core.limits import ACCESS_FILE_BYTES_MAX
 from perdure.core.text_files import explain_unreadable, read_text
 from perdure.node.access.keys import parse_digest
+from perdure.node.access.permissions import make_grant
 from perdure.node.access.register import Access, ApiKey, AuthMode, KeyDigest, check_name
-from perdure.node.access.rights import make_grant
 from perdure.node.access.rules import (
     Issuer,
     Proxy,

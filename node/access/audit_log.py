@@ -22,8 +22,8 @@ from perdure.core.errors import AuditUnwritable, DiskFull, MetadataUnavailable
 from perdure.core.executor import Executor, run_in_executor
 from perdure.core.structured_logging import logger
 from perdure.node.access.audit import AuditedRequest, Event, Head, Sealed
+from perdure.node.access.audit_aggregation import RepeatedEvents
 from perdure.node.access.audit_file import AuditFiles
-from perdure.node.access.repeated_events import RepeatedEvents
 
 log = logger("audit")
 

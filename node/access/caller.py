@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from perdure.node.access.rights import Grant, Permission
+from perdure.node.access.permissions import Grant, Permission
 
 
 class Limits(msgspec.Struct, frozen=True):

@@ -6,7 +6,7 @@ Rights are sent one by one: releases may differ in what they put into roles.
 import msgspec
 
 from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.rights import Grant, Permission
+from perdure.node.access.permissions import Grant, Permission
 
 _KNOWN = frozenset(Permission)
 

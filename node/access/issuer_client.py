@@ -12,12 +12,12 @@ from perdure.core.entropy import Entropy
 from perdure.core.limits import MIB
 from perdure.node.access.rules import Issuer, check_issuer_url
 from perdure.node.access.tokens import KeySet, read_json, read_key_set
+from perdure.web.buffered_response import fetch
 from perdure.web.codec_interface import Headers
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin, StreamFailure
 from perdure.web.tls_files import load_authority, read_file
-from perdure.web.whole_response import fetch
 
 # Maximum size of each of an issuer's documents.
 ISSUER_RESPONSE_BYTES_MAX = 1 * MIB

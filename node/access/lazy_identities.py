@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
-from perdure.node.access.gate import Authenticator
+from perdure.node.access.authenticator import Authenticator
 from perdure.node.access.register import Access
 
 if TYPE_CHECKING:  # loaded with the first rules

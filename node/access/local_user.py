@@ -6,9 +6,9 @@ import socket
 from functools import cache
 
 from perdure.core.unix_sockets import peer_user
+from perdure.node.access.authenticator import find_credentials
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import find_credentials
-from perdure.node.access.rights import Role, make_grant
+from perdure.node.access.permissions import Role, make_grant
 from perdure.web.exchange import Exchange
 
 _ROOT = 0

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from perdure.core.errors import BadRequest, Conflict, NotFound
 from perdure.core.limits import API_KEY_EXPIRES_SOON_MS, API_KEY_NAME_MAX, API_KEYS_MAX
-from perdure.node.access.rights import Grant
+from perdure.node.access.permissions import Grant
 from perdure.node.access.rules import Issuer, Proxy, Rule
 
 # Secrets of one key that are valid at the same time, while it is rolled.

@@ -13,7 +13,7 @@ import msgspec
 
 from perdure.core.errors import NoRuleFits
 from perdure.core.http_urls import check_http_url
-from perdure.node.access.rights import Grant, make_grant
+from perdure.node.access.permissions import Grant, make_grant
 
 Claims = Mapping[str, Any]
 

@@ -16,8 +16,8 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import Conflict, PerdureError
 from perdure.core.structured_logging import logger
 from perdure.node.access import sessions
+from perdure.node.access.authenticator import AccessTable, compile_access
 from perdure.node.access.file_digests import FileDigests
-from perdure.node.access.gate import AccessTable, compile_access
 from perdure.node.access.register import KEY, LEGACY_ACCESS, Access, AuthMode, Port, overlay
 from perdure.node.access.sessions import Sessions
 

@@ -8,7 +8,7 @@ import asyncio
 
 from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.core.structured_logging import logger
-from perdure.engine.notifications import CANCEL_SIGNAL
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.node.builtin.call import (
     Call,
     Function,

@@ -7,8 +7,8 @@ when the pool has let it start.
 from perdure.core.errors import BadRequest
 from perdure.node.builtin.call import Call, TerminalError
 from perdure.node.builtin.services import Access, BuiltinHandler, BuiltinServices
+from perdure.node.registry.explicit_pool import HANDLER, SERVICE, name_of
 from perdure.node.registry.model import Options
-from perdure.node.registry.taken_pool import HANDLER, SERVICE, name_of
 
 
 def add_limit_service(services: BuiltinServices) -> None:

@@ -9,8 +9,8 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import NotFound, PerdureError
 from perdure.core.ids import partition_key_of
-from perdure.engine.actions import Existing, Outcome
-from perdure.engine.commands import Invoke
+from perdure.engine.commands.actions import Existing, Outcome
+from perdure.engine.commands.commands import Invoke
 from perdure.engine.tables.invocations import Result, Source, SourceKind, Success
 from perdure.node.builtin.call import TerminalError
 from perdure.node.partition.gateway import Gateway, propose_and_wait

@@ -30,18 +30,17 @@ from perdure.core.ids import InvocationId, format_invocation_id, partition_key_o
 from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import MESSAGE_BYTES_MAX
 from perdure.core.structured_logging import logger
-from perdure.engine.actions import Outcome
-from perdure.engine.apply_version import LABELS
-from perdure.engine.command_versions import needed_version
-from perdure.engine.commands import Command, Invoke
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.apply_version import LABELS
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import Command, Invoke
 from perdure.engine.tables.invocations import Result, Target
+from perdure.node.access.authenticator import Authenticator, check_permission, require_any_target
 from perdure.node.access.caller import ANONYMOUS, UNAUTHENTICATED, Caller
-from perdure.node.access.gate import Authenticator, check_permission, require_any_target
+from perdure.node.access.permissions import Permission
 from perdure.node.access.recorded_headers import RecordedHeaders
-from perdure.node.access.rights import Permission
 from perdure.node.ingress import responses
 from perdure.node.ingress.awakeables import make_signal, read_value
-from perdure.node.ingress.free_requests import CONNECT, READ, WEBHOOKS, is_free
 from perdure.node.ingress.invocation_targets import parse_target
 from perdure.node.ingress.invoke_request import make_invoke
 from perdure.node.ingress.node_health import NodeHealth
@@ -52,6 +51,7 @@ from perdure.node.ingress.pending_requests import (
     PendingSend,
     PendingSignal,
 )
+from perdure.node.ingress.public_routes import CONNECT, READ, WEBHOOKS, is_free
 from perdure.node.ingress.request_stats import IngressStatistics, RequestStats, Status, status_of
 from perdure.node.ingress.responses import Response
 from perdure.node.ingress.routes import (

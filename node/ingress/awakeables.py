@@ -6,8 +6,8 @@ import msgspec
 
 from perdure.core.errors import BadRequest
 from perdure.core.ids import InvocationId
-from perdure.engine.commands import Signal
-from perdure.engine.notifications import encode_failure
+from perdure.engine.commands.commands import Signal
+from perdure.engine.invocations.notifications import encode_failure
 from perdure.engine.tables.invocations import Failure
 from perdure.node.ingress.content_types import is_json
 from perdure.proto import service_pb2 as pb

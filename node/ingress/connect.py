@@ -25,26 +25,26 @@ from perdure.core.errors import (
 )
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
-from perdure.engine.apply_version import STEP_OWNERS
+from perdure.engine.commands.apply_version import STEP_OWNERS
 from perdure.node.access.audit import AuditedRequest
 from perdure.node.access.audit_log import AuditLog
+from perdure.node.access.authenticator import Authenticator, check_permission
 from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.gate import Authenticator, check_permission
 from perdure.node.access.local_user import local_user
-from perdure.node.access.rights import Permission
-from perdure.node.connected.announcement import Announced, Announcement
-from perdure.node.connected.ownership import Claimant
-from perdure.node.connected.processes import ConnectedWorkers, WorkerInfo
+from perdure.node.access.permissions import Permission
 from perdure.node.ingress import responses
-from perdure.node.ingress.free_requests import CONNECT
+from perdure.node.ingress.public_routes import CONNECT
 from perdure.node.registry.catalogue import locate
 from perdure.node.registry.model import Deployment, Registry
 from perdure.node.registry.versions import PROGRAM, VERSION, is_program
+from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo
+from perdure.node.workers.ownership import Claimant
+from perdure.node.workers.registration import Announced, Announcement
 from perdure.web.codec_interface import Headers
 from perdure.web.exchange import Exchange
 
 if TYPE_CHECKING:  # only clusters have it
-    from perdure.node.connected.other_nodes import OtherNodes
+    from perdure.node.workers.relay import OtherNodes
 
 log = logger("handlers")
 

@@ -8,7 +8,7 @@ import msgspec
 
 from perdure.core import limits
 from perdure.core.errors import OutcomeUnknown, PerdureError
-from perdure.engine.stream_commands import StreamResult
+from perdure.engine.commands.stream_commands import StreamResult
 from perdure.node.ingress.event_stream import COMMENT, to_events
 from perdure.node.streams.requests import Read, StreamResponse
 from perdure.node.streams.stream_access import StreamAccess

@@ -10,13 +10,13 @@ import msgspec
 
 from perdure.core.errors import BadRequest, Conflict, NotFound, PerdureError, RightMissing
 from perdure.core.ids import InvocationId, format_invocation_id
-from perdure.engine.actions import Outcome
-from perdure.engine.commands import Cancel, Command, Signal
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.commands import Cancel, Command, Signal
 from perdure.node.access.audit import AuditedRequest
 from perdure.node.access.audit_log import AuditLog
+from perdure.node.access.authenticator import Authenticator, require_any_target
 from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.gate import Authenticator, require_any_target
-from perdure.node.access.rights import Permission
+from perdure.node.access.permissions import Permission
 from perdure.node.ingress.awakeables import make_signal, read_value
 from perdure.node.ingress.pending_requests import Pending, PendingSignal
 from perdure.node.ingress.routes import INVOCATIONS, check_method, decode_segment, parse_id

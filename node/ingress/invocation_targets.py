@@ -11,7 +11,7 @@ import msgspec
 from perdure.core.errors import BadRequest
 from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
 from perdure.core.ids import InvocationId
-from perdure.engine.scopes import ScopeError, check_scope
+from perdure.engine.pools.scopes import ScopeError, check_scope
 from perdure.node.ingress.routes import parse_id
 
 

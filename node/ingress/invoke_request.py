@@ -14,8 +14,8 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound
 from perdure.core.hashing import service_bucket_partition_key
 from perdure.core.labels import DEADLINE_HEADER, LABELS_HEADER
-from perdure.engine.commands import Invoke
-from perdure.engine.scopes import ScopeError, check_scope, parse_flow, parse_priority
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.pools.scopes import ScopeError, check_scope, parse_flow, parse_priority
 from perdure.engine.tables.invocations import (
     PRIORITY_DEFAULT,
     FlowControl,
@@ -32,7 +32,7 @@ from perdure.node.registry import calls, unique
 from perdure.node.registry.callee import find_long_key
 from perdure.node.registry.calls import HandlerCall
 from perdure.node.registry.catalogue import Route
-from perdure.node.registry.gathering import CoalescingRule
+from perdure.node.registry.coalescing import CoalescingRule
 from perdure.proto.automatic_keys import is_automatic
 from perdure.web.codec_interface import Headers
 from perdure.web.header_fields import combine, decode_text

@@ -14,9 +14,9 @@ import msgspec
 from perdure.core.errors import MethodNotAllowed, PerdureError
 from perdure.core.ids import PartitionId
 from perdure.engine.tables.invocations import Failure, Result
+from perdure.node.access.authenticator import rejection_headers
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import rejection_headers
-from perdure.node.access.rights import Permission
+from perdure.node.access.permissions import Permission
 from perdure.web.codec_interface import Headers
 from perdure.web.header_fields import combine
 

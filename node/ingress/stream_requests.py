@@ -9,7 +9,7 @@ import msgspec
 
 from perdure.core.errors import BadRequest, BodyTooLarge
 from perdure.core.limits import STREAM_NAME_BYTES_MAX, STREAM_REQUEST_BYTES_MAX
-from perdure.engine.stream_commands import Producer
+from perdure.engine.commands.stream_commands import Producer
 from perdure.engine.tables.streams import (
     JSON,
     ForkOrigin,

@@ -10,7 +10,7 @@ from perdure.core.errors import (
     PerdureError,
     StreamWriterReplaced,
 )
-from perdure.engine.stream_commands import StreamResult
+from perdure.engine.commands.stream_commands import StreamResult
 from perdure.engine.tables.streams import JSON, split_stream_name
 from perdure.node.ingress.responses import Response, rejection
 from perdure.node.streams.offsets import format_offset

@@ -18,11 +18,11 @@ from perdure.core.errors import (
     RightMissing,
     TooManyRequests,
 )
-from perdure.engine.apply_version import STREAM_SUBSCRIPTIONS
+from perdure.engine.commands.apply_version import STREAM_SUBSCRIPTIONS
 from perdure.engine.tables.streams import split_stream_name
+from perdure.node.access.authenticator import Authenticator, check_permission, require_any_target
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import Authenticator, check_permission, require_any_target
-from perdure.node.access.rights import Permission
+from perdure.node.access.permissions import Permission
 from perdure.node.ingress import stream_responses as responses
 from perdure.node.ingress.event_reader import EventReader
 from perdure.node.ingress.event_stream import is_text, next_cursor

@@ -10,9 +10,9 @@ from perdure.core.errors import MethodNotAllowed, NotFound, PerdureError
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
 from perdure.engine.tables.streams import JSON
+from perdure.node.access.authenticator import check_permission
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import check_permission
-from perdure.node.access.rights import Permission
+from perdure.node.access.permissions import Permission
 from perdure.node.ingress.responses import Response
 from perdure.node.ingress.stream_requests import STREAMS, ControlPath
 from perdure.node.ingress.stream_responses import add_browser_headers

@@ -20,14 +20,14 @@ from perdure.core.errors import (
 )
 from perdure.core.ids import IdError, parse_awakeable_id
 from perdure.core.structured_logging import logger
-from perdure.engine.commands import Invoke, Signal
+from perdure.engine.commands.commands import Invoke, Signal
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind
 from perdure.engine.tables.ruleset import Webhook
-from perdure.node.access.gate import check_permission
+from perdure.node.access.authenticator import check_permission
+from perdure.node.access.permissions import Permission
 from perdure.node.access.recorded_headers import RecordedHeaders
-from perdure.node.access.rights import Permission
 from perdure.node.ingress.awakeables import make_signal, read_value
-from perdure.node.ingress.free_requests import WEBHOOKS
+from perdure.node.ingress.public_routes import WEBHOOKS
 from perdure.node.ingress.webhook_events import check_readable, read_event
 from perdure.node.registry.calls import HandlerCall, resolve
 from perdure.node.registry.catalogue import Catalogue

@@ -36,10 +36,10 @@ from perdure.core.limits import (
     FRAME_BYTES_MAX,
     FUTURE_DEPTH_MAX,
 )
-from perdure.engine.actions import Recorded
-from perdure.engine.attempt_effects import Append, CompleteRun, Effect, SetLabels
-from perdure.engine.await_tree import depth, is_empty
-from perdure.engine.notifications import CANCEL_SIGNAL
+from perdure.engine.commands.actions import Recorded
+from perdure.engine.commands.effects import Append, CompleteRun, Effect, SetLabels
+from perdure.engine.invocations.await_tree import depth, is_empty
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.journal import AttemptFailure, Entry
 from perdure.node.invoker.command_validation import check_command

@@ -24,10 +24,10 @@ from perdure.core.limits import (
     KIB,
     POOL_HOLD_MS_MAX,
 )
-from perdure.engine.actions import Outcome, Recorded, Stale
-from perdure.engine.apply_version import LABELS, POOL_HOLDS, STREAM_WRITERS
-from perdure.engine.attempt_effects import Append, AttemptFailed, Effect, HoldBack
-from perdure.engine.pool_rules import rule_of
+from perdure.engine.commands.actions import Outcome, Recorded, Stale
+from perdure.engine.commands.apply_version import LABELS, POOL_HOLDS, STREAM_WRITERS
+from perdure.engine.commands.effects import Append, AttemptFailed, Effect, HoldBack
+from perdure.engine.pools.rules import rule_of
 from perdure.engine.tables.invocations import FlowControl, HandlerKind, Invoked, Target
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore

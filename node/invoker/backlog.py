@@ -7,7 +7,7 @@ backlog of any size costs no memory, and a new leader doesn't have to read it.
 from collections.abc import Callable, Iterator
 
 from perdure.core.ids import InvocationId
-from perdure.engine.apply_version import INVOKED_INDEX
+from perdure.engine.commands.apply_version import INVOKED_INDEX
 from perdure.engine.tables.invocations import Invoked, Status, split_status_key
 from perdure.engine.tables.invoked_index import Position
 from perdure.engine.tables.partition_store import PartitionStore

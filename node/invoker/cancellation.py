@@ -9,11 +9,11 @@ import re
 from perdure.core.errors import HandlerFailed
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
-from perdure.engine.attempt_effects import Append, Effect, Fail
-from perdure.engine.endings import CANCELED
-from perdure.engine.endings import outcome_of as outcome_of
-from perdure.engine.gathered_callers import run_of_call
-from perdure.engine.notifications import CANCEL_SIGNAL
+from perdure.engine.commands.effects import Append, Effect, Fail
+from perdure.engine.invocations.coalesced_callers import run_of_call
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL
+from perdure.engine.outcomes import CANCELED
+from perdure.engine.outcomes import outcome_of as outcome_of
 from perdure.engine.tables.invocations import Invoked, Progress
 from perdure.engine.tables.journal import (
     AttemptFailure,

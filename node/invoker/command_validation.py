@@ -11,9 +11,9 @@ from google.protobuf.message import DecodeError
 
 from perdure.core.errors import AttemptError, CommandPrecondition, ScopeUnsupported
 from perdure.core.ids import IdError
-from perdure.engine.command_effects import attach_target
-from perdure.engine.notifications import find_value
-from perdure.engine.scopes import ScopeError, parse_flow
+from perdure.engine.invocations.journal_commands import attach_target
+from perdure.engine.invocations.notifications import find_value
+from perdure.engine.pools.scopes import ScopeError, parse_flow
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.engine.tables.journal import CallInfo
 from perdure.node.registry.callee import Callee, Resolver

@@ -5,7 +5,7 @@ generator would cost more than its items.
 """
 
 from perdure.core.limits import EFFECT_BYTES_PER_RECORD_MAX, EFFECTS_PER_RECORD_MAX
-from perdure.engine.attempt_effects import Append, CompleteRun, Effect
+from perdure.engine.commands.effects import Append, CompleteRun, Effect
 from perdure.proto.frames import MessageType
 
 # Maximum number and size of the commands that wait to share a log record.

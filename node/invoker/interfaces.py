@@ -10,18 +10,18 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.ids import InvocationId
 from perdure.core.limits import FRAME_BYTES_MAX
-from perdure.engine.actions import Outcome
-from perdure.engine.attempt_effects import Effect
-from perdure.engine.commands import Effects
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.commands import Effects
+from perdure.engine.commands.effects import Effect
 from perdure.engine.tables.invocations import Worker
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.attempt_protocol import Terminal
 from perdure.node.invoker.attempt_stats import AttemptStats
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiters, QueuedStart
 from perdure.node.invoker.long_journals import LongJournals
+from perdure.node.invoker.poison_detection import PoisonDetector
 from perdure.node.invoker.receive_budget import ReceiveBudget
 from perdure.node.invoker.retries import RetryState
-from perdure.node.invoker.suspects import PoisonDetector
 from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.callee import Resolver
 from perdure.node.registry.catalogue import Catalogue, Route
@@ -157,7 +157,7 @@ OnClaims = Callable[[Worker, Sequence[InvocationId]], None]
 
 
 class Workers(Protocol):
-    """The processes that run handlers for this node: see node/connected/workers.py."""
+    """The processes that run handlers for this node: see node/workers/workers.py."""
 
     suspects: PoisonDetector
 

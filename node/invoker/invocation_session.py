@@ -23,8 +23,9 @@ from perdure.core.errors import (
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import PERSISTENT_FAILURES
 from perdure.core.structured_logging import logger
-from perdure.engine.actions import NoOutput, Outcome, Recorded
-from perdure.engine.attempt_effects import (
+from perdure.engine.commands.actions import NoOutput, Outcome, Recorded
+from perdure.engine.commands.commands import Effects
+from perdure.engine.commands.effects import (
     Append,
     Attempted,
     AttemptFailed,
@@ -35,10 +36,9 @@ from perdure.engine.attempt_effects import (
     Suspend,
     Yield,
 )
-from perdure.engine.commands import Effects
-from perdure.engine.deadlines import has_begun
-from perdure.engine.endings import DEADLINE_EXCEEDED
 from perdure.engine.hook_events import RETRYING
+from perdure.engine.invocations.deadlines import has_begun
+from perdure.engine.outcomes import DEADLINE_EXCEEDED
 from perdure.engine.tables.invocations import Invocation, Invoked, Pin, Worker
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore
@@ -55,6 +55,7 @@ from perdure.node.invoker.cancellation import (
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedStart
 from perdure.node.invoker.interfaces import SessionPorts
 from perdure.node.invoker.placement import Placement
+from perdure.node.invoker.priority import rank_of
 from perdure.node.invoker.retries import GiveUp, Retry, RetryState, back_off
 from perdure.node.invoker.route_choice import choose_former, choose_route
 from perdure.node.invoker.session_statistics import SessionStatistics, label_text
@@ -68,7 +69,6 @@ from perdure.node.invoker.session_waits import (
     Wait,
 )
 from perdure.node.invoker.step_owners import StepOwners
-from perdure.node.invoker.waiting_order import rank_of
 from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.catalogue import Route
 from perdure.proto.step_reports import StepFailure, StepReport

@@ -15,9 +15,9 @@ import msgspec
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId
 from perdure.core.limits import CONCURRENT_INVOCATIONS_MAX, STEPS_END_MS
-from perdure.engine.actions import Outcome
-from perdure.engine.attempt_effects import Yield
-from perdure.engine.commands import Effects
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.commands import Effects
+from perdure.engine.commands.effects import Yield
 from perdure.engine.tables.invocations import Invocation, Invoked, RunningSteps
 from perdure.node.invoker.attempt_stats import AttemptStatistics
 from perdure.node.invoker.attempt_stream import AttemptStream

@@ -13,7 +13,7 @@ from perdure.core.limits import (
     INSPECTION_BYTES_MAX,
     INSPECTION_BYTES_PER_ITERATION,
 )
-from perdure.engine.admission import first_progress
+from perdure.engine.invocations.admission import first_progress
 from perdure.engine.tables.invocations import Inboxed, Paused, Scheduled
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore

@@ -14,15 +14,16 @@ from msgspec.structs import replace
 from perdure.core.errors import HandlerFailed, ServiceUnreachable
 from perdure.core.ids import format_invocation_id
 from perdure.core.structured_logging import logger
-from perdure.engine.actions import Outcome
-from perdure.engine.apply_version import STICKY_HOSTS
-from perdure.engine.attempt_effects import BindHost, CompleteRun, Effect
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.apply_version import STICKY_HOSTS
+from perdure.engine.commands.effects import BindHost, CompleteRun, Effect
 from perdure.engine.tables.invocations import Invoked, Worker
 from perdure.node.invoker.attempt_protocol import Behavior, fail
 from perdure.node.invoker.attempt_stats import AttemptEnd
 from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.invoker.interfaces import Session
+from perdure.node.invoker.poison_detection import CrashHistory, IsolatedWorker, RunPermit
 from perdure.node.invoker.route_choice import route_to_worker, routes_among
 from perdure.node.invoker.session_statistics import label_text
 from perdure.node.invoker.session_waits import (
@@ -32,7 +33,6 @@ from perdure.node.invoker.session_waits import (
     Wait,
 )
 from perdure.node.invoker.step_owners import StepOwners
-from perdure.node.invoker.suspects import CrashHistory, IsolatedWorker, RunPermit
 from perdure.node.registry.catalogue import Route
 from perdure.proto.step_reports import NO_STEPS, decode_report, encode_report
 from perdure.proto.supervision import IsolatedExit

@@ -13,7 +13,7 @@ import msgspec
 from perdure.core.entropy import Entropy
 from perdure.core.limits import PERSISTENT_FAILURES
 from perdure.core.retry import with_jitter
-from perdure.engine.attempt_effects import AttemptFailed, BackOff, Effect, Fail, PauseAttempt
+from perdure.engine.commands.effects import AttemptFailed, BackOff, Effect, Fail, PauseAttempt
 from perdure.engine.tables.invocations import Failure, Invocation
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.node.invoker.attempt_protocol import Behavior, Failed

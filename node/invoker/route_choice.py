@@ -3,7 +3,7 @@
 from collections.abc import Callable, Container, Iterable
 
 from perdure.core.errors import CannotResume, IncompatibleEndpoint, NoDeployment
-from perdure.engine.apply_version import CONNECTED_HANDLERS
+from perdure.engine.commands.apply_version import CONNECTED_HANDLERS
 from perdure.engine.tables.invocations import Invoked, Worker
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX

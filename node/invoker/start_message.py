@@ -3,7 +3,7 @@
 from perdure.core.hashing import random_seed
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import format_labels
-from perdure.engine.apply_version import POOL_HOLDS, RUNS
+from perdure.engine.commands.apply_version import POOL_HOLDS, RUNS
 from perdure.engine.objects import first_state_entries, get_state
 from perdure.engine.tables.invocations import Completed, Spec, Started, object_of
 from perdure.engine.tables.objects import StateEntry

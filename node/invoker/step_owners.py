@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from perdure.core.ids import InvocationId
 from perdure.core.limits import CLAIMS_WAIT_MS, CONNECTED_RETURN_MS
-from perdure.engine.apply_version import STEP_OWNERS
-from perdure.engine.attempt_effects import ReportSteps
+from perdure.engine.commands.apply_version import STEP_OWNERS
+from perdure.engine.commands.effects import ReportSteps
 from perdure.engine.tables.invocations import (
     Completed,
     Invocation,

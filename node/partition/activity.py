@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from perdure.core.ids import InvocationId
 from perdure.core.limits import HISTORY_ENTRIES_MAX, KIB
-from perdure.engine.actions import (
+from perdure.engine.commands.actions import (
     Action,
     CallRejected,
     HookCalled,
@@ -14,8 +14,8 @@ from perdure.engine.actions import (
     RunCoalesced,
     StartAttempt,
 )
-from perdure.engine.commands import Announce, Command, Complete, FireTimers
-from perdure.engine.erasure_commands import ScheduleScrub
+from perdure.engine.commands.commands import Announce, Command, Complete, FireTimers
+from perdure.engine.commands.erasure_commands import ScheduleScrub
 from perdure.engine.tables.invocations import (
     Completed,
     Failure,
@@ -27,7 +27,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import index_suffix, split_timer_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.cancellation import outcome_of
-from perdure.node.partition.hints import ChangeFeed, Topic
+from perdure.node.partition.change_feed import ChangeFeed, Topic
 from perdure.node.partition.invocation_history import EndedInvocation, InvocationHistory
 from perdure.node.partition.invocation_phases import (
     InvocationTimeline,

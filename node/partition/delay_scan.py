@@ -17,8 +17,8 @@ from perdure.core.errors import (
 from perdure.core.ids import InvocationId
 from perdure.core.limits import POOL_SCAN_RETRY_MS, TIMERS_PER_RECORD_MAX
 from perdure.core.timer import Timer
-from perdure.engine.actions import Outcome
-from perdure.engine.commands import FireTimers
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.commands import FireTimers
 from perdure.engine.tables.invocations import Invocation, Queued, Status, split_status_key
 from perdure.engine.tables.keys import index_suffix, timer_key
 from perdure.engine.tables.partition_store import PartitionStore

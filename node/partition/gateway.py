@@ -15,9 +15,9 @@ import msgspec
 from perdure.core.errors import PerdureError
 from perdure.core.hashing import service_bucket_partition_key
 from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
-from perdure.engine.actions import Outcome
-from perdure.engine.admission import expires_at_ms
-from perdure.engine.commands import Command
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.commands import Command
+from perdure.engine.invocations.admission import expires_at_ms
 from perdure.engine.tables.invocations import (
     Completed,
     Inboxed,
@@ -29,8 +29,8 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.partition.leader import Leader
+from perdure.node.partition.pending_admissions import Waiter
 from perdure.node.partition.processor import OnApplied, OnLost, Processor
-from perdure.node.partition.undecided_calls import Waiter
 
 
 class LocalPartition(msgspec.Struct, frozen=True):

@@ -9,8 +9,8 @@ from typing import Any, Literal, NamedTuple, get_args
 
 import msgspec
 
-from perdure.engine.await_tree import Arrival, evaluate_notification
-from perdure.engine.notifications import CANCEL_SIGNAL
+from perdure.engine.invocations.await_tree import Arrival, evaluate_notification
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.invocations import Completed, Inboxed, Invocation, Queued, Scheduled
 from perdure.engine.tables.journal import Entry, Event, EventKind
 from perdure.proto import service_pb2 as pb

@@ -18,7 +18,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import OutcomeUnknown, PartitionUnavailable, PerdureError, ReadOnly
 from perdure.core.ids import InvocationId, partition_key_of
 from perdure.core.structured_logging import logger
-from perdure.engine.actions import (
+from perdure.engine.commands.actions import (
     AbortAttempt,
     Action,
     CallDecided,
@@ -34,9 +34,9 @@ from perdure.engine.actions import (
     StartAttempt,
     WorkflowDropped,
 )
-from perdure.engine.apply_version import APPLY_VERSION, VERSIONS
-from perdure.engine.command_versions import needed_version
-from perdure.engine.commands import (
+from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import (
     RECORD_KIND_COMMAND,
     Announce,
     Command,
@@ -51,12 +51,11 @@ from perdure.engine.commands import (
     decode_command,
     encode_command,
 )
+from perdure.engine.commands.stream_commands import ForkDecided, StreamChanged
 from perdure.engine.data_loss_recovery import may_skip
-from perdure.engine.stream_commands import ForkDecided, StreamChanged
 from perdure.engine.tables.timers import Outgoing, inbound_counter, is_expiry
 from perdure.node.invoker.invoker import Invoker, InvokerStatistics
 from perdure.node.partition.delay_scan import DelayScan
-from perdure.node.partition.duty import Duties, Part
 from perdure.node.partition.leader_ports import (
     NoStreams,
     Observe,
@@ -65,14 +64,15 @@ from perdure.node.partition.leader_ports import (
     RouteMessage,
     StreamDuties,
 )
+from perdure.node.partition.leader_tasks import Duties, Part
 from perdure.node.partition.lost_call_scan import LostCallScan
 from perdure.node.partition.outbox_sender import OutboxSender
+from perdure.node.partition.pending_admissions import UndecidedCalls, Waiter
 from perdure.node.partition.pool_scan import PoolScan
 from perdure.node.partition.processor import OnApplied, OnLost, Processor, Proposed
 from perdure.node.partition.rule_adoption import RuleAdoption, RuleSource
 from perdure.node.partition.stuck_invocations import check_waiting
 from perdure.node.partition.timers import TimerService
-from perdure.node.partition.undecided_calls import UndecidedCalls, Waiter
 from perdure.node.tracing.tracer_type import Tracer
 from perdure.storage.wal_format import ProducerKind
 

@@ -5,9 +5,9 @@ from typing import Protocol
 
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId, PartitionId
-from perdure.engine.actions import Action
-from perdure.engine.commands import Command
-from perdure.engine.stream_commands import ForkDecided, StreamChanged
+from perdure.engine.commands.actions import Action
+from perdure.engine.commands.commands import Command
+from perdure.engine.commands.stream_commands import ForkDecided, StreamChanged
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing
 from perdure.node.invoker.interfaces import StreamWriters

@@ -12,10 +12,10 @@ from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
-from perdure.engine.actions import Outcome
-from perdure.engine.commands import RequestResults
-from perdure.engine.completions import awaits_results
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.commands import RequestResults
 from perdure.engine.data_loss_recovery import partitions_to_query
+from perdure.engine.invocations.completions import awaits_results
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.schedules import schedule_address, split_schedule_key
 

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from perdure.core.errors import PerdureError
 from perdure.core.limits import POOL_SCAN_RETRY_MS
 from perdure.core.timer import Timer
-from perdure.engine.actions import Outcome
-from perdure.engine.pool_commands import RefreshPools
-from perdure.engine.pools import pools_with_waiting
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.pool_commands import RefreshPools
+from perdure.engine.invocations.pools import pools_with_waiting
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import POOLS_TO_SCAN
 

@@ -6,7 +6,7 @@ import msgspec
 
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import InvocationId, partition_of
-from perdure.engine.pool_rules import limit_of
+from perdure.engine.pools.rules import limit_of
 from perdure.engine.tables.invocations import modified_at_ms
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import (

@@ -21,9 +21,9 @@ from perdure.core.ids import PartitionId
 from perdure.core.invariant import InvariantViolation, invariant
 from perdure.core.limits import MEMTABLE_BYTES_MAX, MEMTABLE_FLUSH_BYTES, PARTITIONS_SINGLE_NODE
 from perdure.core.structured_logging import logger
-from perdure.engine.actions import Action, Outcome
-from perdure.engine.apply_version import APPLY_VERSION
-from perdure.engine.commands import Command, CompareTables, decode_command
+from perdure.engine.commands.actions import Action, Outcome
+from perdure.engine.commands.apply_version import APPLY_VERSION
+from perdure.engine.commands.commands import Command, CompareTables, decode_command
 from perdure.engine.state_machine import Origin, StateMachine
 from perdure.engine.tables.partition_store import Flush, PartitionStore
 from perdure.storage.kv_store import MapFull, Snapshot

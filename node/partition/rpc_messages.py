@@ -2,7 +2,7 @@
 
 from perdure.cluster.protocol.message_codec import Message, Request
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Accepted, Existing, OperatorResult, Outcome, Rejected
+from perdure.engine.commands.actions import Accepted, Existing, OperatorResult, Outcome, Rejected
 from perdure.engine.tables.invocations import Result, Target
 
 

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from perdure.core.errors import PerdureError
 from perdure.core.timer import Timer
-from perdure.engine.commands import AdoptRules
+from perdure.engine.commands.commands import AdoptRules
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import VERSION_KEY, RuleRow
 from perdure.node.ruleset.register import Ruleset

@@ -23,7 +23,7 @@ from perdure.core.hashing import (
 from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.core.limits import KEY_BYTES_MAX
 from perdure.engine.apply_context import TIME_MS_MAX
-from perdure.engine.apply_version import (
+from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
     COALESCING,
     FLOW_CONTROL,
@@ -31,8 +31,8 @@ from perdure.engine.apply_version import (
     SHARED_POOLS,
     UNIQUE_KEYS,
 )
-from perdure.engine.scopes import ScopeError
-from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.pools.scopes import ScopeError
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import (
     PRIORITY_DEFAULT,
     FlowControl,
@@ -44,7 +44,7 @@ from perdure.engine.tables.journal import CallInfo
 from perdure.node.registry import unique
 from perdure.node.registry.call_options import LABELS_NEED_UPGRADE, OPTION_HEADERS, resolve_options
 from perdure.node.registry.catalogue import Catalogue, Route
-from perdure.node.registry.gathering import CoalescedCall, CoalescingRule
+from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
 from perdure.node.registry.pool_members import priority_of
 from perdure.node.registry.templates import TemplateValues
 from perdure.proto import service_pb2 as pb

@@ -15,16 +15,16 @@ from perdure.core.errors import BadRequest, NotFound
 from perdure.core.hashing import idempotent_uuid, service_bucket_partition_key
 from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.core.labels import merge_labels
-from perdure.engine.commands import Invoke
-from perdure.engine.notifications import input_entry
-from perdure.engine.scopes import ScopeError
-from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.notifications import input_entry
+from perdure.engine.pools.scopes import ScopeError
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import CallerSink, FlowControl, HandlerKind, Source, Target
 from perdure.node.registry import unique
 from perdure.node.registry.call_options import OPTION_HEADERS, resolve_options
 from perdure.node.registry.callee import find_long_key, new_invocation_id
 from perdure.node.registry.catalogue import Catalogue, Route
-from perdure.node.registry.gathering import CoalescedCall, CoalescingRule
+from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
 from perdure.node.registry.pool_members import HandlerPools
 from perdure.node.registry.templates import TemplateValues
 from perdure.proto.automatic_keys import is_automatic
@@ -37,7 +37,7 @@ class HandlerCall(msgspec.Struct, frozen=True, kw_only=True):
     """A call, as its caller names it. ``key`` is None for plain services.
 
     ``execute_at_ms`` 0: now. ``sink``: the receiver of the result, if not a client. ``flow``:
-    scope and limit key (``engine/scopes.py``).
+    scope and limit key (``engine/pools/scopes.py``).
     """
 
     service: str

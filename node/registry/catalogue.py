@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from perdure.core.ids import format_deployment_id
 from perdure.core.limits import EAGER_STATE_BYTES_MAX
 from perdure.engine.tables.invocations import HandlerKind
-from perdure.node.registry.accepted_inputs import accepted_inputs
 from perdure.node.registry.call_options import DeclaredOptions, read_declared
-from perdure.node.registry.gathering import CoalescingRule
+from perdure.node.registry.coalescing import CoalescingRule
+from perdure.node.registry.input_history import accepted_inputs
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from perdure.node.registry.model import (
     Deployment,
@@ -177,7 +177,7 @@ class Catalogue:
         self._former: dict[tuple[str, str], list[Route]] = {}
         self._missing: dict[tuple[str, str], bool] = {}
         self._presence = presence or Presence()
-        # Handlers whose calls gather, by ``Service/handler``. ``runtime/rule_setup.py`` sets them.
+        # Handlers whose calls gather, by ``Service/handler``. ``server/setup/rules.py`` sets them.
         self.coalescing_rules: Mapping[str, CoalescingRule] = {}
         # Those whose calls enter shared pools.
         self.shared_pools: Mapping[str, HandlerPools] = {}

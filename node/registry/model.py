@@ -161,7 +161,7 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True):
     """A registered endpoint, and the service revisions that it has.
 
     ``uri`` and ``http_version`` (``HTTP/2.0`` or ``HTTP/1.1``) are empty if ``function`` is set.
-    ``unneeded_since_ms``: of versions of programs (``node/connected/retirement.py``), else 0.
+    ``unneeded_since_ms``: of versions of programs (``node/workers/retirement.py``), else 0.
     """
 
     id: str

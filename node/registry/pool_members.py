@@ -12,7 +12,7 @@ from perdure.core.errors import BadRequest, Unprocessable
 from perdure.core.limits import SHARED_POOLS_PER_CALL_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.hooks import covers
-from perdure.engine.scopes import is_name, parse_priority
+from perdure.engine.pools.scopes import is_name, parse_priority
 from perdure.engine.tables.invocations import PRIORITY_DEFAULT, FlowControl, Target, make_flow
 from perdure.engine.tables.ruleset import RANK_DEFAULT, Membership, ranks_in
 from perdure.node.registry.memberships import parse_pool
@@ -37,7 +37,7 @@ class Pool(NamedTuple):
 
 
 class HandlerPools:
-    """The shared pools of a handler. ``engine/shared_pools.py`` has the order."""
+    """The shared pools of a handler. ``engine/pools/shared_pools.py`` has the order."""
 
     def __init__(self, pools: list[Pool]) -> None:
         self.pools = sorted(pools, key=lambda pool: (pool.rank, pool.name))

@@ -10,14 +10,14 @@ from typing import NamedTuple
 import msgspec
 
 from perdure.cluster.metadata.compressed_values import compress, decompress
-from perdure.cluster.metadata.later_fields import encode_change
 from perdure.cluster.metadata.register_store import CasOutcome, MetadataStore, Unknown, Versioned
+from perdure.cluster.metadata.unknown_fields import encode_change
 from perdure.cluster.metadata.watched_register import WatchedRegister, do_nothing
 from perdure.core.clock import Clock, SystemClock
 from perdure.core.errors import MetadataConflict, MetadataUnavailable
 from perdure.core.structured_logging import logger
-from perdure.node.registry.accepted_inputs import note_changes
 from perdure.node.registry.catalogue import Catalogue, Defaults
+from perdure.node.registry.input_history import note_changes
 from perdure.node.registry.model import Registry, Service
 from perdure.node.registry.versions import Presence
 

@@ -13,8 +13,8 @@ import msgspec
 
 from perdure.core.errors import BadRequest
 from perdure.core.ids import InvocationId, make_invocation_id
-from perdure.engine.commands import Invoke
-from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import FlowControl, HandlerKind, Target
 from perdure.engine.tables.unique import OnConflict
 from perdure.node.registry.model import Handler, Service

@@ -4,7 +4,7 @@ from functools import cached_property
 
 import msgspec
 
-from perdure.engine.tables.gathering import CoalescingRow
+from perdure.engine.tables.coalescing import CoalescingRow
 from perdure.engine.tables.ruleset import (
     Connection,
     Hook,

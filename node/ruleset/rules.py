@@ -16,7 +16,7 @@ from perdure.core.limits import (
     POOL_WEIGHT_MAX,
     RULES_MAX,
 )
-from perdure.engine.apply_version import FLOW_CONTROL, SHARED_POOLS
+from perdure.engine.commands.apply_version import FLOW_CONTROL, SHARED_POOLS
 from perdure.engine.tables.ruleset import Rule
 from perdure.node.ruleset.ranks import Ranks
 from perdure.node.ruleset.register import Ruleset

@@ -38,7 +38,7 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import HAND_OVER_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
-from perdure.engine.apply_version import version_of_release
+from perdure.engine.commands.apply_version import version_of_release
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.scrubs import SCRUB_KEY
 from perdure.engine.tables.timers import Outgoing

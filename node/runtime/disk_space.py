@@ -13,7 +13,7 @@ from perdure.core.errors import DiskFull
 from perdure.core.limits import DISK_CHECK_INTERVAL_MS, MIB
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
-from perdure.engine.commands import (
+from perdure.engine.commands.commands import (
     Command,
     Effects,
     Ingest,
@@ -24,7 +24,7 @@ from perdure.engine.commands import (
     Restart,
     StartRuns,
 )
-from perdure.engine.stream_commands import CreateStream, Publish
+from perdure.engine.commands.stream_commands import CreateStream, Publish
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.runtime.compaction_policy import reserve_bytes
 from perdure.node.runtime.compactor import CompactionPorts, Compactor, CompactorStatistics

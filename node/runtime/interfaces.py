@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from perdure.core.limits import MESSAGE_BYTES_MAX
-from perdure.engine.apply_version import APPLY_VERSION
+from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.invoker.interfaces import DeploymentCaller, Workers
 from perdure.node.partition.leader_ports import Observe
 from perdure.node.partition.rule_adoption import RuleSource

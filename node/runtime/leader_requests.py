@@ -12,8 +12,8 @@ from perdure.core.errors import (
 )
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import ROUTE_TIMEOUT_MS
-from perdure.engine.actions import Accepted, Existing, Outcome
-from perdure.engine.commands import Command, Invoke, Signal
+from perdure.engine.commands.actions import Accepted, Existing, Outcome
+from perdure.engine.commands.commands import Command, Invoke, Signal
 from perdure.node.partition.gateway import FoundInvocation, LocalPartition, find_led
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.processor import OnApplied, OnLost

@@ -5,7 +5,7 @@ from functools import partial
 
 from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
 from perdure.core.limits import FRAME_BYTES_MAX, MESSAGE_BYTES_MAX
-from perdure.engine.commands import Announce
+from perdure.engine.commands.commands import Announce
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiters
 from perdure.node.invoker.interfaces import SessionPorts

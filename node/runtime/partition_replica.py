@@ -34,8 +34,8 @@ from perdure.core.errors import (
 from perdure.core.executor import Executor
 from perdure.core.invariant import InvariantViolation, invariant
 from perdure.core.timer import Timer
-from perdure.engine.apply_version import check_known
-from perdure.engine.commands import Announce
+from perdure.engine.commands.apply_version import check_known
+from perdure.engine.commands.commands import Announce
 from perdure.engine.tables.meta import Meta
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.leader_fence import Fence

@@ -17,8 +17,8 @@ from perdure.core.limits import (
     ROUTE_INLINE_RESULT_MS,
     ROUTE_RESULT_WAIT_MS,
 )
-from perdure.engine.actions import Accepted, Outcome
-from perdure.engine.commands import Invoke, decode_command
+from perdure.engine.commands.actions import Accepted, Outcome
+from perdure.engine.commands.commands import Invoke, decode_command
 from perdure.engine.tables.invocations import Result
 from perdure.engine.tables.timers import Outgoing
 from perdure.node.partition.gateway import LocalPartition, find_invocation

@@ -7,7 +7,7 @@ from perdure.core.errors import (
     PerdureError,
 )
 from perdure.core.ids import PartitionId
-from perdure.engine.apply_version import check_known
+from perdure.engine.commands.apply_version import check_known
 from perdure.engine.tables.meta import (
     STORE_FORMAT_OLDEST,
     STORE_FORMAT_VERSION,

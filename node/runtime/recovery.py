@@ -21,7 +21,7 @@ from perdure.core.entropy import Entropy
 from perdure.core.executor import Executor
 from perdure.core.ids import PartitionId
 from perdure.core.invariant import invariant
-from perdure.engine.apply_version import APPLY_VERSION
+from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.runtime.compactor import CompactionPorts
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.partition_tables import check_tables

@@ -39,9 +39,9 @@ from perdure.core.limits import (
     ROUTE_TIMEOUT_MS,
 )
 from perdure.core.task_set import TaskSet
-from perdure.engine.actions import Outcome
-from perdure.engine.apply_version import VERSIONS
-from perdure.engine.commands import Command, Invoke, encode_command
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.apply_version import VERSIONS
+from perdure.engine.commands.commands import Command, Invoke, encode_command
 from perdure.engine.tables.invocations import Result
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.invocation_session import InvocationSession
@@ -56,6 +56,7 @@ from perdure.node.partition.gateway import (
     find_led,
 )
 from perdure.node.partition.leader_directory import Leaders
+from perdure.node.partition.pending_admissions import Waiter
 from perdure.node.partition.processor import OnApplied, OnLost
 from perdure.node.partition.rpc_messages import (
     Applied,
@@ -66,7 +67,6 @@ from perdure.node.partition.rpc_messages import (
     WatchInvocation,
     decode_outcome,
 )
-from perdure.node.partition.undecided_calls import Waiter
 from perdure.node.runtime.call_placement import CallPlacement
 from perdure.node.runtime.leader_requests import (
     TRANSIENT,

@@ -21,7 +21,7 @@ from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
 from perdure.core.task_supervisor import Supervisor
 from perdure.core.timer import Timer
-from perdure.engine.erasure_commands import ScheduleScrub
+from perdure.engine.commands.erasure_commands import ScheduleScrub
 from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY, Scrub
 from perdure.node.partition.gateway import Gateway, propose_and_wait
 from perdure.node.partition.processor import Processor

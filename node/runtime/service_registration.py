@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from perdure.node.config import declared_limits, gathering
+from perdure.node.config import coalescing, declared_limits
 from perdure.node.registry import call_options, pool_members, retry_metadata, unique
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.manifest import Discovered
@@ -19,7 +19,7 @@ def check_discovered(discovered: Discovered) -> None:
         PerdureError: a schedule, a gathering or a shared pool can't be as declared.
     """
     check_declarations(discovered)
-    gathering.check_declared(discovered.services)
+    coalescing.check_declared(discovered.services)
     pool_members.check_declared(discovered.services)
     call_options.check_declared(discovered.services)
     declared_limits.check_declared(discovered.services)
@@ -31,6 +31,6 @@ async def prepare_hooks(
     rule_store: RuleStore, catalogue: Catalogue, services: Iterable[Service]
 ) -> None:
     """Lets hooks call handlers with gathered calls, shared pools or unique keys from now on."""
-    handlers = declaring(services, gathering.METADATA, pool_members.METADATA, unique.METADATA)
+    handlers = declaring(services, coalescing.METADATA, pool_members.METADATA, unique.METADATA)
     if forward_events(rule_store.ruleset, handlers, catalogue) != rule_store.ruleset:
         await rule_store.change(lambda ruleset: forward_events(ruleset, handlers, catalogue))

@@ -41,10 +41,10 @@ from perdure.node.snapshots.table_backup import (
 from perdure.node.snapshots.writer import SnapshotWriter, SnapshotWriterPorts
 from perdure.storage.data_directory import COPIES_FOLDER
 from perdure.storage.disk import Disk
+from perdure.storage.encrypted_store import SealedStore, read_sealing_keys
 from perdure.storage.kv_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore, ObjectStore
 from perdure.storage.s3_store import S3Options, S3Store
-from perdure.storage.sealed_store import SealedStore, read_sealing_keys
 
 if TYPE_CHECKING:  # a single node starts sooner without them
     from perdure.node.runtime.cluster_runtime import ClusterPorts

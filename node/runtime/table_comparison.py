@@ -26,9 +26,9 @@ from perdure.core.ids import first_partition_key
 from perdure.core.limits import VERIFY_POLL_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
-from perdure.engine.actions import Outcome
-from perdure.engine.apply_version import COMPARES_TABLES
-from perdure.engine.commands import CompareTables
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.apply_version import COMPARES_TABLES
+from perdure.engine.commands.commands import CompareTables
 from perdure.engine.tables.meta import META_KEY
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.runtime.partition_replica import PartitionReplica

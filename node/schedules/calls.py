@@ -10,7 +10,7 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest
 from perdure.core.hashing import run_uuid, service_bucket_partition_key
 from perdure.core.ids import make_invocation_id, partition_key_of
-from perdure.engine.commands import Invoke
+from perdure.engine.commands.commands import Invoke
 from perdure.engine.schedules import run_sink
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind
 from perdure.engine.tables.schedules import Definition, Schedule

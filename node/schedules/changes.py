@@ -10,16 +10,16 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest, Conflict, NotFound
 from perdure.core.hashing import key_partition_key
 from perdure.core.limits import SCHEDULES_MAX
-from perdure.engine.actions import OperatorResult, RunsAccepted
-from perdure.engine.apply_version import SCHEDULES
-from perdure.engine.commands import ScheduleCommand
+from perdure.engine.commands.actions import OperatorResult, RunsAccepted
+from perdure.engine.commands.apply_version import SCHEDULES
+from perdure.engine.commands.commands import ScheduleCommand
 from perdure.engine.tables.schedules import Definition, Schedule, Times, schedule_key
 from perdure.node.partition.gateway import Gateway, propose_and_wait
 from perdure.node.registry.calls import parse_handler_path
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.model import Handler
 from perdure.node.schedules.calls import RunCalls, check_workflow
-from perdure.node.schedules.planned_times import read_times
+from perdure.node.schedules.occurrences import read_times
 
 CheckInput = Callable[[Handler, str | None, bytes], None]
 """Checks content type and body of a call against the rules of its handler."""

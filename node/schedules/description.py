@@ -3,7 +3,7 @@
 from typing import Literal
 
 from perdure.engine.tables.schedules import RunCause, RunStatus, Schedule
-from perdure.node.schedules.planned_times import read_times
+from perdure.node.schedules.occurrences import read_times
 
 Status = Literal["active", "paused", "done"]
 RunStatusName = Literal[

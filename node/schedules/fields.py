@@ -16,10 +16,10 @@ from perdure.core.limits import (
     SCHEDULE_TEXT_CHARACTERS_MAX,
     SCHEDULE_TEXTS_MAX,
 )
-from perdure.engine.scopes import ScopeError, parse_flow
+from perdure.engine.pools.scopes import ScopeError, parse_flow
 from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.schedules import Definition, Overlap, Times
-from perdure.node.schedules.planned_times import read_times
+from perdure.node.schedules.occurrences import read_times
 
 OverlapName = Literal["skip", "queue-one", "queue-all", "cancel", "kill", "allow"]
 OVERLAPS: dict[OverlapName, Overlap] = {

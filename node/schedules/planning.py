@@ -7,7 +7,7 @@ import msgspec
 
 from perdure.core.limits import CLOCK_BACK_MS_MAX, SCHEDULE_RUNS_KEPT
 from perdure.engine.tables.schedules import Definition, Schedule
-from perdure.node.schedules.planned_times import Timetable, read_times
+from perdure.node.schedules.occurrences import Timetable, read_times
 from perdure.node.schedules.zones import ZONE_DATA
 
 # A run that is later than this was missed, and is subject to `catch_up`.

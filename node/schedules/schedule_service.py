@@ -20,7 +20,7 @@ from perdure.core.ids import (
     partition_of,
 )
 from perdure.core.timestamps import format_time
-from perdure.engine.commands import (
+from perdure.engine.commands.commands import (
     Invoke,
     PauseSchedule,
     PlannedRun,

@@ -16,9 +16,9 @@ from perdure.core.ids import partition_of
 from perdure.core.limits import CLOCK_BACK_MS_MAX, SCHEDULE_BYTES_PER_RECORD
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
-from perdure.engine.actions import Action, RunCounted, ScheduleChanged, ScheduleDue
-from perdure.engine.apply_version import LABELS, UNIQUE_KEYS
-from perdure.engine.commands import (
+from perdure.engine.commands.actions import Action, RunCounted, ScheduleChanged, ScheduleDue
+from perdure.engine.commands.apply_version import LABELS, UNIQUE_KEYS
+from perdure.engine.commands.commands import (
     PauseSchedule,
     PlannedRun,
     PlanSchedules,

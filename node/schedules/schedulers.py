@@ -4,10 +4,10 @@ from collections.abc import Callable
 from functools import partial
 
 from perdure.core.clock import Clock
-from perdure.engine.commands import ScheduleCommand
+from perdure.engine.commands.commands import ScheduleCommand
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.partition.duty import LeaderTask
 from perdure.node.partition.leader import Leader
+from perdure.node.partition.leader_tasks import LeaderTask
 from perdure.node.schedules.calls import RunCalls
 from perdure.node.schedules.scheduler import Scheduler
 from perdure.node.schedules.statistics import ScheduleCounters, ScheduleStatistics

@@ -26,7 +26,7 @@ from perdure.core.executor import Executor, run_in_executor
 from perdure.core.failpoint import failpoint
 from perdure.core.limits import PUBLISH_RETRY_INITIAL_MS, SNAPSHOT_TRANSFERS_MAX
 from perdure.core.structured_logging import logger
-from perdure.engine.apply_version import INCREMENTAL_SNAPSHOTS
+from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS
 from perdure.engine.tables.scrubs import SCRUB_KEY, Scrub
 from perdure.engine.tables.table_rows import TableId
 from perdure.node.snapshots.pack_pruning import find_unused_packs

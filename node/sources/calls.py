@@ -10,10 +10,10 @@ from perdure.core.errors import BadRequest
 from perdure.core.hashing import key_partition_key, source_record_uuid
 from perdure.core.ids import make_invocation_id
 from perdure.core.limits import KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB
-from perdure.engine.commands import Invoke
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.sources import sample_sink
-from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
 from perdure.engine.tables.ruleset import Subscription
 from perdure.engine.tables.sources import ParkedRecord, partition_key_of_source
@@ -21,7 +21,7 @@ from perdure.node.registry import unique
 from perdure.node.registry.callee import find_long_key, new_invocation_id
 from perdure.node.registry.calls import add_options, enter_pools
 from perdure.node.registry.catalogue import Catalogue, Route
-from perdure.node.registry.gathering import CoalescedCall, CoalescingRule
+from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
 from perdure.node.registry.pool_members import HandlerPools
 from perdure.node.sources.interface import SourceRecord
 

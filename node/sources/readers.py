@@ -20,16 +20,21 @@ from perdure.core.retry import Backoff
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet, cancel_and_wait
 from perdure.core.timer import Timer
-from perdure.engine.actions import Action, Outcome, SourcePartitionChanged, SubscriptionsChanged
-from perdure.engine.commands import Ingest
+from perdure.engine.commands.actions import (
+    Action,
+    Outcome,
+    SourcePartitionChanged,
+    SubscriptionsChanged,
+)
+from perdure.engine.commands.commands import Ingest
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.engine.tables.sources import partition_key_of_source, split_source_partition_key
-from perdure.node.partition.duty import LeaderTask
 from perdure.node.partition.leader import Leader
+from perdure.node.partition.leader_tasks import LeaderTask
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.sources.interface import OpenSource, SourceClient, SourceUnavailable
-from perdure.node.sources.part_reading import PartitionConsumer, ReadingPorts
+from perdure.node.sources.partition_consumer import PartitionConsumer, ReadingPorts
 from perdure.node.sources.settings import split_source
 from perdure.node.sources.statistics import (
     SourceCounters,

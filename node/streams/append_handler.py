@@ -10,7 +10,7 @@ import msgspec
 
 from perdure.core.errors import BadRequest, NotFound, PerdureError
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
-from perdure.engine.stream_commands import Producer, StreamResult
+from perdure.engine.commands.stream_commands import Producer, StreamResult
 from perdure.engine.tables.streams import JSON, split_stream_name
 from perdure.node.builtin.call import Call, TerminalError
 from perdure.node.builtin.services import BuiltinHandler, BuiltinServices

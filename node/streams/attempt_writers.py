@@ -13,7 +13,7 @@ import msgspec
 from perdure.core.errors import BodyTooLarge, PerdureError
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import STREAM_REQUEST_BYTES_MAX
-from perdure.engine.stream_commands import Extension, Producer, StreamOutcome, StreamResult
+from perdure.engine.commands.stream_commands import Extension, Producer, StreamOutcome, StreamResult
 from perdure.engine.tables.streams import JSON, stream_key
 from perdure.node.streams.publisher import Addition, OnAppended
 from perdure.node.streams.requests import StreamResponse, Write

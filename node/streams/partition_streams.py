@@ -10,8 +10,8 @@ from perdure.core.errors import BodyTooLarge, PerdureError, TooManyRequests
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import STREAMS_FREE_MAX, STREAMS_PER_INVOCATION_MAX
 from perdure.core.summary import Summary
-from perdure.engine.actions import Outcome
-from perdure.engine.stream_commands import (
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.stream_commands import (
     CreateStream,
     DeleteStream,
     ForkDecided,
@@ -37,6 +37,7 @@ from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.processor import Processor
 from perdure.node.streams.attempt_writers import AttemptWriters
+from perdure.node.streams.expiry import StreamLifetimes
 from perdure.node.streams.item_reader import read_items
 from perdure.node.streams.publisher import Publisher
 from perdure.node.streams.requests import (
@@ -54,7 +55,6 @@ from perdure.node.streams.requests import (
     encode,
 )
 from perdure.node.streams.stream_followers import Notify, StreamFollowers, followers_key
-from perdure.node.streams.stream_lifetimes import StreamLifetimes
 from perdure.node.streams.stream_readers import (
     MISSING,
     Cancel,

@@ -13,8 +13,8 @@ from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError, TooManyRequests
 from perdure.core.limits import KIB, MIB
 from perdure.core.summary import Summary
-from perdure.engine.actions import Outcome
-from perdure.engine.stream_commands import (
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.stream_commands import (
     Extension,
     Publish,
     Published,

@@ -6,7 +6,7 @@ appended.
 
 import msgspec
 
-from perdure.engine.stream_commands import Producer, StreamResult
+from perdure.engine.commands.stream_commands import Producer, StreamResult
 from perdure.engine.tables.streams import ForkOrigin, StreamPart, StreamRewrite
 
 START = StreamRewrite(0, 0)

@@ -16,7 +16,7 @@ from perdure.core.hashing import key_partition_key
 from perdure.core.ids import PartitionId, partition_of
 from perdure.core.summary import Summary, SummaryStatistics
 from perdure.core.task_set import cancel_and_wait
-from perdure.engine.stream_commands import StreamResult
+from perdure.engine.commands.stream_commands import StreamResult
 from perdure.engine.tables.streams import (
     JSON,
     StreamRewrite,

@@ -11,9 +11,9 @@ import msgspec
 
 from perdure.core.errors import PerdureError
 from perdure.core.limits import STREAM_EVENT_PAUSE_MS
-from perdure.engine.invocation_streams import outcome_of
-from perdure.engine.stream_commands import StreamOutcome, StreamResult
-from perdure.engine.stream_pieces import standing
+from perdure.engine.commands.stream_commands import StreamOutcome, StreamResult
+from perdure.engine.invocations.invocation_streams import outcome_of
+from perdure.engine.streams.chunks import standing
 from perdure.engine.tables.invocations import Completed
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.streams import (
@@ -25,6 +25,7 @@ from perdure.engine.tables.streams import (
     split_stream_name,
     stream_key,
 )
+from perdure.node.streams.expiry import StreamLifetimes
 from perdure.node.streams.item_reader import read_items
 from perdure.node.streams.requests import (
     List,
@@ -33,7 +34,6 @@ from perdure.node.streams.requests import (
     StreamResponse,
     StreamSummary,
 )
-from perdure.node.streams.stream_lifetimes import StreamLifetimes
 
 Respond = Callable[[StreamResponse | PerdureError], None]
 Cancel = Callable[[], None]

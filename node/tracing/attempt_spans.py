@@ -9,7 +9,7 @@ from typing import Protocol
 
 import msgspec
 
-from perdure.engine.attempt_effects import Append, CompleteRun, Effect
+from perdure.engine.commands.effects import Append, CompleteRun, Effect
 from perdure.engine.tables.journal import CallInfo, Entry
 from perdure.node.registry.callee import Callee, Resolver
 from perdure.node.tracing.spans import (

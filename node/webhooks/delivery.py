@@ -42,12 +42,12 @@ from perdure.node.registry.model import Options, RetryOptions, ServiceType
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.webhooks.secrets import read_secret
 from perdure.node.webhooks.signatures import sign
+from perdure.web.buffered_response import WholeResponse, fetch
 from perdure.web.codec_interface import Headers
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
 from perdure.web.name_resolution import resolve_host
 from perdure.web.request_stream import Origin, StreamFailure
-from perdure.web.whole_response import WholeResponse, fetch
 
 # Maximum size of a receiver's response.
 HOOK_RESPONSE_BYTES_MAX = 64 * KIB

@@ -10,11 +10,11 @@ from perdure.core.entropy import SystemEntropy
 from perdure.proto.stream_frames import Writer
 from perdure.sdk.errors import TerminalError, Unreachable
 from perdure.sdk.runtime.stream_address import local_servers
+from perdure.web.buffered_response import fetch
 from perdure.web.codec_interface import Headers
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin, StreamFailure
-from perdure.web.whole_response import fetch
 
 # Retry delays, reset by each new attempt. While the invocation is waiting for an attempt, we retry
 # indefinitely at the longest delays.

@@ -34,11 +34,11 @@ from perdure.sdk.runtime.payloads import Payloads, payloads_for
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
 from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serialization.untyped import encode_untyped
+from perdure.web.buffered_response import Timeout, WholeResponse, fetch
 from perdure.web.codec_interface import Headers
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin, StreamFailure
-from perdure.web.whole_response import Timeout, WholeResponse, fetch
 
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Object

@@ -22,9 +22,9 @@ from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.invocation import is_in_handler
 from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.web.blocking_client import BlockingHttpClient
+from perdure.web.buffered_response import WholeResponse
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import StreamFailure
-from perdure.web.whole_response import WholeResponse
 
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Object

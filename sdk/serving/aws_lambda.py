@@ -7,9 +7,9 @@ from typing import Any
 
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.endpoint import Endpoint
+from perdure.web.buffered_response import fetch
 from perdure.web.in_process import InProcessServer
 from perdure.web.request_stream import StreamFailure
-from perdure.web.whole_response import fetch
 
 Event = dict[str, Any]
 

@@ -31,7 +31,7 @@ from perdure.sdk.serving.placement import HOSTNAME_VARIABLE, ZONE_VARIABLE, vers
 from perdure.sdk.serving.server_route import Refused, ServerRoute, credentials, refusal
 from perdure.web.codec_interface import Headers
 from perdure.web.exchange import Exchange
-from perdure.web.silence_watch import watch_silence
+from perdure.web.ping_timeout import watch_silence
 from perdure.web.upgrade import Answer, socket_path
 
 if TYPE_CHECKING:

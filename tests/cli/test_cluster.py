@@ -6,8 +6,8 @@ from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, node, partition
 from tests.cli.terminal import Terminal
 
-from perdure.admin.api.cluster_json import cluster_json, node_detail, partition_json
-from perdure.admin.api.json_types import to_document
+from perdure.admin.api.cluster.cluster_json import cluster_json, node_detail, partition_json
+from perdure.admin.api.http.json_types import to_document
 from perdure.cli import exit_codes
 from perdure.cluster.protocol.failure_detector import NodeState
 

@@ -11,10 +11,10 @@ from tests.cli.terminal import Terminal
 from tests.cli.test_main import COMMANDS
 
 from perdure.admin.api.application import ROUTES
-from perdure.admin.api.routes import Router
+from perdure.admin.api.http.routes import Router
 from perdure.cli.main import cli
 from perdure.cli.permissions import PERMISSIONS
-from perdure.node.access.rights import Permission
+from perdure.node.access.permissions import Permission
 from perdure.sdk.api import handlers
 from perdure.sdk.serving import app
 

@@ -15,8 +15,8 @@ from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, node
 from tests.cli.terminal import Terminal
 
-from perdure.admin.api.cluster_json import cluster_json
-from perdure.admin.api.json_types import to_document
+from perdure.admin.api.cluster.cluster_json import cluster_json
+from perdure.admin.api.http.json_types import to_document
 from perdure.cli import exit_codes
 from perdure.cli.checks import machine
 from perdure.cli.checks.certificates import check_certificates
@@ -27,7 +27,7 @@ from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.node.config.model import Config
 from perdure.node.config.resolution import resolve
-from perdure.server.workers.worker_config import prepare_engine_processes
+from perdure.server.engine_processes.config import prepare_engine_processes
 from perdure.storage.data_directory import (
     Marker,
     lock_folder,

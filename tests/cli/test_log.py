@@ -14,15 +14,15 @@ from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.sample_clusters import ONE, THREE, TWO, cluster
 from tests.cli.terminal import Terminal
 
-from perdure.admin.api.json_types import to_document
-from perdure.admin.api.log_json import (
+from perdure.admin.api.cluster.log_json import (
     log_detail,
     log_json,
     seal_json,
     unsafe_close_json,
     verification_json,
 )
-from perdure.admin.api.metadata_json import metadata_json, register_json
+from perdure.admin.api.cluster.metadata_json import metadata_json, register_json
+from perdure.admin.api.http.json_types import to_document
 from perdure.admin.maintenance.cluster_status import PartitionStatus
 from perdure.admin.maintenance.log_maintenance import SealResult, Verification
 from perdure.admin.maintenance.metadata_inspection import MetadataStatus, Register

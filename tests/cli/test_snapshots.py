@@ -10,10 +10,10 @@ from perdure.cli import exit_codes
 from perdure.node.config.model import SnapshotsConfig
 from perdure.node.runtime.snapshot_setup import open_store
 from perdure.node.snapshots import snapshot_files
-from perdure.server.workers import worker_config
+from perdure.server.engine_processes import config
+from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import DirectoryStore
 from perdure.storage.s3_store import S3Store
-from perdure.storage.sealed_store import SealedStore
 
 PARTITIONS = 3
 
@@ -56,7 +56,7 @@ def test_restore_rejects_directory_of_workers(
 ) -> None:
     folder = tmp_path / "data"
     folder.mkdir()
-    (folder / worker_config.MARKER).write_text('{"format": 1, "workers": 2}')
+    (folder / config.MARKER).write_text('{"format": 1, "workers": 2}')
     done = restore(terminal, bucket, folder)
     assert (done.code, "was created for 2 engine" in done.err) == (exit_codes.CONFIGURATION, True)
     assert len(list(folder.iterdir())) == 1

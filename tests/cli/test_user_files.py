@@ -14,7 +14,7 @@ from perdure.node.access.access_file import AccessFile
 from perdure.node.config.loader import load
 from perdure.node.webhooks.secrets import read_secret
 from perdure.sdk.serving.server_route import credentials
-from perdure.storage.sealed_store import read_sealing_keys
+from perdure.storage.encrypted_store import read_sealing_keys
 from perdure.web.tls_files import read_file
 
 _READERS: dict[str, tuple[str, Callable[[Path], object]]] = {

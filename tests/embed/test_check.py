@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from perdure import App, Client, Embedded, Service, awakeable, step
-from perdure.admin.api import replay
+from perdure.admin.api.invocations import replay
 from perdure.embed.check.interfaces import find_changes, find_refusal
 from perdure.embed.check.journals import load
 from perdure.embed.check.narrowing import find_narrowing

@@ -32,7 +32,7 @@ from perdure import (
     sync,
 )
 from perdure.core.ids import format_invocation_id
-from perdure.engine import effects, journal_writer
+from perdure.engine.invocations import attempts, journal_writer
 from perdure.testing import Durable, Stuck
 
 shows = Service("Shows", elsewhere=True)
@@ -134,7 +134,7 @@ def stored(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> dict[str, list[
     durable.serve(shows, blocking, Phone)
     done.clear()
     found = dict[str, list[dict[str, str]]]()
-    relabel, label_key = effects.relabel, journal_writer.label_key
+    relabel, label_key = attempts.relabel, journal_writer.label_key
 
     def note_change(store, id, spec, labels):
         found.setdefault(format_invocation_id(id), []).append(dict(labels))
@@ -144,7 +144,7 @@ def stored(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> dict[str, list[
         found.setdefault(f"indexed {format_invocation_id(id)}", [{}])[0].update([pair])
         return label_key(pair, created_at_ms, id)
 
-    monkeypatch.setattr(effects, "relabel", note_change)
+    monkeypatch.setattr(attempts, "relabel", note_change)
     monkeypatch.setattr(journal_writer, "label_key", note_key)
     return found
 

@@ -12,7 +12,7 @@ from tests.engine.entries import DAY_MS, SERVICE
 
 from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
 from perdure.core.labels import Labels
-from perdure.engine.actions import (
+from perdure.engine.commands.actions import (
     Accepted,
     Action,
     Existing,
@@ -27,10 +27,8 @@ from perdure.engine.actions import (
     Stale,
     StartAttempt,
 )
-from perdure.engine.admission import expires_at_ms
-from perdure.engine.apply_version import INVOKED_INDEX
-from perdure.engine.attempt_effects import Effect, End, Fail, Suspend, Yield
-from perdure.engine.commands import (
+from perdure.engine.commands.apply_version import INVOKED_INDEX
+from perdure.engine.commands.commands import (
     AdoptRules,
     Cancel,
     Command,
@@ -47,9 +45,11 @@ from perdure.engine.commands import (
     decode_command,
     encode_command,
 )
-from perdure.engine.notifications import input_entry
-from perdure.engine.pool_commands import RefreshPools
-from perdure.engine.pools import pools_with_waiting
+from perdure.engine.commands.effects import Effect, End, Fail, Suspend, Yield
+from perdure.engine.commands.pool_commands import RefreshPools
+from perdure.engine.invocations.admission import expires_at_ms
+from perdure.engine.invocations.notifications import input_entry
+from perdure.engine.invocations.pools import pools_with_waiting
 from perdure.engine.state_machine import Origin, StateMachine
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import (

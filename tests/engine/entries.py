@@ -1,7 +1,7 @@
 """Commands that services send, as effects: one function per command of the service protocol."""
 
 from perdure.core.ids import InvocationId, format_invocation_id
-from perdure.engine.attempt_effects import Append, CompleteRun
+from perdure.engine.commands.effects import Append, CompleteRun
 from perdure.engine.tables.invocations import HandlerKind, Target
 from perdure.engine.tables.journal import CallInfo
 from perdure.proto import service_pb2 as pb

@@ -5,8 +5,8 @@ from collections import Counter
 from tests.engine.engine_harness import Partition
 
 from perdure.core.ids import InvocationId
-from perdure.engine.pool_rates import next_start_ms
-from perdure.engine.pool_rules import limit_of, rule_of
+from perdure.engine.pools.rates import next_start_ms
+from perdure.engine.pools.rules import limit_of, rule_of
 from perdure.engine.tables.invocations import (
     HandlerKind,
     Inboxed,

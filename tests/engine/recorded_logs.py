@@ -17,9 +17,9 @@ import pytest
 from hypothesis import is_hypothesis_test
 from tests.engine import (
     test_chunked_state,
+    test_coalescing,
     test_deadlines,
     test_erasure,
-    test_gathering,
     test_hooks,
     test_labels,
     test_objects,
@@ -35,8 +35,8 @@ from tests.engine import (
 from tests.engine.engine_harness import EngineHarness, Logged, Partition
 from tests.engine.test_replay import Attempt, Choice, Operate, Step, Submit, Wait, play
 
-from perdure.engine.apply_version import APPLY_VERSION, VERSIONS
-from perdure.engine.commands import RaiseApplyVersion
+from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.commands.commands import RaiseApplyVersion
 from perdure.engine.tables.meta import META_KEY
 from perdure.storage.memory import MemoryStore
 
@@ -50,7 +50,7 @@ _MODULES = (
     test_chunked_state,
     test_deadlines,
     test_erasure,
-    test_gathering,
+    test_coalescing,
     test_hooks,
     test_labels,
     test_objects,

@@ -5,7 +5,7 @@ from collections import Counter
 from tests.engine.engine_harness import EngineHarness
 
 from perdure.core.ids import InvocationId, partition_of
-from perdure.engine.pool_rules import limit_of
+from perdure.engine.pools.rules import limit_of
 from perdure.engine.tables.invocations import Inboxed, Invoked, Queued
 from perdure.engine.tables.pools import home_key, is_pool, is_shared, member_key, path_of
 

@@ -15,8 +15,14 @@ from tests.engine.entries import (
 )
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Accepted, Existing, InvocationEnded, SetTimer, StartAttempt
-from perdure.engine.commands import Kill
+from perdure.engine.commands.actions import (
+    Accepted,
+    Existing,
+    InvocationEnded,
+    SetTimer,
+    StartAttempt,
+)
+from perdure.engine.commands.commands import Kill
 from perdure.engine.tables.invocations import Failure, Invoked, Scheduled, Success
 from perdure.proto import service_pb2 as pb
 

@@ -5,8 +5,8 @@ from tests.engine.engine_harness import EngineHarness
 from tests.engine.entries import SERVICE, output, workflow
 
 from perdure.core.errors import DataDirectoryTooNew
-from perdure.engine.actions import WorkflowDropped
-from perdure.engine.apply_version import (
+from perdure.engine.commands.actions import WorkflowDropped
+from perdure.engine.commands.apply_version import (
     ALL_DROP_WORKFLOWS,
     APPLY_VERSION,
     COMPARES_TABLES,
@@ -16,9 +16,15 @@ from perdure.engine.apply_version import (
     VERSIONS,
     version_of_release,
 )
-from perdure.engine.attempt_effects import End, Fail
-from perdure.engine.command_versions import needed_version
-from perdure.engine.commands import CompareTables, Invoke, PatchState, Purge, RaiseApplyVersion
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import (
+    CompareTables,
+    Invoke,
+    PatchState,
+    Purge,
+    RaiseApplyVersion,
+)
+from perdure.engine.commands.effects import End, Fail
 from perdure.engine.tables.invocations import (
     Failure,
     FlowControl,

@@ -15,7 +15,7 @@ from tests.engine.entries import (
 from tests.engine.test_lifecycle import invocation_with_status
 
 from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
-from perdure.engine.commands import Kill
+from perdure.engine.commands.commands import Kill
 
 
 @pytest.mark.parametrize(

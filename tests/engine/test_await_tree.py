@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.engine.engine_harness import any_of, tree
 
-from perdure.engine.await_tree import (
+from perdure.engine.invocations.await_tree import (
     Arrival,
     Lookup,
     depth,

@@ -8,8 +8,8 @@ from tests.engine.engine_harness import EngineHarness
 from tests.engine.test_restart import restart
 
 from perdure.core.ids import InvocationId
-from perdure.engine.apply_version import CHUNKED_STATE, VERSIONS
-from perdure.engine.commands import Kill, Purge, PurgeJournal, RaiseApplyVersion
+from perdure.engine.commands.apply_version import CHUNKED_STATE, VERSIONS
+from perdure.engine.commands.commands import Kill, Purge, PurgeJournal, RaiseApplyVersion
 from perdure.engine.tables.partition_store import TableId
 
 CHAT = e.exclusive("ada")

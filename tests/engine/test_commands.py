@@ -25,11 +25,11 @@ from tests.engine.entries import (
 
 from perdure.core.ids import format_invocation_id
 from perdure.core.invariant import InvariantViolation
-from perdure.engine.accept import start_scheduled
-from perdure.engine.actions import NoOutput, Recorded, Stale
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.attempt_effects import Append, AttemptFailed, End, PauseAttempt, Suspend
-from perdure.engine.commands import Effects, Kill
+from perdure.engine.commands.actions import NoOutput, Recorded, Stale
+from perdure.engine.commands.commands import Effects, Kill
+from perdure.engine.commands.effects import Append, AttemptFailed, End, PauseAttempt, Suspend
+from perdure.engine.invocations.accept import start_scheduled
 from perdure.engine.tables.invocations import Failure, Pin, Success
 from perdure.engine.tables.journal import AttemptFailure, EventKind
 from perdure.proto import service_pb2 as pb

@@ -11,10 +11,8 @@ from tests.engine.shared_pool_checks import check_shared_pools
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import OUTBOX_ERA_COUNT
-from perdure.engine import ticket_renewal
-from perdure.engine.apply_version import SHARED_POOLS
-from perdure.engine.attempt_effects import BackOff
-from perdure.engine.commands import (
+from perdure.engine.commands.apply_version import SHARED_POOLS
+from perdure.engine.commands.commands import (
     DataLoss,
     RaiseApplyVersion,
     RequestResults,
@@ -23,9 +21,11 @@ from perdure.engine.commands import (
     TrimOutbox,
     decode_command,
 )
+from perdure.engine.commands.effects import BackOff
 from perdure.engine.data_loss_recovery import LOST, may_skip, partitions_to_query
+from perdure.engine.pools import ticket_renewal
 from perdure.engine.state_machine import Origin
-from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import Failure, FlowControl, HandlerKind, Target
 from perdure.engine.tables.keys import split_outbox_key
 from perdure.engine.tables.timers import inbound_counter, outbox_counter

@@ -3,13 +3,13 @@
 from msgspec.structs import replace
 from tests.engine import entries as e
 from tests.engine.engine_harness import EngineHarness
-from tests.engine.test_gathering import BATCH, LAST, make, submit
+from tests.engine.test_coalescing import BATCH, LAST, make, submit
 from tests.engine.test_labels import upgraded
 
 from perdure.core.ids import InvocationId
-from perdure.engine.attempt_effects import BackOff
-from perdure.engine.commands import Cancel
-from perdure.engine.endings import DEADLINE_EXCEEDED
+from perdure.engine.commands.commands import Cancel
+from perdure.engine.commands.effects import BackOff
+from perdure.engine.outcomes import DEADLINE_EXCEEDED
 from perdure.engine.tables.invocations import Failure, FlowControl, Success
 
 

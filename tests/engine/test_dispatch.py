@@ -15,9 +15,8 @@ from tests.engine.entries import (
 
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import FRAME_BYTES_MAX, MIB, RECORD_BYTES_MAX
-from perdure.engine.actions import LeaderAnnounced, MessageApplied
-from perdure.engine.attempt_effects import End
-from perdure.engine.commands import (
+from perdure.engine.commands.actions import LeaderAnnounced, MessageApplied
+from perdure.engine.commands.commands import (
     Announce,
     Cancel,
     Complete,
@@ -27,7 +26,8 @@ from perdure.engine.commands import (
     decode_command,
     encode_command,
 )
-from perdure.engine.notifications import void
+from perdure.engine.commands.effects import End
+from perdure.engine.invocations.notifications import void
 from perdure.engine.state_machine import Origin
 from perdure.engine.tables.invocations import CallerSink
 from perdure.engine.tables.keys import outbox_key

@@ -5,8 +5,8 @@ from tests.engine.engine_harness import FIRST_MS, EngineHarness
 from tests.engine.entries import exclusive
 
 from perdure.core.ids import InvocationId
-from perdure.engine.apply_version import EARLY_SIGNALS, VERSIONS
-from perdure.engine.commands import Kill, RaiseApplyVersion
+from perdure.engine.commands.apply_version import EARLY_SIGNALS, VERSIONS
+from perdure.engine.commands.commands import Kill, RaiseApplyVersion
 
 STATUSES = pytest.mark.parametrize("status", ["scheduled", "inboxed"])
 

@@ -3,17 +3,17 @@
 import pytest
 from tests.engine.engine_harness import EngineHarness, replayed
 from tests.engine.entries import DAY_MS, SERVICE, call, output, resolve_promise, send, set_state
-from tests.engine.test_gathering import BATCH, join, joining
+from tests.engine.test_coalescing import BATCH, join, joining
 from tests.engine.test_hooks import calls, hook, with_hooks
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import InvocationEnded
-from perdure.engine.command_versions import needed_version
-from perdure.engine.commands import Invoke
+from perdure.engine.commands.actions import InvocationEnded
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.commands.erasure_commands import Erase, EraseState, ScheduleScrub
 from perdure.engine.erasure import object_selector
-from perdure.engine.erasure_commands import Erase, EraseState, ScheduleScrub
 from perdure.engine.hook_events import EVENTS
-from perdure.engine.notifications import input_entry
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Invoked, Source, SourceKind, Target
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.labels import label_prefix

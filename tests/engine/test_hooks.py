@@ -8,9 +8,9 @@ from tests.engine.engine_harness import EngineHarness, replayed
 from tests.engine.entries import DAY_MS, SERVICE, call, output
 
 from perdure.core.ids import InvocationId
-from perdure.engine.apply_version import APPLY_VERSION, VERSIONS
-from perdure.engine.attempt_effects import Attempted, Fail, PauseAttempt
-from perdure.engine.commands import AdoptRules, Cancel, Kill, RaiseApplyVersion
+from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.commands.commands import AdoptRules, Cancel, Kill, RaiseApplyVersion
+from perdure.engine.commands.effects import Attempted, Fail, PauseAttempt
 from perdure.engine.hook_events import EVENTS
 from perdure.engine.hooks import covers
 from perdure.engine.tables.invocations import (

@@ -3,15 +3,14 @@
 from msgspec.structs import replace
 from tests.engine import entries as e
 from tests.engine.engine_harness import EngineHarness
-from tests.engine.test_gathering import BATCH, LAST, make, submit
+from tests.engine.test_coalescing import BATCH, LAST, make, submit
 
 from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId
 from perdure.core.labels import Labels
-from perdure.engine.actions import Recorded, Stale
-from perdure.engine.apply_version import APPLY_VERSION, LABELS, VERSIONS
-from perdure.engine.attempt_effects import SetLabels
-from perdure.engine.command_versions import needed_version
-from perdure.engine.commands import (
+from perdure.engine.commands.actions import Recorded, Stale
+from perdure.engine.commands.apply_version import APPLY_VERSION, LABELS, VERSIONS
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import (
     Cancel,
     Ingest,
     Purge,
@@ -20,6 +19,7 @@ from perdure.engine.commands import (
     decode_command,
     encode_stored_command,
 )
+from perdure.engine.commands.effects import SetLabels
 from perdure.engine.tables.keys import after_prefix
 from perdure.engine.tables.labels import label_prefix
 

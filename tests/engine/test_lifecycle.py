@@ -20,7 +20,7 @@ from perdure.core.limits import (
     EVENT_TEXT_CHARACTERS_MAX,
     EVENTS_PER_INVOCATION_MAX,
 )
-from perdure.engine.actions import (
+from perdure.engine.commands.actions import (
     AbortAttempt,
     FinishAttempt,
     InvocationEnded,
@@ -29,8 +29,8 @@ from perdure.engine.actions import (
     SetTimer,
     StartAttempt,
 )
-from perdure.engine.attempt_effects import AttemptFailed, Fail, PauseAttempt, Yield
-from perdure.engine.commands import Cancel, Kill, Pause, Purge, PurgeJournal, Resume
+from perdure.engine.commands.commands import Cancel, Kill, Pause, Purge, PurgeJournal, Resume
+from perdure.engine.commands.effects import AttemptFailed, Fail, PauseAttempt, Yield
 from perdure.engine.tables.futures import Combinator
 from perdure.engine.tables.invocations import (
     Failure,

@@ -15,17 +15,8 @@ from tests.engine.lifecycle_model import Life, Model
 
 from perdure.core.ids import InvocationId
 from perdure.core.limits import EVENTS_PER_INVOCATION_MAX
-from perdure.engine.actions import OperatorResult, Outcome, Recorded, Stale
-from perdure.engine.attempt_effects import (
-    AttemptFailed,
-    Effect,
-    End,
-    Fail,
-    PauseAttempt,
-    Suspend,
-    Yield,
-)
-from perdure.engine.commands import (
+from perdure.engine.commands.actions import OperatorResult, Outcome, Recorded, Stale
+from perdure.engine.commands.commands import (
     Cancel,
     Command,
     Effects,
@@ -34,6 +25,15 @@ from perdure.engine.commands import (
     Purge,
     PurgeJournal,
     Resume,
+)
+from perdure.engine.commands.effects import (
+    AttemptFailed,
+    Effect,
+    End,
+    Fail,
+    PauseAttempt,
+    Suspend,
+    Yield,
 )
 from perdure.engine.state_machine import Origin
 from perdure.engine.tables.invocations import (

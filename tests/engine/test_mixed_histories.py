@@ -25,20 +25,9 @@ from perdure.core.ids import (
     partition_key_of,
     partition_of,
 )
-from perdure.engine.apply_version import APPLY_VERSION, LABELS, VERSIONS
-from perdure.engine.attempt_effects import (
-    Append,
-    BackOff,
-    Effect,
-    End,
-    Fail,
-    HoldBack,
-    PauseAttempt,
-    SetLabels,
-    Suspend,
-)
-from perdure.engine.command_versions import needed_version
-from perdure.engine.commands import (
+from perdure.engine.commands.apply_version import APPLY_VERSION, LABELS, VERSIONS
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import (
     AdoptRules,
     Cancel,
     Command,
@@ -57,12 +46,23 @@ from perdure.engine.commands import (
     Resume,
     StartRuns,
 )
+from perdure.engine.commands.effects import (
+    Append,
+    BackOff,
+    Effect,
+    End,
+    Fail,
+    HoldBack,
+    PauseAttempt,
+    SetLabels,
+    Suspend,
+)
+from perdure.engine.commands.erasure_commands import Erase, EraseState
 from perdure.engine.erasure import object_selector
-from perdure.engine.erasure_commands import Erase, EraseState
-from perdure.engine.notifications import CANCEL_SIGNAL, input_entry
-from perdure.engine.runs import completion_ids
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL, input_entry
+from perdure.engine.invocations.runs import completion_ids
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.futures import Combinator, Future
-from perdure.engine.tables.gathering import CoalescingOptions
 from perdure.engine.tables.invocations import (
     CallerSink,
     Completed,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from perdure.engine.notifications import find_value, output_result
+from perdure.engine.invocations.notifications import find_value, output_result
 from perdure.engine.tables.invocations import Failure, Success
 from perdure.proto import service_pb2 as pb
 

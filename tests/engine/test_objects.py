@@ -23,8 +23,15 @@ from tests.engine.entries import (
 )
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import OperatorResult
-from perdure.engine.commands import Cancel, CompletePromise, Kill, PatchState, Purge, Resume
+from perdure.engine.commands.actions import OperatorResult
+from perdure.engine.commands.commands import (
+    Cancel,
+    CompletePromise,
+    Kill,
+    PatchState,
+    Purge,
+    Resume,
+)
 from perdure.engine.objects import state_entries, state_version
 from perdure.engine.tables.invocations import Failure, Result, Success
 from perdure.engine.tables.keys import object_group

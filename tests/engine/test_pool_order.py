@@ -11,9 +11,9 @@ from tests.engine.pool_checks import check_pools
 from tests.engine.test_pools import finish, running, submit
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Accepted, CallRejected, Existing, Rejected
-from perdure.engine.commands import Cancel, FireTimers, Invoke
-from perdure.engine.pool_rates import after_start, latest_arrival_us, next_start_ms
+from perdure.engine.commands.actions import Accepted, CallRejected, Existing, Rejected
+from perdure.engine.commands.commands import Cancel, FireTimers, Invoke
+from perdure.engine.pools.rates import after_start, latest_arrival_us, next_start_ms
 from perdure.engine.tables.invocations import FlowControl, Source, SourceKind, make_flow
 from perdure.engine.tables.pools import turn_key
 from perdure.engine.tables.ruleset import Rule

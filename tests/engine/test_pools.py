@@ -6,10 +6,10 @@ from tests.engine.entries import SERVICE, exclusive, sleep
 from tests.engine.pool_checks import check_pools
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import OperatorResult, StartAttempt
-from perdure.engine.attempt_effects import BackOff
-from perdure.engine.commands import Cancel, Kill, Pause, Purge, Restart, Resume
-from perdure.engine.pool_rules import rule_of
+from perdure.engine.commands.actions import OperatorResult, StartAttempt
+from perdure.engine.commands.commands import Cancel, Kill, Pause, Purge, Restart, Resume
+from perdure.engine.commands.effects import BackOff
+from perdure.engine.pools.rules import rule_of
 from perdure.engine.tables.invocations import Failure, FlowControl, HandlerKind, Target
 
 

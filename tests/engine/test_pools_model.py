@@ -15,11 +15,12 @@ from tests.engine.pool_checks import LimitWitness, check_pools, check_rates
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import InvariantViolation
-from perdure.engine import pool_queue, pools
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.attempt_effects import BackOff, Fail, Suspend, Yield
-from perdure.engine.commands import Cancel, Effects, Kill, Pause, Resume
-from perdure.engine.pool_queue import PoolTree
+from perdure.engine.commands.commands import Cancel, Effects, Kill, Pause, Resume
+from perdure.engine.commands.effects import BackOff, Fail, Suspend, Yield
+from perdure.engine.invocations import pools
+from perdure.engine.pools import queue
+from perdure.engine.pools.queue import PoolTree
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import Failure, FlowControl, Invoked, Target
 from perdure.engine.tables.memtable import Group
@@ -203,10 +204,10 @@ MUTANTS: dict[str, tuple[object, str, object]] = {
     "those who leave the queue are taken out": (PoolTree, "dequeue", _ignore),
     "free places are given to others": (pools, "_start_in", _starts_nothing),
     "a free lock wakes the queues that wait": (PoolTree, "unpark", _ignore),
-    "a limit holds": (pool_queue, "_has_capacity", lambda *_: True),
-    "new exclusive calls need the lock": (pool_queue, "_is_free", lambda *_: True),
+    "a limit holds": (queue, "_has_capacity", lambda *_: True),
+    "new exclusive calls need the lock": (queue, "_is_free", lambda *_: True),
     "the holder of a lock needs none": (PoolTree, "_startable", _forgets_holder),
-    "a rate holds": (pool_queue, "next_start_ms", lambda *_: 0),
+    "a rate holds": (queue, "next_start_ms", lambda *_: 0),
     "rates let waiting ones start later": (PoolTree, "wake_rate_limited", _ignore),
     "a branch has a turn only if it can start something": (PoolTree, "refresh", _ignore),
 }

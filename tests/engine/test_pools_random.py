@@ -9,8 +9,8 @@ from tests.engine.entries import SERVICE, exclusive, sleep
 from tests.engine.pool_checks import LimitWitness
 
 from perdure.core.ids import InvocationId
-from perdure.engine.attempt_effects import BackOff
-from perdure.engine.commands import Cancel, Kill, Pause, Resume
+from perdure.engine.commands.commands import Cancel, Kill, Pause, Resume
+from perdure.engine.commands.effects import BackOff
 from perdure.engine.tables.invocations import HandlerKind, Inboxed, Scheduled, Target, make_flow
 from perdure.engine.tables.pools import queue_of
 from perdure.engine.tables.ruleset import Rule

@@ -22,8 +22,17 @@ from tests.engine.engine_harness import (
 from tests.engine.test_runs import continuation, rerun, upgraded
 
 from perdure.core.ids import InvocationId
-from perdure.engine.apply_version import LABELS
-from perdure.engine.attempt_effects import (
+from perdure.engine.commands.apply_version import LABELS
+from perdure.engine.commands.commands import (
+    Cancel,
+    Effects,
+    Kill,
+    Pause,
+    Purge,
+    PurgeJournal,
+    Resume,
+)
+from perdure.engine.commands.effects import (
     AttemptFailed,
     Effect,
     End,
@@ -32,9 +41,8 @@ from perdure.engine.attempt_effects import (
     SetLabels,
     Suspend,
 )
-from perdure.engine.commands import Cancel, Effects, Kill, Pause, Purge, PurgeJournal, Resume
+from perdure.engine.commands.erasure_commands import Erase
 from perdure.engine.erasure import object_selector
-from perdure.engine.erasure_commands import Erase
 from perdure.engine.tables.invocations import (
     Completed,
     Failure,

@@ -6,10 +6,17 @@ from tests.engine.engine_harness import PIN, EngineHarness
 from tests.engine.test_lifecycle import invocation_with_status
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Accepted, OperatorResult, Outcome
-from perdure.engine.apply_version import SEEDS_BY_TIME, VERSIONS
-from perdure.engine.attempt_effects import Effect, End
-from perdure.engine.commands import Cancel, Effects, Kill, RaiseApplyVersion, Restart, Resume
+from perdure.engine.commands.actions import Accepted, OperatorResult, Outcome
+from perdure.engine.commands.apply_version import SEEDS_BY_TIME, VERSIONS
+from perdure.engine.commands.commands import (
+    Cancel,
+    Effects,
+    Kill,
+    RaiseApplyVersion,
+    Restart,
+    Resume,
+)
+from perdure.engine.commands.effects import Effect, End
 from perdure.engine.tables.invocations import Pin, SourceKind, Success, Target
 
 

@@ -2,8 +2,8 @@
 
 from tests.engine.engine_harness import EngineHarness, Partition, replayed
 
-from perdure.engine.apply_version import APPLY_VERSION, VERSIONS
-from perdure.engine.commands import AdoptRules, RaiseApplyVersion
+from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.commands.commands import AdoptRules, RaiseApplyVersion
 from perdure.engine.tables.ruleset import Rule, rule_key
 
 ONE, TWO = Rule(concurrency=1), Rule(concurrency=2, version=2)

@@ -5,10 +5,10 @@ from tests.engine.engine_harness import EngineHarness
 from tests.engine.entries import SERVICE, exclusive, run, run_result, shared, sleep
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import AbortAttempt, Stale, StartAttempt
-from perdure.engine.apply_version import STEP_OWNERS, VERSIONS
-from perdure.engine.attempt_effects import ReportSteps
-from perdure.engine.commands import Kill, RaiseApplyVersion, Resume
+from perdure.engine.commands.actions import AbortAttempt, Stale, StartAttempt
+from perdure.engine.commands.apply_version import STEP_OWNERS, VERSIONS
+from perdure.engine.commands.commands import Kill, RaiseApplyVersion, Resume
+from perdure.engine.commands.effects import ReportSteps
 from perdure.engine.tables.invocations import RunningSteps, Target, Worker, object_of
 
 STEPS = RunningSteps(Worker("w1", "dp_1", "host", 42), b"report")

@@ -5,13 +5,13 @@ from tests.engine import entries as e
 from tests.engine.engine_harness import PIN, EngineHarness
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Accepted, OperatorResult, Outcome
-from perdure.engine.apply_version import RUNS, VERSIONS
-from perdure.engine.attempt_effects import Append
-from perdure.engine.command_versions import needed_version
-from perdure.engine.commands import Cancel, Kill, Pause, RaiseApplyVersion, Rerun
-from perdure.engine.endings import CANCELED
+from perdure.engine.commands.actions import Accepted, OperatorResult, Outcome
+from perdure.engine.commands.apply_version import RUNS, VERSIONS
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import Cancel, Kill, Pause, RaiseApplyVersion, Rerun
+from perdure.engine.commands.effects import Append
 from perdure.engine.objects import state_entries
+from perdure.engine.outcomes import CANCELED
 from perdure.engine.tables.invocations import FlowControl, HandlerKind, Success, object_of
 from perdure.proto import runs
 from perdure.sdk.protocol import commands

@@ -3,14 +3,14 @@
 import pytest
 from msgspec.structs import replace
 from tests.engine import entries as e
+from tests.engine.test_coalescing import BATCH, LAST, cancel_call, input_of, joining, make, submit
 from tests.engine.test_data_loss_recovery import LossyWorld
-from tests.engine.test_gathering import BATCH, LAST, cancel_call, input_of, joining, make, submit
 from tests.engine.test_runs import continuation, rerun, upgraded
 from tests.engine.test_unique import JOIN
 
-from perdure.engine.apply_version import RUNS, VERSIONS
-from perdure.engine.commands import RaiseApplyVersion
-from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.commands.apply_version import RUNS, VERSIONS
+from perdure.engine.commands.commands import RaiseApplyVersion
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import FlowControl
 
 

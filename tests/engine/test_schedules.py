@@ -7,10 +7,10 @@ from tests.engine.test_data_loss_recovery import LossyWorld
 
 from perdure.core.ids import InvocationId
 from perdure.core.limits import SCHEDULE_RUNS_KEPT, SCHEDULE_RUNS_TRIM_COUNT
-from perdure.engine.actions import OperatorResult
-from perdure.engine.apply_version import SCHEDULES
-from perdure.engine.command_versions import needed_version
-from perdure.engine.commands import (
+from perdure.engine.commands.actions import OperatorResult
+from perdure.engine.commands.apply_version import SCHEDULES
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import (
     Invoke,
     Kill,
     PauseSchedule,
@@ -22,7 +22,7 @@ from perdure.engine.commands import (
     SchedulePlan,
     StartRuns,
 )
-from perdure.engine.notifications import input_entry
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.schedules import run_sink
 from perdure.engine.tables.invocations import Source, SourceKind
 from perdure.engine.tables.schedules import (

@@ -6,9 +6,15 @@ from tests.engine.entries import exclusive, sleep
 from tests.engine.shared_pool_checks import check_shared_pools
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Accepted, CallDecided, Existing, OperatorResult, Rejected
-from perdure.engine.attempt_effects import BackOff
-from perdure.engine.commands import Cancel, Kill, Pause, Resume
+from perdure.engine.commands.actions import (
+    Accepted,
+    CallDecided,
+    Existing,
+    OperatorResult,
+    Rejected,
+)
+from perdure.engine.commands.commands import Cancel, Kill, Pause, Resume
+from perdure.engine.commands.effects import BackOff
 from perdure.engine.tables.invocations import Failure, FlowControl, HandlerKind, Target, make_flow
 from perdure.engine.tables.ruleset import Rule
 

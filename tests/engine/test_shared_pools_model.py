@@ -17,11 +17,9 @@ from tests.engine.test_pools_model import _copy
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import InvariantViolation
-from perdure.engine import lifecycle, shared_pools
 from perdure.engine import ruleset as engine_book
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.attempt_effects import Fail, Suspend
-from perdure.engine.commands import (
+from perdure.engine.commands.commands import (
     AdoptRules,
     Effects,
     Kill,
@@ -30,9 +28,12 @@ from perdure.engine.commands import (
     TrimOutbox,
     decode_command,
 )
-from perdure.engine.pool_commands import AcquireSlot, ReleaseSlot, SlotDecision
-from perdure.engine.pool_queue import PoolTree
-from perdure.engine.pool_rules import limit_of
+from perdure.engine.commands.effects import Fail, Suspend
+from perdure.engine.commands.pool_commands import AcquireSlot, ReleaseSlot, SlotDecision
+from perdure.engine.invocations import lifecycle
+from perdure.engine.pools import shared_pools
+from perdure.engine.pools.queue import PoolTree
+from perdure.engine.pools.rules import limit_of
 from perdure.engine.state_machine import Origin
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import Failure, FlowControl, Invoked

@@ -18,10 +18,10 @@ from tests.engine.entries import (
 
 from perdure.core.ids import InvocationId, format_awakeable_id
 from perdure.core.limits import WATCHED_RESULTS_MAX
-from perdure.engine.actions import NotificationsAppended, Recorded, StartAttempt
-from perdure.engine.apply_version import SAMPLED_AWAITS, VERSIONS
-from perdure.engine.attempt_effects import Suspend
-from perdure.engine.commands import Kill, RaiseApplyVersion
+from perdure.engine.commands.actions import NotificationsAppended, Recorded, StartAttempt
+from perdure.engine.commands.apply_version import SAMPLED_AWAITS, VERSIONS
+from perdure.engine.commands.commands import Kill, RaiseApplyVersion
+from perdure.engine.commands.effects import Suspend
 from perdure.engine.tables.futures import Combinator
 from perdure.engine.tables.invocations import Suspended
 

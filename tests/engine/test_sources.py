@@ -6,11 +6,11 @@ from tests.engine.engine_harness import EngineHarness
 from tests.engine.entries import SERVICE, output
 
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Ingested, OperatorResult, SubscriptionsChanged
-from perdure.engine.apply_version import SOURCES
-from perdure.engine.command_versions import needed_version
-from perdure.engine.commands import AdoptRules, DataLoss, Ingest, Invoke, ReleaseParked
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.actions import Ingested, OperatorResult, SubscriptionsChanged
+from perdure.engine.commands.apply_version import SOURCES
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import AdoptRules, DataLoss, Ingest, Invoke, ReleaseParked
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.sources import sample_sink
 from perdure.engine.tables.invocations import Source, SourceKind
 from perdure.engine.tables.ruleset import Subscription, subscription_key

@@ -16,10 +16,8 @@ from tests.engine.shared_pool_checks import check_shared_pools
 from perdure.core.errors import SnapshotDamaged
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import InvocationId, make_invocation_id, partition_key_of, partition_of
-from perdure.engine import ticket_renewal
-from perdure.engine.apply_version import APPLY_VERSION, VERSIONS
-from perdure.engine.attempt_effects import AttemptFailed, Effect, End, Suspend
-from perdure.engine.commands import (
+from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.commands.commands import (
     AdoptRules,
     Command,
     DataLoss,
@@ -33,15 +31,17 @@ from perdure.engine.commands import (
     StartRuns,
     decode_command,
 )
+from perdure.engine.commands.effects import AttemptFailed, Effect, End, Suspend
+from perdure.engine.commands.erasure_commands import ScheduleScrub
+from perdure.engine.commands.stream_commands import CreateStream, DeleteStream
 from perdure.engine.data_loss_recovery import partitions_to_query
-from perdure.engine.erasure_commands import ScheduleScrub
-from perdure.engine.notifications import input_entry
+from perdure.engine.invocations.notifications import input_entry
+from perdure.engine.pools import ticket_renewal
 from perdure.engine.split_messages import deliver_messages
 from perdure.engine.split_rows import DIVISIONS, Split, divide_rows
 from perdure.engine.state_machine import Origin
-from perdure.engine.stream_commands import CreateStream, DeleteStream
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.futures import Combinator, Future
-from perdure.engine.tables.gathering import CoalescingOptions
 from perdure.engine.tables.invocations import FlowControl, Invoked, Source, SourceKind
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.keys import outbox_key, split_outbox_key, split_timer_key

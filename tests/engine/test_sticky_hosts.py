@@ -5,11 +5,11 @@ from tests.engine.engine_harness import EngineHarness
 from tests.engine.entries import SERVICE, sleep
 from tests.engine.test_running_steps import harness_at
 
-from perdure.engine.actions import StartAttempt
-from perdure.engine.apply_version import STICKY_HOSTS
-from perdure.engine.attempt_effects import BindHost
-from perdure.engine.command_versions import needed_version
-from perdure.engine.commands import Move, Resume
+from perdure.engine.commands.actions import StartAttempt
+from perdure.engine.commands.apply_version import STICKY_HOSTS
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import Move, Resume
+from perdure.engine.commands.effects import BindHost
 
 
 @pytest.fixture

@@ -10,9 +10,9 @@ from tests.engine.entries import DAY_MS, output
 
 from perdure.core.ids import InvocationId, format_invocation_id, partition_of
 from perdure.core.limits import STREAM_AFTER_END_MS
-from perdure.engine.attempt_effects import Fail
-from perdure.engine.commands import Command, DataLoss, Purge
-from perdure.engine.stream_commands import (
+from perdure.engine.commands.commands import Command, DataLoss, Purge
+from perdure.engine.commands.effects import Fail
+from perdure.engine.commands.stream_commands import (
     CreateStream,
     DeleteStream,
     Extension,
@@ -25,7 +25,7 @@ from perdure.engine.stream_commands import (
     StreamResult,
     TrimStream,
 )
-from perdure.engine.stream_pieces import standing
+from perdure.engine.streams.chunks import standing
 from perdure.engine.tables.invocations import Failure
 from perdure.engine.tables.streams import (
     JSON,

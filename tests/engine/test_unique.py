@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 from tests.engine import entries as e
 from tests.engine.engine_harness import EngineHarness
-from tests.engine.test_gathering import (
+from tests.engine.test_coalescing import (
     cancel_call,
     count_cancels,
     join,
@@ -18,12 +18,18 @@ from tests.engine.test_gathering import (
 )
 
 from perdure.core.ids import InvocationId, parse_invocation_id
-from perdure.engine.actions import AbortAttempt, Existing, OperatorResult
-from perdure.engine.apply_version import UNIQUE_KEYS, VERSIONS
-from perdure.engine.command_versions import needed_version
-from perdure.engine.commands import Cancel, Kill, RaiseApplyVersion, Restart, encode_stored_command
-from perdure.engine.endings import CANCELED
-from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.commands.actions import AbortAttempt, Existing, OperatorResult
+from perdure.engine.commands.apply_version import UNIQUE_KEYS, VERSIONS
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import (
+    Cancel,
+    Kill,
+    RaiseApplyVersion,
+    Restart,
+    encode_stored_command,
+)
+from perdure.engine.outcomes import CANCELED
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import Success
 from perdure.engine.tables.unique import OnConflict
 

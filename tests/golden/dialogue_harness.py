@@ -17,7 +17,7 @@ from tests.sim.loop import SimLoop
 
 from perdure.core.errors import Overloaded
 from perdure.core.ids import InvocationId, format_invocation_id
-from perdure.engine.actions import (
+from perdure.engine.commands.actions import (
     AbortAttempt,
     Action,
     FinishAttempt,
@@ -27,8 +27,8 @@ from perdure.engine.actions import (
     SetTimer,
     StartAttempt,
 )
-from perdure.engine.commands import Command, Effects, FireTimers, Invoke
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.commands import Command, Effects, FireTimers, Invoke
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import Source, SourceKind, Success, Target
 from perdure.node.invoker.concurrency_limiter import ATTEMPTS_BUSY_MAX, ConcurrencyLimiters
 from perdure.node.invoker.interfaces import SessionPorts, StartFence

@@ -38,8 +38,8 @@ from tests.golden import frame_text
 from tests.golden.dialogue_harness import DialogueHarness, ServiceStream
 
 from perdure.core.ids import format_awakeable_id, format_invocation_id
-from perdure.engine.apply_version import CONNECTED_HANDLERS, VERSIONS
-from perdure.engine.commands import (
+from perdure.engine.commands.apply_version import CONNECTED_HANDLERS, VERSIONS
+from perdure.engine.commands.commands import (
     Cancel,
     Kill,
     Pause,

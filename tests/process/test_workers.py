@@ -16,7 +16,7 @@ from tests.process.processes import EXIT_CONFIGURATION, ManagedProcess
 from tests.process.worker_processes import WorkersProcess, WorkersRun
 
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
-from perdure.server.workers.worker_config import MARKER
+from perdure.server.engine_processes.config import MARKER
 
 _WORKERS = 2
 _DEADLINE_SECONDS = 120.0

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from perdure.engine import notifications
+from perdure.engine.invocations import notifications
 from perdure.engine.tables.invocations import Failure, Success
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import (

@@ -7,7 +7,7 @@ import pytest
 
 from perdure import AesGcmCodec, TerminalError, UndecodablePayload, decode_text
 from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
-from perdure.engine.endings import outcome_of
+from perdure.engine.outcomes import outcome_of
 from perdure.sdk.protocol.wire import ERROR_TEXT_CHARACTERS_MAX
 from perdure.sdk.runtime.payloads import payloads_for
 

@@ -7,7 +7,7 @@ import pytest
 from tests.admin.api.running_node import RunningNode, wait_for
 from tests.sdk.connected_processes import connected, ledger, server, write_program
 
-from perdure.node.connected import processes
+from perdure.node.workers import connections
 
 pytestmark = pytest.mark.slow
 
@@ -128,7 +128,7 @@ def test_a_program_that_imports_handlers_takes_nothing_over(tmp_path: Path) -> N
 def test_process_is_disconnected_when_its_key_is_revoked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(processes, "CONNECTED_CHECK_MS", 100)
+    monkeypatch.setattr(connections, "CONNECTED_CHECK_MS", 100)
     node = RunningNode(tmp_path / "data")
     node.start()
     try:

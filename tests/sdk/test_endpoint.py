@@ -14,9 +14,9 @@ from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.protocol import wire
 from perdure.sdk.serving.connecting import Connector, Program
 from perdure.sdk.serving.endpoint import INVOCATION_TYPE, Endpoint
+from perdure.web.buffered_response import WholeResponse, fetch
 from perdure.web.codec_interface import Headers
 from perdure.web.in_process import InProcessServer
-from perdure.web.whole_response import WholeResponse, fetch
 
 _KEY = "publickeyv1_FVen3X669xLzsi6N2V91DoiyzHzg1uAgqiT8jZ9nS96Z"
 

@@ -14,8 +14,8 @@ from tests.sim.simulated_node import Request, SimulatedNode, Violation
 
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId, partition_key_of
-from perdure.engine.actions import Existing, Outcome
-from perdure.engine.commands import Signal
+from perdure.engine.commands.actions import Existing, Outcome
+from perdure.engine.commands.commands import Signal
 from perdure.engine.tables.invocations import Result
 from perdure.proto import service_pb2 as pb
 

@@ -30,9 +30,9 @@ from perdure.cluster.transport.fabric import Fabric
 from perdure.core.errors import DiskFull, MetadataUnavailable, PartitionUnavailable, PerdureError
 from perdure.core.ids import InvocationId
 from perdure.core.task_supervisor import Supervisor
-from perdure.engine.actions import Outcome
-from perdure.engine.apply_version import APPLY_VERSION
-from perdure.engine.commands import Command
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.apply_version import APPLY_VERSION
+from perdure.engine.commands.commands import Command
 from perdure.engine.tables.invocations import Result
 from perdure.node.runtime.cluster_runtime import ClusterPorts, ClusterRuntime, identity_of
 from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts

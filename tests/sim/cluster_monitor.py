@@ -21,8 +21,8 @@ from perdure.cluster.protocol.log_types import SegmentKey, Store
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
 from perdure.cluster.protocol.sequencer import SequencerCore
 from perdure.core.ids import InvocationId, partition_key_of, partition_of
-from perdure.engine.attempt_effects import Append
-from perdure.engine.commands import Command, Effects, Invoke, SkipMessages
+from perdure.engine.commands.commands import Command, Effects, Invoke, SkipMessages
+from perdure.engine.commands.effects import Append
 from perdure.engine.state_machine import Origin
 from perdure.engine.state_machine import StateMachine as Engine
 from perdure.engine.tables.partition_store import PartitionStore

@@ -17,8 +17,8 @@ from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.cluster.protocol.segment_recovery import Recovered
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId
-from perdure.engine.actions import Outcome
-from perdure.engine.commands import Command, Invoke
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.commands import Command, Invoke
 from perdure.engine.state_machine import StateMachine
 from perdure.node.partition.leader_fence import Fence
 from perdure.node.runtime.partition_replica import PartitionReplica

@@ -16,11 +16,11 @@ from tests.sim.cluster_machine import ClusterLife
 from tests.sim.loop import OWNER, SimLoop
 from tests.sim.simulated_cluster import THREE, Shape, SimulatedCluster
 
-from perdure.engine import lifecycle
-from perdure.engine.actions import WorkflowDropped
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.apply_version import APPLY_VERSION, VERSIONS
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.actions import WorkflowDropped
+from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.invocations import lifecycle
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import Spec
 from perdure.node.partition.leader import Leader
 from perdure.node.runtime.cluster_runtime import ClusterPorts

@@ -31,9 +31,9 @@ from perdure.sdk.api import step_execution
 from perdure.sdk.runtime.invocation import Invocation
 from perdure.sdk.runtime.stream_address import HEADER
 from perdure.sdk.serving.endpoint import SERVER
+from perdure.web.buffered_response import WholeResponse
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import StreamFailure, StreamListener
-from perdure.web.whole_response import WholeResponse
 
 Ask = Callable[[Write, Callable[[StreamResponse | PerdureError], None]], object]
 """Sends a request for a stream to a node."""

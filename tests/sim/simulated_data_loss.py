@@ -31,9 +31,9 @@ from perdure.cluster.transport.interface import Respond
 from perdure.core.errors import PerdureError
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id, partition_of
-from perdure.engine.actions import Accepted, Outcome
-from perdure.engine.commands import Invoke
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.actions import Accepted, Outcome
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
 
 T = TypeVar("T")

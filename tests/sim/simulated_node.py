@@ -31,9 +31,9 @@ from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.core.errors import PerdureError
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import InvocationId, make_invocation_id, partition_key_of
-from perdure.engine.actions import Existing, Outcome
-from perdure.engine.commands import Invoke, Signal
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.actions import Existing, Outcome
+from perdure.engine.commands.commands import Invoke, Signal
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import (
     HandlerKind,
     Result,

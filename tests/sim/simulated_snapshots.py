@@ -21,7 +21,7 @@ from tests.sim.table_backup import SMALL_CHUNKS, SimImage, image_of, rows_of
 
 from perdure.core.errors import PerdureError, SnapshotsUnavailable
 from perdure.core.limits import SNAPSHOT_ORPHAN_MS
-from perdure.engine.apply_version import INCREMENTAL_SNAPSHOTS
+from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
 from perdure.node.snapshots import snapshot_files
 from perdure.node.snapshots.policy import Published

@@ -25,7 +25,7 @@ from tests.sim.registers import Found, Operation, Wrote, find_violation
 from tests.sim.voter_machine import Machine, SimFolder, simulated_environment
 from tests.sim.voter_node import KEYS, VoterNode, WatchedMember
 
-from perdure.admin.api import voters
+from perdure.admin.api.cluster import voters
 from perdure.cluster.control.membership import decode_nodes, join, provision
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.cluster.metadata.raft import member_process

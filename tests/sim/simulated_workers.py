@@ -31,8 +31,8 @@ from tests.sim.worker_program import Job, draw_job, make_app
 
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id, partition_key_of
-from perdure.engine.commands import Cancel, Invoke, Kill
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.commands import Cancel, Invoke, Kill
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
 from perdure.node.invoker.interfaces import DeploymentCaller, Workers
 from perdure.node.invoker.invocation_session import InvocationSession

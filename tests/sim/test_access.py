@@ -15,8 +15,9 @@ from tests.sim import seeds
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.errors import CredentialsRefused, MetadataUnavailable
 from perdure.core.limits import REGISTER_REFRESH_MS
-from perdure.node.access.gate import Authenticator
+from perdure.node.access.authenticator import Authenticator
 from perdure.node.access.keys import digest_of, make_key
+from perdure.node.access.permissions import make_grant
 from perdure.node.access.register import (
     Access,
     ApiKey,
@@ -27,7 +28,6 @@ from perdure.node.access.register import (
     remove_key,
     set_auth_mode,
 )
-from perdure.node.access.rights import make_grant
 from perdure.node.access.store import AccessStore, create_access
 
 OLD, NEW = make_key(1), make_key(2)

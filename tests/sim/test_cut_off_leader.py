@@ -17,8 +17,8 @@ from tests.sim.loop import SimLoop, run
 from tests.sim.simulated_cluster import SimulatedCluster
 from tests.sim.simulated_node import DAY_MS, PARTITIONS
 
-from perdure.admin.api.leader_forwarding import ForwardRequest, LeaderForwarder
-from perdure.admin.api.requests import Response
+from perdure.admin.api.http.forwarding import ForwardRequest, LeaderForwarder
+from perdure.admin.api.http.requests import Response
 from perdure.admin.sql.local_tables import LocalTables
 from perdure.cluster.metadata.register_store import CasOutcome, Registers, Versioned
 from perdure.cluster.protocol.log_types import NodeId
@@ -30,9 +30,9 @@ from perdure.core.errors import (
 )
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id, partition_of
-from perdure.engine.commands import Invoke
-from perdure.engine.notifications import input_entry
-from perdure.engine.stream_commands import StreamResult
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.commands.stream_commands import StreamResult
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
 from perdure.engine.tables.keys import object_group, state_suffix
 from perdure.engine.tables.streams import stream_partition_key
@@ -40,7 +40,6 @@ from perdure.node.config.stream_settings import StreamsConfig
 from perdure.node.partition.gateway import FoundInvocation
 from perdure.node.partition.leader_directory import LeaderDirectory
 from perdure.node.runtime.cluster_runtime import ClusterPorts
-from perdure.node.runtime.stream_setup import _open_access
 from perdure.node.streams.requests import (
     START,
     Create,
@@ -51,6 +50,7 @@ from perdure.node.streams.requests import (
     Write,
 )
 from perdure.node.streams.stream_access import NamedRequest, StreamAccess
+from perdure.server.setup.streams import _open_access
 
 T = TypeVar("T")
 

@@ -19,7 +19,7 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.segment_chain import LeaderPolicy, PartitionMeta
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import InvocationId, make_invocation_id, partition_of
-from perdure.engine.actions import Accepted, Existing
+from perdure.engine.commands.actions import Accepted, Existing
 from perdure.engine.tables.invocations import HandlerKind, Result, Status, Target
 from perdure.node.partition.gateway import find_invocation
 from perdure.node.partition.processor import Processor

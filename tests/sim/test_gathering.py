@@ -29,10 +29,10 @@ from tests.sim.simulated_node import (
 )
 
 from perdure.core.ids import InvocationId, make_invocation_id
-from perdure.engine.actions import Outcome
-from perdure.engine.tables.gathering import CoalescingRow
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.tables.coalescing import CoalescingRow
 from perdure.engine.tables.invocations import Success
-from perdure.node.registry.gathering import CoalescedCall, CoalescingRule
+from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
 from perdure.node.runtime.leader_requests import run_of
 
 RULE = CoalescingRule(CoalescingRow(wait_ms=150, count=3, takes_lists=True, by="{input:/0/0}"))

@@ -11,9 +11,9 @@ from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id, partition_of
 from perdure.core.invariant import InvariantViolation
-from perdure.engine.actions import Accepted, Action, Outcome
-from perdure.engine.commands import Announce, Command, Invoke
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.actions import Accepted, Action, Outcome
+from perdure.engine.commands.commands import Announce, Command, Invoke
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.state_machine import Origin
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
 from perdure.node.partition.processor import Processor

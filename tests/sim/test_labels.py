@@ -17,10 +17,10 @@ from tests.sim.test_rolling_upgrade import _is_formed, _versions
 from perdure import App, Retry, Service, label, step
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId, make_invocation_id, partition_key_of, partition_of
-from perdure.engine.apply_version import APPLY_VERSION, LABELS
-from perdure.engine.commands import Invoke
-from perdure.engine.endings import DEADLINE_EXCEEDED
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.apply_version import APPLY_VERSION, LABELS
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.notifications import input_entry
+from perdure.engine.outcomes import DEADLINE_EXCEEDED
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Success, Target
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.registry.catalogue import Catalogue

@@ -12,8 +12,8 @@ from tests.sim.simulated_node import SimulatedNode
 from perdure.cluster.log.group_commit import WalWriter
 from perdure.core.errors import PerdureError
 from perdure.core.invariant import InvariantViolation
-from perdure.engine.actions import MessageApplied
 from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import MessageApplied
 from perdure.engine.state_machine import Origin, StateMachine
 from perdure.storage.wal_format import Frame
 

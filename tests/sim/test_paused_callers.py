@@ -13,8 +13,8 @@ from tests.sim.simulated_node import DAY_MS, PARTITIONS
 from perdure import App, Retry, Service, step
 from perdure.core.errors import InvocationPaused, OutcomeUnknown, PartitionUnavailable, PerdureError
 from perdure.core.ids import make_invocation_id, partition_key_of, partition_of
-from perdure.engine.commands import Invoke
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Result, Source, SourceKind, Target
 from perdure.node.registry.catalogue import Catalogue
 

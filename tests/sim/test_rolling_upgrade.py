@@ -18,9 +18,9 @@ from perdure.cluster.protocol.membership import ZoneQuorum
 from perdure.core.errors import DataDirectoryTooNew
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id, partition_of
-from perdure.engine.apply_version import APPLY_VERSION, VERSIONS
-from perdure.engine.commands import Invoke
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Success, Target
 from perdure.engine.tables.keys import object_group
 

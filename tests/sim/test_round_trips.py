@@ -15,8 +15,8 @@ from tests.sim.simulated_node import DAY_MS, PARTITIONS
 from perdure.core.errors import PerdureError
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id, partition_of
-from perdure.engine.commands import Invoke
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import (
     HandlerKind,
     Result,

@@ -19,9 +19,9 @@ from tests.sim.simulated_node import DAY_MS, PARTITIONS, Request
 from perdure import App, Workflow, continue_as_new, current_step, handler, state, step, uuid4
 from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import partition_key_of, partition_of
-from perdure.engine.apply_version import APPLY_VERSION, RUNS
-from perdure.engine.commands import Invoke, Rerun
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.apply_version import APPLY_VERSION, RUNS
+from perdure.engine.commands.commands import Invoke, Rerun
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import Completed, HandlerKind, Source, SourceKind, Target
 from perdure.node.registry.catalogue import Catalogue
 

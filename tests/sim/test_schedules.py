@@ -16,7 +16,7 @@ from tests.sim.simulated_node import HEALED, PARTITIONS, Faults, NodeLife, Simul
 from perdure.core.errors import PerdureError
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import partition_of
-from perdure.engine.commands import PutSchedule
+from perdure.engine.commands.commands import PutSchedule
 from perdure.engine.tables.schedules import Definition, Overlap, Schedule, Times, schedule_key
 from perdure.node.schedules import calls
 

@@ -14,10 +14,10 @@ from tests.sim.simulated_cluster import THREE, SimulatedCluster
 
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id, partition_key_of
-from perdure.engine.actions import Action
-from perdure.engine.apply_version import APPLY_VERSION, FLOW_CONTROL
-from perdure.engine.commands import Command
-from perdure.engine.pool_rules import limit_of
+from perdure.engine.commands.actions import Action
+from perdure.engine.commands.apply_version import APPLY_VERSION, FLOW_CONTROL
+from perdure.engine.commands.commands import Command
+from perdure.engine.pools.rules import limit_of
 from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Rule, RuleRow

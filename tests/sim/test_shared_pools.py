@@ -19,9 +19,9 @@ from tests.sim.simulated_node import Request, Violation
 from tests.sim.test_scopes import REQUESTS, FixedRules
 
 from perdure.core.ids import InvocationId, make_invocation_id
-from perdure.engine.actions import Action
-from perdure.engine.commands import Command
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.actions import Action
+from perdure.engine.commands.commands import Command
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import FlowControl, Invoked
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import is_pool, is_shared

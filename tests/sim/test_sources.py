@@ -16,7 +16,7 @@ from tests.sim.simulated_node import HEALED, PARTITIONS, Faults, NodeLife, Simul
 
 from perdure.core.errors import PerdureError
 from perdure.core.ids import first_partition_key, partition_of
-from perdure.engine.commands import AdoptRules
+from perdure.engine.commands.commands import AdoptRules
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import (
     Connection,

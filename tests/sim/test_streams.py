@@ -31,18 +31,18 @@ from perdure.core.ids import (
     partition_key_of,
     partition_of,
 )
-from perdure.engine.commands import Invoke
-from perdure.engine.notifications import input_entry
-from perdure.engine.stream_commands import StreamResult
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.commands.stream_commands import StreamResult
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Success, Target
 from perdure.engine.tables.streams import Stream
 from perdure.node.config.stream_settings import StreamsConfig
 from perdure.node.registry.catalogue import Catalogue
-from perdure.node.runtime.stream_setup import _open_access
 from perdure.node.streams.requests import START, Read, StreamResponse, Write
 from perdure.node.streams.stream_access import StreamAccess
 from perdure.node.streams.stream_readers import Respond
 from perdure.sdk.api import stream_requests
+from perdure.server.setup.streams import _open_access
 
 PIECES = ["a", "b", "c"]
 WORDS = 25
@@ -246,7 +246,7 @@ def _forget_sent(writer: streams.StreamWriter) -> None:
 @pytest.mark.parametrize(
     ("rule", "mutant"),
     [
-        ("perdure.engine.stream_pieces._take_back", _take_nothing_back),
+        ("perdure.engine.streams.chunks._take_back", _take_nothing_back),
         ("perdure.sdk.api.streams.StreamWriter.on_channel_end", _forget_sent),
     ],
 )

@@ -19,12 +19,12 @@ from tests.sim.test_rolling_upgrade import _is_formed, _versions
 
 from perdure.core.errors import PerdureError
 from perdure.core.ids import make_invocation_id, partition_key_of
-from perdure.engine.actions import Accepted, Existing
-from perdure.engine.apply_version import APPLY_VERSION, UNIQUE_KEYS
-from perdure.engine.commands import Invoke
-from perdure.engine.endings import CANCELED
-from perdure.engine.notifications import input_entry
-from perdure.engine.tables.gathering import CoalescingOptions
+from perdure.engine.commands.actions import Accepted, Existing
+from perdure.engine.commands.apply_version import APPLY_VERSION, UNIQUE_KEYS
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.notifications import input_entry
+from perdure.engine.outcomes import CANCELED
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import Completed, HandlerKind, Source, SourceKind, Target
 from perdure.engine.tables.unique import OnConflict
 

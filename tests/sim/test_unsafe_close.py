@@ -22,7 +22,7 @@ from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.membership import mark_lost
 from perdure.core.errors import HistoryForsaken, UnsafeCloseRefused
-from perdure.engine.actions import Accepted
+from perdure.engine.commands.actions import Accepted
 from perdure.node.partition.processor import Processor
 
 

@@ -22,7 +22,7 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import READER_SOURCE_MS
-from perdure.engine.actions import Accepted
+from perdure.engine.commands.actions import Accepted
 from perdure.engine.tables.invocations import HandlerKind, Target
 
 pytestmark = pytest.mark.slow

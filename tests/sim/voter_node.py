@@ -8,8 +8,8 @@ from tests.sim.ports import SimClock, SimEntropy
 from tests.sim.register_client import RegisterClient
 from tests.sim.voter_machine import JOURNAL_BYTES, Machine, Process, SimFolder, root_of
 
-from perdure.admin.api import voters
-from perdure.admin.api.requests import Request
+from perdure.admin.api.cluster import voters
+from perdure.admin.api.http.requests import Request
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus
 from perdure.cluster.control.membership import Membership
 from perdure.cluster.control.register_cache import retry_until_available

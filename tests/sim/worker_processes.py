@@ -21,10 +21,10 @@ from tests.sim.worker_history import CONCURRENCY, History
 from tests.sim.worker_program import WORKER, make_app
 
 from perdure.core.limits import DELIVERY_MS_MAX, FENCE_FRESH_MS
-from perdure.node.connected.processes import ConnectedWorkers, WorkerInfo
-from perdure.node.connected.workers import Workers
 from perdure.node.invoker.service_clients import ServiceCaller
 from perdure.node.registry.catalogue import Catalogue, locate
+from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo
+from perdure.node.workers.workers import Workers
 from perdure.sdk.serving.connecting import NODE_HEADER, NODES_HEADER, Connector, Program
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.web.codec_selection import make_client_codec

@@ -24,6 +24,7 @@ from perdure.core.errors import ObjectStoreRefused, ObjectStoreUnavailable
 from perdure.core.limits import OBJECT_WHOLE_BYTES_MAX
 from perdure.storage import s3_store
 from perdure.storage.disk import OsFile
+from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import (
     ABSENT,
     ConditionFailed,
@@ -33,7 +34,6 @@ from perdure.storage.object_store import (
     ObjectStore,
 )
 from perdure.storage.s3_store import S3Options, S3Store
-from perdure.storage.sealed_store import SealedStore
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ import pytest
 from tests.conformance.services import install_packages
 from tests.ui.vendoring import CHECKSUM, FOLDER, JOINED, checksum, join
 
-from perdure.admin.ui.joining import join_modules
+from perdure.admin.ui.bundler import join_modules
 
 HERE = Path(__file__).parent
 NODE = Path(sys.executable).parent / "node"

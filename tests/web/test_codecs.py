@@ -17,7 +17,7 @@ from perdure.web.codec_interface import (
     ResponseHead,
 )
 from perdure.web.codec_selection import make_client_codec, make_server_codec
-from perdure.web.refusals import HEAD_TOO_LARGE
+from perdure.web.error_responses import HEAD_TOO_LARGE
 
 PAIRS = [(client, server) for client in CODECS for server in CODECS]
 BODIES = st.lists(st.binary(max_size=300), min_size=1, max_size=6)

@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 
 import perdure
-from perdure.admin.api.json_types import Json
+from perdure.admin.api.dashboard.query import Rows
+from perdure.admin.api.http.json_types import Json
+from perdure.admin.api.http.requests import Error
+from perdure.admin.api.http.routes import VERSION_MAX, Route, Success
 from perdure.admin.api.openapi.schema_names import REFERENCE_PREFIX, with_published_names
-from perdure.admin.api.query import Rows
-from perdure.admin.api.requests import Error
-from perdure.admin.api.routes import VERSION_MAX, Route, Success
 
 _REFERENCE = REFERENCE_PREFIX + "{name}"
 # Any request may exceed the limit of requests, or meet a bug.

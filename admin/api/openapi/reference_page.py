@@ -10,9 +10,9 @@ from typing import Any, get_args
 import msgspec
 
 from perdure.admin.api.application import ROUTES
+from perdure.admin.api.http.routes import Route
 from perdure.admin.api.openapi.schema_names import published_title
-from perdure.admin.api.routes import Route
-from perdure.node.access.rights import PublicAccess
+from perdure.node.access.permissions import PublicAccess
 
 _INTRODUCTION = """\
 # Admin API

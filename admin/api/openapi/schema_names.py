@@ -6,7 +6,7 @@ When you rename a class that appears in the document, add a row here to keep its
 
 from typing import Any
 
-from perdure.admin.api.json_types import Json
+from perdure.admin.api.http.json_types import Json
 
 REFERENCE_PREFIX = "#/components/schemas/"
 

@@ -4,7 +4,7 @@ from typing import Any, cast
 
 import msgspec
 
-from perdure.admin.api.deployment_json import describe_input, describe_output
+from perdure.admin.api.deployments.deployment_json import describe_input, describe_output
 from perdure.admin.api.openapi.invocation_paths import (
     INVOCATION_ID,
     INVOCATION_SCHEMAS,

@@ -7,8 +7,8 @@ from typing import Any
 
 import msgspec
 
-from perdure.admin.api.audit import list_audit_lines
-from perdure.admin.api.requests import Request
+from perdure.admin.api.auth.audit import list_audit_lines
+from perdure.admin.api.http.requests import Request
 from perdure.core.errors import PartitionUnavailable
 from perdure.node.access.audit import AuditedRequest, Event, Head
 from perdure.node.access.audit_file import AuditFiles

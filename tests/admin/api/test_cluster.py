@@ -16,12 +16,12 @@ from tests.sim.leadership_scenarios import play, wait_until_balanced
 from tests.sim.ports import SimClock
 from tests.sim.simulated_leadership import SimNode, SimulatedLeadership
 
-from perdure.admin.api import hosts
-from perdure.admin.api.cluster import ROUTES
-from perdure.admin.api.context import Context, respond
-from perdure.admin.api.node_info import get_cluster_health
-from perdure.admin.api.requests import Request
-from perdure.admin.api.routes import Router
+from perdure.admin.api.cluster import hosts
+from perdure.admin.api.cluster.node_info import get_cluster_health
+from perdure.admin.api.cluster.nodes import ROUTES
+from perdure.admin.api.http.context import Context, respond
+from perdure.admin.api.http.requests import Request
+from perdure.admin.api.http.routes import Router
 from perdure.admin.maintenance.cluster_access import ClusterAccess
 from perdure.admin.maintenance.cluster_status import clustered_status
 from perdure.cluster.protocol.failure_detector import NodeState

@@ -6,13 +6,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from perdure.admin.api.deployment_json import (
+from perdure.admin.api.deployments.deployment_json import (
     deployment_item,
     describe_input,
     describe_output,
     service_json,
 )
-from perdure.admin.api.json_types import to_document
+from perdure.admin.api.http.json_types import to_document
 from perdure.node.registry.catalogue import Defaults
 from perdure.node.registry.manifest import parse_manifest
 from perdure.node.registry.model import Deployment, Handler, Service

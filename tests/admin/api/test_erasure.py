@@ -11,7 +11,7 @@ from tests.admin.api.running_node import RunningNode, wait_for
 from tests.cli.terminal import Terminal
 from tests.planted_text import files_with
 
-from perdure.admin.api import erasure
+from perdure.admin.api.erasure import erase as erasure
 from perdure.admin.maintenance import scrub_progress
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.node.config.model import Config

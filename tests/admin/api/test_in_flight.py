@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from tests.admin.api.running_node import RunningNode, wait_for
 
-from perdure.admin.api.in_flight import poll_forever
-from perdure.admin.api.json_types import format_time
-from perdure.admin.api.totals_history import MINUTE_MS, InFlightPoint, TotalsHistory
+from perdure.admin.api.dashboard.in_flight import poll_forever
+from perdure.admin.api.http.json_types import format_time
+from perdure.admin.api.http.totals_history import MINUTE_MS, InFlightPoint, TotalsHistory
 from perdure.core.clock import SystemClock
 from perdure.core.errors import PartitionUnavailable
 

@@ -6,8 +6,8 @@ from datetime import datetime
 import pytest
 from tests.admin.api.running_node import RunningNode, wait_for
 
-from perdure.admin.api import invocation_reading
-from perdure.admin.api.invocation_filter import Filter
+from perdure.admin.api.invocations import reading
+from perdure.admin.api.invocations.filters import Filter
 from perdure.core.ids import parse_invocation_id
 from perdure.engine.tables.invocations import Completed, Invocation
 
@@ -60,7 +60,7 @@ def test_newest_come_first(server: RunningNode, limit: int) -> None:
 
 
 def test_long_rows_end_page_early(server: RunningNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(invocation_reading, "INSPECTION_BYTES_MAX", 900)
+    monkeypatch.setattr(reading, "INSPECTION_BYTES_MAX", 900)
     sent = {server.send(f"/Keyed/long-{number}/put/send", "x") for number in range(5)}
     for invocation in sent:
         server.wait_status(invocation, "completed")
@@ -176,7 +176,7 @@ def test_journal_pages(
     target = server.send("/Probe/step/send", "x")
     server.wait_status(target, "completed")
     whole = server.describe(target)["journal"]
-    monkeypatch.setattr(invocation_reading, "INSPECTION_BYTES_MAX", bytes_max)
+    monkeypatch.setattr(reading, "INSPECTION_BYTES_MAX", bytes_max)
     found: list[object] = []
     start = 0
     while True:

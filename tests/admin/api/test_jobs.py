@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from tests.admin.api.running_node import RunningNode, wait_for
 
-from perdure.admin.api.job import Job, JobStatus, Matches
+from perdure.admin.api.http.job_registry import Job, JobStatus, Matches
 from perdure.core.errors import PartitionUnavailable
 
 

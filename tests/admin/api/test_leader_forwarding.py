@@ -10,18 +10,19 @@ import pytest
 from tests.admin.api.running_node import RunningNode
 from tests.cluster.transport.fabric_harness import FabricHarness, on_tls
 
-from perdure.admin.api import invocation_batches, invocations, leader_forwarding
 from perdure.admin.api.application import ROUTES
-from perdure.admin.api.context import respond
-from perdure.admin.api.invocation_listing import list_invocations
-from perdure.admin.api.leader_forwarding import (
+from perdure.admin.api.http import forwarding
+from perdure.admin.api.http.context import respond
+from perdure.admin.api.http.forwarding import (
     ForwardRequest,
     LeaderForwarder,
     by_invocation,
 )
-from perdure.admin.api.permissions import names_invocation
-from perdure.admin.api.requests import Request, Response
-from perdure.admin.api.routes import Route, Router
+from perdure.admin.api.http.permissions import names_invocation
+from perdure.admin.api.http.requests import Request, Response
+from perdure.admin.api.http.routes import Route, Router
+from perdure.admin.api.invocations import actions, batches
+from perdure.admin.api.invocations.listing import list_invocations
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.clock import SystemClock
 from perdure.core.errors import NotFound, PartitionUnavailable, Unprocessable
@@ -162,7 +163,7 @@ def test_other_node_answers_about_itself_whatever_it_leads(led: set[int]) -> Non
 
 
 def test_too_long_response_is_not_forwarded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leader_forwarding, "ADMIN_FORWARD_BYTES_MAX", 5)
+    monkeypatch.setattr(forwarding, "ADMIN_FORWARD_BYTES_MAX", 5)
 
     async def check(harness: FabricHarness) -> None:
         one, two = await harness.pair()
@@ -176,7 +177,7 @@ def test_too_long_response_is_not_forwarded(monkeypatch: pytest.MonkeyPatch) -> 
 def test_batch_is_split_by_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(leader_forwarding, "ROUTE_TIMEOUT_MS", 50)
+    monkeypatch.setattr(forwarding, "ROUTE_TIMEOUT_MS", 50)
 
     async def check(harness: FabricHarness) -> None:
         one, two = await harness.pair()
@@ -192,7 +193,7 @@ def test_batch_is_split_by_leader(
         context = SimpleNamespace(
             gateway=SimpleNamespace(partition_count=COUNT), forwarder=sender.forwarder
         )
-        router = Router((*invocations.ROUTES, *invocation_batches.ROUTES))
+        router = Router((*actions.ROUTES, *batches.ROUTES))
         target = "/internal/invocations_batch_operations/restart-as-new"
         match = router.match("POST", target)
         body = {"invocation_ids": [*ids, without_leader], "deployment": "keep"}
@@ -246,7 +247,7 @@ def test_leaders_of_older_releases_list_without_order() -> None:
 
 
 def test_request_without_leader_fails_after_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leader_forwarding, "ROUTE_TIMEOUT_MS", 50)
+    monkeypatch.setattr(forwarding, "ROUTE_TIMEOUT_MS", 50)
 
     async def check(harness: FabricHarness) -> None:
         one, two = await harness.pair()

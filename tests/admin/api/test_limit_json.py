@@ -5,14 +5,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from perdure.admin.api.json_types import to_document
-from perdure.admin.api.limit_json import (
+from perdure.admin.api.flow_control.limit_json import (
     LimitRule,
     format_rate,
     listed_rule,
     parse_rate,
     rule_from,
 )
+from perdure.admin.api.http.json_types import to_document
 from perdure.core.errors import Unprocessable
 from perdure.engine.tables.ruleset import Rule
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from tests.admin.api.running_node import RunningNode, request, wait_for
 
-from perdure.admin.api.leader_forwarding import LeaderForwarder
+from perdure.admin.api.http.forwarding import LeaderForwarder
 from perdure.core.ids import partition_of
 from perdure.engine.tables.pools import home_key
 

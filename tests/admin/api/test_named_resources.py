@@ -9,7 +9,7 @@ import pytest
 from tests.admin.api.running_node import RunningNode, wait_for
 
 from perdure.admin.api.application import ROUTES
-from perdure.admin.api.find import Hit
+from perdure.admin.api.dashboard.search import Hit
 
 PLACES = Path(__file__).resolve().parents[3] / "admin/ui/static/lib/places.js"
 KINDS = {

@@ -8,22 +8,22 @@ from typing import Any
 import msgspec
 import pytest
 
-from perdure.admin.api import explanation
-from perdure.admin.api.awaited import AwaitedStep
-from perdure.admin.api.explanation import Why
-from perdure.admin.api.invocation_listing import list_invocations, look_up_invocations
-from perdure.admin.api.json_types import format_time
-from perdure.admin.api.leader_forwarding import ForwardedResponse, ForwardRequest, LeaderForwarder
-from perdure.admin.api.requests import Request, error_response
-from perdure.admin.api.schedules import list_schedules
-from perdure.admin.api.waiting_chain import Link
-from perdure.admin.api.why import Reason
+from perdure.admin.api.http.forwarding import ForwardedResponse, ForwardRequest, LeaderForwarder
+from perdure.admin.api.http.json_types import format_time
+from perdure.admin.api.http.requests import Request, error_response
+from perdure.admin.api.invocations import explanation
+from perdure.admin.api.invocations.awaited import AwaitedStep
+from perdure.admin.api.invocations.explanation import Why
+from perdure.admin.api.invocations.listing import list_invocations, look_up_invocations
+from perdure.admin.api.invocations.status_reason import Reason
+from perdure.admin.api.invocations.wait_graph import Link
+from perdure.admin.api.triggers.schedules import list_schedules
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.clock import SystemClock
 from perdure.core.errors import NotFound, NotImplementedHere, PartitionUnavailable
 from perdure.core.ids import PartitionId, format_invocation_id, make_invocation_id
 from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.rights import make_grant
+from perdure.node.access.permissions import make_grant
 
 Document = dict[str, Any]
 COUNT = 4

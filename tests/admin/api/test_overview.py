@@ -6,9 +6,8 @@ from urllib.parse import quote, urlencode
 import pytest
 from tests.admin.api.running_node import RunningNode, wait_for
 
-from perdure.admin.api import overview
-from perdure.admin.api.deployment_json import DeploymentTotal
-from perdure.admin.api.totals import (
+from perdure.admin.api.dashboard import overview
+from perdure.admin.api.dashboard.totals import (
     FailureGroup,
     KeyQueue,
     ServiceTotal,
@@ -16,6 +15,7 @@ from perdure.admin.api.totals import (
     Totals,
     merge,
 )
+from perdure.admin.api.deployments.deployment_json import DeploymentTotal
 from perdure.core.errors import PartitionUnavailable
 
 EARLY, LATE = "2026-01-01T00:00:00.000Z", "2026-01-02T00:00:00.000Z"

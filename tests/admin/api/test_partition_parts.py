@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from perdure.admin.api.leader_forwarding import OtherNode
-from perdure.admin.api.partition_parts import query_other_nodes, query_partitions
+from perdure.admin.api.http.forwarding import OtherNode
+from perdure.admin.api.http.scatter import query_other_nodes, query_partitions
 from perdure.core.errors import PartitionUnavailable
 
 HEALTHY, DOWN, STALLED = OtherNode(1, 0), OtherNode(2, 2), OtherNode(3, None)

@@ -7,7 +7,7 @@ import pytest
 from tests.admin.api.running_node import RunningNode
 
 from perdure.admin.api.application import ROUTES
-from perdure.admin.api.request_fields import check_fields, check_query
+from perdure.admin.api.http.request_fields import check_fields, check_query
 from perdure.cli.admin_client import AdminClient
 from perdure.core.errors import Unprocessable
 

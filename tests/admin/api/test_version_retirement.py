@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode, wait_for
 from tests.sdk.connected_processes import connected, write_program
 
-from perdure.admin.api import version_retirement
-from perdure.node.connected.retirement import VERSION_KEPT_MS
+from perdure.admin.api.deployments import version_retirement
 from perdure.node.registry.model import Registry
+from perdure.node.workers.retirement import VERSION_KEPT_MS
 
 pytestmark = pytest.mark.slow
 

@@ -11,10 +11,10 @@ import pytest
 from tests.admin.api.running_node import RunningNode, wait_for
 from tests.sim.loop import SimLoop, run
 
-from perdure.admin.api.watch import events
+from perdure.admin.api.dashboard.watch import events
 from perdure.core.ids import format_invocation_id, make_invocation_id
 from perdure.core.limits import WATCH_STREAMS_MAX
-from perdure.node.partition.hints import (
+from perdure.node.partition.change_feed import (
     NOTIFICATIONS_PENDING_MAX,
     RESET,
     ChangeFeed,

@@ -4,7 +4,7 @@ import pytest
 from tests.admin.metrics.metrics_harness import ScenarioRunner, ask
 
 from perdure.admin.metrics.collector import collect_access
-from perdure.node.access.gate import AccessTable, Authenticator
+from perdure.node.access.authenticator import AccessTable, Authenticator
 from perdure.node.access.keys import make_key
 from perdure.node.access.register import Access, AuthMode, Port
 

@@ -2,9 +2,17 @@
 
 import msgspec
 import pytest
-from tests.admin.api.test_why import BACKING_OFF, INVOKED, ME, PROGRESS, SPEC, completed, session
+from tests.admin.api.test_status_reason import (
+    BACKING_OFF,
+    INVOKED,
+    ME,
+    PROGRESS,
+    SPEC,
+    completed,
+    session,
+)
 
-from perdure.admin.api.invocation_json import summary
+from perdure.admin.api.invocations.invocation_json import summary
 from perdure.admin.invocation_status import STATUSES
 from perdure.admin.sql.invocation_columns import INVOCATION, stored_row
 from perdure.admin.sql.read_view import ReadView

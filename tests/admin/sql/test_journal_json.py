@@ -7,8 +7,8 @@ from tests.engine import entries as e
 
 from perdure.admin.sql.journal_json import entry_json, entry_lite_json, entry_name, entry_type
 from perdure.core.ids import InvocationId, format_invocation_id
-from perdure.engine.attempt_effects import Append, CompleteRun
-from perdure.engine.notifications import cancel_signal, invocation_id, state_keys, void
+from perdure.engine.commands.effects import Append, CompleteRun
+from perdure.engine.invocations.notifications import cancel_signal, invocation_id, state_keys, void
 from perdure.engine.tables.journal import Entry
 from perdure.proto.frames import MessageType as T
 

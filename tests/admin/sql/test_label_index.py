@@ -5,9 +5,9 @@ from tests.admin.sql.query_harness import run_sql
 from tests.engine import entries as e
 from tests.engine.engine_harness import DAY_MS, EngineHarness
 
-from perdure.engine.apply_version import LABELS, VERSIONS
-from perdure.engine.commands import Invoke, RaiseApplyVersion
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.apply_version import LABELS, VERSIONS
+from perdure.engine.commands.commands import Invoke, RaiseApplyVersion
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import Source, SourceKind
 
 COUNT = 3000

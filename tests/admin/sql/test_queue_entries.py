@@ -8,9 +8,9 @@ from tests.engine.engine_harness import DAY_MS, FIRST_MS, EngineHarness
 from tests.engine.entries import exclusive, output
 
 from perdure.core.ids import format_invocation_id
-from perdure.engine.attempt_effects import BackOff
-from perdure.engine.commands import Kill, PatchState
-from perdure.engine.endings import CANCELED, KILLED
+from perdure.engine.commands.commands import Kill, PatchState
+from perdure.engine.commands.effects import BackOff
+from perdure.engine.outcomes import CANCELED, KILLED
 from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.ruleset import Rule
 

@@ -27,7 +27,7 @@ from perdure.core.errors import (
 )
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import format_invocation_id, make_invocation_id, partition_of
-from perdure.node.access.rights import make_grant
+from perdure.node.access.permissions import make_grant
 
 pytestmark = pytest.mark.slow
 

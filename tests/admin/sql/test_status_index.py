@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.admin.api.test_why import session
+from tests.admin.api.test_status_reason import session
 from tests.admin.sql.query_harness import QueryOutcome, run_sql
 from tests.admin.sql.test_against_model import STEP, invocations, status_of
 from tests.engine import entries as e

@@ -26,7 +26,7 @@ from tests.cluster.transport.fabric_harness import (
 
 from perdure.cluster.control.membership import Identify
 from perdure.cluster.protocol.log_messages import GetSegmentStates
-from perdure.cluster.transport import old_wires
+from perdure.cluster.transport import legacy_protocol
 from perdure.cluster.transport.authentication import NODE_NAME, DerivedCertificates
 from perdure.cluster.transport.certificates import make_certificates
 from perdure.cluster.transport.grpc_network import CONNECT, GrpcNetwork
@@ -342,7 +342,7 @@ def test_old_node_with_certificates_is_refused() -> None:
         network = network_at()
         address = await network.listen(listener)
         async with _channel(address, None) as channel:
-            call = channel.stream_stream(old_wires.METHOD)()
+            call = channel.stream_stream(legacy_protocol.METHOD)()
             await call.write(b"\x10\0")
             await call.done_writing()
             assert await call.code() == grpc.StatusCode.UNIMPLEMENTED

@@ -12,8 +12,8 @@ from tests.engine.test_chunked_state import (
     update,
 )
 
-from perdure.engine.apply_version import CHUNKED_STATE, VERSIONS
-from perdure.engine.commands import RaiseApplyVersion
+from perdure.engine.commands.apply_version import CHUNKED_STATE, VERSIONS
+from perdure.engine.commands.commands import RaiseApplyVersion
 from perdure.engine.tables.chunking import join_value, split_value
 
 NOISE = shake_128(b"noise").digest(300_000)

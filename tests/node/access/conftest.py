@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode
 
 from perdure.node.access.keys import digest_of, format_digest, make_key
+from perdure.node.access.permissions import Role
 from perdure.node.access.register import AuthMode
-from perdure.node.access.rights import Role
 from perdure.node.config.enums import MetricsAccess
 from perdure.node.config.model import AuthConfig, Config
 

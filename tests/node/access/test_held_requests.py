@@ -12,7 +12,7 @@ from tests.web.loopback import Echo, connect, run, until
 
 from perdure.core.errors import CredentialsRefused, PerdureError
 from perdure.core.limits import HELD_BODY_BYTES_MAX
-from perdure.node.access.gate import AccessTable, Authenticator
+from perdure.node.access.authenticator import AccessTable, Authenticator
 from perdure.node.access.identities import IdentityRules
 from perdure.node.access.issuers import ISSUER_RETRY_MS, Issuers
 from perdure.node.access.register import Access, AuthMode, Port

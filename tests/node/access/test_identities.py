@@ -3,9 +3,9 @@
 from typing import Any, cast
 
 import pytest
-from tests.node.access.test_gate import KEYS, SHOP, FixedClock
+from tests.node.access.test_authenticator import KEYS, SHOP, FixedClock
 
-from perdure.admin.api.request_recorder import client_address
+from perdure.admin.api.http.request_recorder import client_address
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import (
     CredentialsMissing,
@@ -14,11 +14,11 @@ from perdure.core.errors import (
     NoRuleFits,
 )
 from perdure.node.access.access_file import parse_access
-from perdure.node.access.gate import Authenticator, compile_access
+from perdure.node.access.authenticator import Authenticator, compile_access
 from perdure.node.access.identities import IdentityRules, read_names
 from perdure.node.access.issuers import Issuers
+from perdure.node.access.permissions import Permission, make_grant
 from perdure.node.access.register import Access, ApiKey, AuthMode, Port
-from perdure.node.access.rights import Permission, make_grant
 from perdure.web.codec_interface import Headers, RequestHead
 from perdure.web.exchange import Exchange, Responder
 

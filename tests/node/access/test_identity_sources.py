@@ -23,8 +23,8 @@ from perdure.node.access.identity_sources import (
     set_issuer,
     set_proxy,
 )
+from perdure.node.access.permissions import make_grant
 from perdure.node.access.register import Access, AuthMode
-from perdure.node.access.rights import make_grant
 from perdure.node.access.rules import Issuer, Proxy, Rule
 from perdure.node.config.model import Config
 

@@ -25,7 +25,7 @@ from perdure.node.access.issuers import (
     TOKEN_CHECKS_PER_SECOND,
     Issuers,
 )
-from perdure.node.access.rights import Permission
+from perdure.node.access.permissions import Permission
 from perdure.node.access.rules import Issuer, RuleText, check_issuer_url, read_rules
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from perdure.core.unix_sockets import peer_user
 from perdure.node.access import local_user
-from perdure.node.access.rights import Permission
+from perdure.node.access.permissions import Permission
 from perdure.web.codec_interface import Headers, RequestHead
 from perdure.web.exchange import Exchange
 

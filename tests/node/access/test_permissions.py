@@ -14,7 +14,7 @@ from tests.node.access.conftest import KEYS, bearer
 from perdure.admin.api.application import ROUTES
 from perdure.core.hashing import idempotent_invocation_id
 from perdure.core.ids import format_awakeable_id, format_invocation_id
-from perdure.node.access.rights import Role
+from perdure.node.access.permissions import Role
 
 TABLE = Path(__file__).with_name("permissions.txt")
 CALLERS = ("nobody", "expired", "limited", *Role)

@@ -8,10 +8,10 @@ from tests.admin.api.running_node import HttpResponse, RunningNode, wait_for
 from tests.node.access.conftest import KEYS, bearer
 
 from perdure.admin.api.application import ROUTES
-from perdure.admin.api.request_recorder import CONFIDENTIAL, is_change, is_read
+from perdure.admin.api.http.request_recorder import CONFIDENTIAL, is_change, is_read
 from perdure.node.access.audit import Verifier
 from perdure.node.access.audit_file import list_files
-from perdure.node.access.rights import Permission
+from perdure.node.access.permissions import Permission
 
 MARK = "mark4711"  # in all that is private
 

@@ -6,6 +6,7 @@ import pytest
 from perdure.core.errors import BadRequest, Conflict, NotFound
 from perdure.core.limits import API_KEYS_MAX, METADATA_VALUE_BYTES_MAX
 from perdure.node.access.keys import digest_of, make_key
+from perdure.node.access.permissions import make_grant
 from perdure.node.access.register import (
     Access,
     ApiKey,
@@ -18,7 +19,6 @@ from perdure.node.access.register import (
     roll_key,
     set_auth_mode,
 )
-from perdure.node.access.rights import make_grant
 
 
 def _digest(secret: int, made_at_ms: int = 0, expires_at_ms: int | None = None) -> KeyDigest:

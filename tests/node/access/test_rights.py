@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from perdure.core.errors import RightMissing
+from perdure.node.access.authenticator import check_permission
 from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.gate import check_permission
-from perdure.node.access.rights import ROLE_PERMISSIONS, Permission, Role, make_grant
+from perdure.node.access.permissions import ROLE_PERMISSIONS, Permission, Role, make_grant
 
 # The table of docs/security.md: c for call and so on, in the order of the rights.
 TABLE = {

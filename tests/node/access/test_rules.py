@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from perdure.core.errors import NoRuleFits
-from perdure.node.access.rights import Permission
+from perdure.node.access.permissions import Permission
 from perdure.node.access.rules import RuleText, find_grants, read_rules
 
 

@@ -14,6 +14,7 @@ from perdure.core.structured_logging import EventLogger
 from perdure.node.access.access_file import AccessFile, parse_access
 from perdure.node.access.file_digests import FileDigests
 from perdure.node.access.keys import digest_of, format_digest, make_key
+from perdure.node.access.permissions import make_grant
 from perdure.node.access.register import (
     LEGACY_ACCESS,
     Access,
@@ -24,10 +25,9 @@ from perdure.node.access.register import (
     add_key,
     set_auth_mode,
 )
-from perdure.node.access.rights import make_grant
 from perdure.node.access.store import AccessStore, create_access
 from perdure.node.config.model import AuthConfig, Config, IngressConfig
-from perdure.node.runtime.door_setup import make_authenticators
+from perdure.server.setup.auth import make_authenticators
 from perdure.storage.disk import OsDisk
 
 DEADLINE_SECONDS = 20.0

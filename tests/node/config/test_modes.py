@@ -18,8 +18,8 @@ from perdure.node.config.model import TABLES, Config, Setting
 from perdure.node.config.modes import Mode, Risk
 from perdure.node.config.resolution import SETTINGS, ResolvedConfig, resolve
 from perdure.sdk.serving.command_line import _find_ignored, _parser
+from perdure.server.engine_processes.config import process_configs
 from perdure.server.node import Node
-from perdure.server.workers.worker_config import process_configs
 
 _SETTINGS = {each.key: each for each in SETTINGS.values()}
 _SERVERS = {

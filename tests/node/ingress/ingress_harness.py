@@ -20,7 +20,7 @@ from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.executor import SingleThreadExecutor
 from perdure.core.ids import PartitionId
-from perdure.node.access.gate import Authenticator, compile_access
+from perdure.node.access.authenticator import Authenticator, compile_access
 from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.access.register import Access, AuthMode, Port
 from perdure.node.bootstrap.node_identity import establish_identity

@@ -11,7 +11,7 @@ from tests.node.ingress.client import Client, Reply
 from tests.node.ingress.ingress_harness import ScenarioRunner
 
 from perdure.core.ids import parse_invocation_id
-from perdure.engine.commands import AdoptRules
+from perdure.engine.commands.commands import AdoptRules
 from perdure.engine.tables.invocations import Scheduled
 from perdure.engine.tables.ruleset import Rule, rule_key
 from perdure.node.registry.pool_members import HandlerPools, Pool

@@ -7,11 +7,11 @@ from typing import Any, cast
 import pytest
 
 from perdure.core.clock import SystemClock
+from perdure.node.access.authenticator import Authenticator
 from perdure.node.access.caller import Caller
-from perdure.node.access.gate import Authenticator
-from perdure.node.connected.announcement import Announced, Announcement, announce, uri_of
 from perdure.node.ingress.connect import ConnectEndpoint
 from perdure.node.registry.model import Registry
+from perdure.node.workers.registration import Announced, Announcement, announce, uri_of
 from perdure.web.codec_interface import RequestHead
 from perdure.web.exchange import Exchange
 

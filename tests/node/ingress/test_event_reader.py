@@ -5,7 +5,7 @@ import asyncio
 from tests.web.loopback import until
 
 from perdure.core.errors import OutcomeUnknown
-from perdure.engine.stream_commands import StreamResult
+from perdure.engine.commands.stream_commands import StreamResult
 from perdure.engine.tables.streams import StreamRewrite
 from perdure.node.ingress.event_reader import EventReader
 from perdure.node.streams.requests import Read, StreamResponse

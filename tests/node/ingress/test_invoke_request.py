@@ -10,7 +10,7 @@ from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound, PerdureE
 from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
 from perdure.core.ids import partition_key_of
 from perdure.core.limits import KEY_BYTES_MAX
-from perdure.engine.commands import Invoke
+from perdure.engine.commands.commands import Invoke
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
 from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.ingress.invoke_request import make_invoke

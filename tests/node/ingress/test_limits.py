@@ -17,7 +17,7 @@ from perdure.core.ids import (
     format_invocation_id,
     parse_invocation_id,
 )
-from perdure.engine.commands import Signal
+from perdure.engine.commands.commands import Signal
 from perdure.node.access.caller import ANONYMOUS
 from perdure.node.ingress.application import IngressOptions
 from perdure.node.ingress.awakeables import make_signal

@@ -16,7 +16,7 @@ from perdure.core.ids import (
     make_invocation_id,
     parse_invocation_id,
 )
-from perdure.engine.commands import Cancel, Kill
+from perdure.engine.commands.commands import Cancel, Kill
 from perdure.node.ingress.awakeables import read_value
 from perdure.node.registry.model import Registry
 

@@ -16,9 +16,9 @@ from perdure.core.limits import (
     MESSAGE_BYTES_MAX,
     RECORD_BYTES_MAX,
 )
-from perdure.engine.actions import Recorded
-from perdure.engine.attempt_effects import Append, CompleteRun, Effect
-from perdure.engine.commands import Effects, encode_command
+from perdure.engine.commands.actions import Recorded
+from perdure.engine.commands.commands import Effects, encode_command
+from perdure.engine.commands.effects import Append, CompleteRun, Effect
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import HandlerKind, Pin
 from perdure.engine.tables.journal import Entry

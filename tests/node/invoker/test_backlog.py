@@ -9,8 +9,8 @@ from tests.engine.engine_harness import check_indexes
 from tests.golden.playbook import Playbook
 
 from perdure.core.limits import UNSENT_BYTES_MAX
-from perdure.engine.apply_version import INVOKED_INDEX, VERSIONS
-from perdure.engine.commands import RaiseApplyVersion
+from perdure.engine.commands.apply_version import INVOKED_INDEX, VERSIONS
+from perdure.engine.commands.commands import RaiseApplyVersion
 from perdure.engine.tables.invocations import Worker
 from perdure.engine.tables.table_rows import Rows
 from perdure.node.invoker.interfaces import Workers

@@ -18,7 +18,7 @@ from perdure.core.hashing import (
 )
 from perdure.core.ids import format_awakeable_id, partition_key_of
 from perdure.core.limits import KEY_BYTES_MAX
-from perdure.engine.attempt_effects import Append
+from perdure.engine.commands.effects import Append
 from perdure.engine.tables.invocations import FlowControl, HandlerKind, Target
 from perdure.engine.tables.journal import CallInfo
 from perdure.node.invoker.command_validation import check_command

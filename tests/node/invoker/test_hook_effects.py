@@ -4,9 +4,9 @@ import pytest
 from tests.engine.engine_harness import EngineHarness
 
 from perdure.core.entropy import SystemEntropy
-from perdure.engine.apply_version import APPLY_VERSION, VERSIONS
-from perdure.engine.attempt_effects import Attempted
-from perdure.engine.commands import AdoptRules, RaiseApplyVersion
+from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.commands.commands import AdoptRules, RaiseApplyVersion
+from perdure.engine.commands.effects import Attempted
 from perdure.engine.tables.invocations import HandlerKind, Target
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from perdure.engine.attempt_effects import AttemptFailed, Fail, PauseAttempt
+from perdure.engine.commands.effects import AttemptFailed, Fail, PauseAttempt
 from perdure.engine.tables.invocations import Failure
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.node.invoker.attempt_protocol import Behavior, Failed

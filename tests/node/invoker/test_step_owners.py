@@ -9,9 +9,9 @@ from tests.engine.entries import SERVICE, exclusive, run
 
 from perdure.core.ids import InvocationId
 from perdure.core.limits import CLAIMS_WAIT_MS, CONNECTED_RETURN_MS
-from perdure.engine.apply_version import STEP_OWNERS, VERSIONS
-from perdure.engine.attempt_effects import ReportSteps
-from perdure.engine.commands import Kill, RaiseApplyVersion
+from perdure.engine.commands.apply_version import STEP_OWNERS, VERSIONS
+from perdure.engine.commands.commands import Kill, RaiseApplyVersion
+from perdure.engine.commands.effects import ReportSteps
 from perdure.engine.tables.invocations import Invoked, RunningSteps, Target, Worker, lock_of
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.invoker.interfaces import OnClaims, WorkerState

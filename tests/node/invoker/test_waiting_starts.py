@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import pytest
 from tests.web.loopback import run
 
-from perdure.node.connected.workers import Workers
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedStart, WaitingStarts
+from perdure.node.workers.workers import Workers
 
 
 @pytest.mark.parametrize("awaited", ["process", "host"])

@@ -9,9 +9,9 @@ from tests.sim.loop import SimLoop, run
 from perdure.core.errors import HandlerFailed, NoDeployment, PartitionUnavailable
 from perdure.core.ids import InvocationId
 from perdure.core.limits import TIMERS_PER_RECORD_MAX
-from perdure.engine.actions import Outcome
-from perdure.engine.attempt_effects import AttemptFailed, BackOff
-from perdure.engine.commands import FireTimers
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.commands import FireTimers
+from perdure.engine.commands.effects import AttemptFailed, BackOff
 from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.node.invoker.delayed_failures import DelayedFailures

@@ -10,10 +10,10 @@ from tests.sim.simulated_node import HEALED, NodeLife, SimulatedNode
 
 from perdure.core.errors import PerdureError, ReadOnly
 from perdure.core.ids import make_invocation_id, partition_of
-from perdure.engine.actions import Existing, LeaderAnnounced, Outcome
-from perdure.engine.commands import AdoptRules, Invoke, Kill, TrimOutbox
-from perdure.engine.endings import KILLED
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.actions import Existing, LeaderAnnounced, Outcome
+from perdure.engine.commands.commands import AdoptRules, Invoke, Kill, TrimOutbox
+from perdure.engine.invocations.notifications import input_entry
+from perdure.engine.outcomes import KILLED
 from perdure.engine.tables.invocations import (
     Completed,
     FlowControl,

@@ -14,8 +14,7 @@ from tests.sim.ports import SimExecutor
 from perdure.core.errors import DataDirectoryTooNew, DiskFull, PartitionUnavailable
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import PartitionId, make_invocation_id
-from perdure.engine.attempt_effects import Append
-from perdure.engine.commands import (
+from perdure.engine.commands.commands import (
     RECORD_KIND_COMMAND,
     Announce,
     Command,
@@ -24,7 +23,8 @@ from perdure.engine.commands import (
     RaiseApplyVersion,
     encode_command,
 )
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.effects import Append
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Pin, Source, SourceKind, Target
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor

@@ -5,7 +5,7 @@ from tests.engine.engine_harness import EngineHarness
 from tests.sim.loop import SimLoop, run
 
 from perdure.core.errors import PartitionUnavailable
-from perdure.engine.commands import AdoptRules
+from perdure.engine.commands.commands import AdoptRules
 from perdure.engine.tables.ruleset import Rule, RuleRow
 from perdure.node.partition.rule_adoption import RULE_SET_RETRY_MS, RuleAdoption
 from perdure.node.ruleset.register import Ruleset

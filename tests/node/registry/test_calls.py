@@ -8,8 +8,8 @@ from tests.sim.ports import SimEntropy
 from perdure.core.clock import SystemClock
 from perdure.core.errors import BadRequest, NotFound, PerdureError
 from perdure.core.hashing import workflow_invocation_id
-from perdure.engine.commands import Invoke
-from perdure.engine.notifications import input_entry
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
 from perdure.node.registry.calls import HandlerCall, parse_handler_path, resolve
 from perdure.node.registry.catalogue import Catalogue, Defaults

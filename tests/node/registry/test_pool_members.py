@@ -4,7 +4,7 @@ import pytest
 from tests.node.registry.test_memberships import member
 
 from perdure.core.errors import BadRequest
-from perdure.engine.scopes import ScopeError
+from perdure.engine.pools.scopes import ScopeError
 from perdure.engine.tables.invocations import FlowControl, HandlerKind
 from perdure.engine.tables.ruleset import Membership
 from perdure.node.registry.memberships import put_membership

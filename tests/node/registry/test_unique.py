@@ -9,7 +9,7 @@ from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import BadRequest
 from perdure.core.ids import partition_key_of
-from perdure.engine.commands import Invoke
+from perdure.engine.commands.commands import Invoke
 from perdure.engine.tables.ruleset import Rule, Subscription
 from perdure.node.config.declared_limits import declared_rules, with_defaults
 from perdure.node.registry.catalogue import Catalogue, Defaults

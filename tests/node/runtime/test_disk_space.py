@@ -9,7 +9,7 @@ from tests.sim.test_compaction import CompactingLife
 
 from perdure.core.errors import DiskFull
 from perdure.core.limits import MIB
-from perdure.engine.commands import Command, Effects, Kill, Purge
+from perdure.engine.commands.commands import Command, Effects, Kill, Purge
 
 
 @pytest.mark.parametrize(

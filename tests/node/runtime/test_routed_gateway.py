@@ -22,9 +22,9 @@ from perdure.core.errors import (
 )
 from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
 from perdure.core.limits import ROUTE_RESULT_WAIT_MS, ROUTE_RETRY_MS_MAX, ROUTE_TIMEOUT_MS
-from perdure.engine.actions import Accepted, Existing, OperatorResult
-from perdure.engine.apply_version import FLOW_CONTROL
-from perdure.engine.commands import Kill, Signal
+from perdure.engine.commands.actions import Accepted, Existing, OperatorResult
+from perdure.engine.commands.apply_version import FLOW_CONTROL
+from perdure.engine.commands.commands import Kill, Signal
 from perdure.engine.tables.invocations import Completed, Result
 from perdure.node.partition.gateway import FoundInvocation, LocalPartition
 from perdure.node.partition.rpc_messages import (

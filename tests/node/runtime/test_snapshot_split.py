@@ -14,7 +14,7 @@ from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import DataDirectoryUnwritable, InvalidConfiguration, SnapshotForeign
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import partition_of
-from perdure.engine.commands import Announce, PatchState
+from perdure.engine.commands.commands import Announce, PatchState
 from perdure.engine.objects import state_entries
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.meta import META_KEY, Meta

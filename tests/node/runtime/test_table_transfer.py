@@ -13,7 +13,7 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.transport.interface import StreamHandler
 from perdure.core.errors import HistoryForsaken, PartitionUnavailable
 from perdure.core.ids import PartitionId
-from perdure.engine.commands import RECORD_KIND_COMMAND, Announce, encode_command
+from perdure.engine.commands.commands import RECORD_KIND_COMMAND, Announce, encode_command
 from perdure.engine.tables.meta import META_KEY, Meta, drop_partial
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor

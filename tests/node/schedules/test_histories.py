@@ -14,7 +14,7 @@ from tests.engine.entries import SERVICE, output
 from perdure.core.hashing import hash_parts, run_uuid
 from perdure.core.ids import make_invocation_id
 from perdure.engine import schedules
-from perdure.engine.commands import (
+from perdure.engine.commands.commands import (
     Command,
     Invoke,
     PauseSchedule,
@@ -23,7 +23,7 @@ from perdure.engine.commands import (
     PutSchedule,
     SchedulePlan,
 )
-from perdure.engine.notifications import input_entry
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.schedules import run_sink
 from perdure.engine.tables.invocations import Source, SourceKind
 from perdure.engine.tables.schedules import (

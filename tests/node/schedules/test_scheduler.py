@@ -13,7 +13,7 @@ from tests.sim.ports import SimClock, SimEntropy
 from tests.sim.registered_service import DEFAULTS, MANIFEST
 
 from perdure.core.errors import BadRequest, Overloaded
-from perdure.engine.commands import PutSchedule, ScheduleCommand
+from perdure.engine.commands.commands import PutSchedule, ScheduleCommand
 from perdure.engine.tables.schedules import (
     Definition,
     RunStatus,

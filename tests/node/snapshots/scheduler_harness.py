@@ -14,7 +14,7 @@ from tests.sim.table_backup import SimHeldTables, SimImage
 
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.ids import PartitionId, make_invocation_id, partition_key_of
-from perdure.engine.commands import Invoke
+from perdure.engine.commands.commands import Invoke
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts

@@ -16,7 +16,7 @@ from tests.sim.simulated_node import PARTITIONS, Request
 from perdure.core.errors import PartitionUnavailable, PerdureError, SnapshotsUnavailable
 from perdure.core.ids import partition_key_of, partition_of
 from perdure.core.limits import SNAPSHOT_CUT_MS, SNAPSHOT_KEEP_MS, SNAPSHOT_PAUSE_MS
-from perdure.engine.actions import Outcome
+from perdure.engine.commands.actions import Outcome
 from perdure.engine.tables.keys import outbox_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing, inbound_counter, outbox_counter

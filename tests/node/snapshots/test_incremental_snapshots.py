@@ -16,7 +16,7 @@ from tests.sim.table_backup import image_of, rows_of
 
 from perdure.core.errors import SnapshotDamaged, SnapshotsUnavailable
 from perdure.core.limits import MIB, SNAPSHOT_GRACE_MS
-from perdure.engine.apply_version import INCREMENTAL_SNAPSHOTS
+from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
 from perdure.node.snapshots import snapshot_files
 from perdure.node.snapshots.pack_pruning import find_unused_packs
@@ -34,8 +34,8 @@ from perdure.node.snapshots.snapshot_format import (
 )
 from perdure.node.snapshots.table_backup import LmdbTableBackup
 from perdure.node.snapshots.writer import SNAPSHOT_PRUNE_MS
+from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.kv_store import LmdbStore, read_rows
-from perdure.storage.sealed_store import SealedStore
 
 FINGERPRINT = "0f" * 16
 OWNER = snapshot_files.SnapshotOwner(

@@ -15,8 +15,8 @@ from tests.sim.registered_service import make_catalogue
 
 from perdure.core.errors import Overloaded, PerdureError
 from perdure.core.limits import MESSAGE_BYTES_MAX, SOURCE_PARKED_MAX
-from perdure.engine.actions import Outcome
-from perdure.engine.commands import AdoptRules, Ingest
+from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.commands import AdoptRules, Ingest
 from perdure.engine.tables.invocations import Invoked
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.ruleset import Connection, Subscription
@@ -28,7 +28,7 @@ from perdure.node.registry.templates import Template
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.sources import edits
 from perdure.node.sources.calls import SOURCE_PARKED_BYTES_MAX
-from perdure.node.sources.part_reading import ReadingPorts
+from perdure.node.sources.partition_consumer import ReadingPorts
 from perdure.node.sources.readers import (
     SOURCE_IDLE_MS,
     SOURCE_PARTITIONS_REFRESH_MS,

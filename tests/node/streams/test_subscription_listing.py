@@ -15,8 +15,8 @@ from tests.node.streams.test_subscriptions import act, send
 from tests.node.webhooks.receiver import SAMPLE, Receiver, Scene, serving, with_node
 from tests.web.loopback import until
 
-from perdure.admin.api.leader_forwarding import ForwardRequest
-from perdure.admin.api.stream_subscriptions import list_stream_subscriptions
+from perdure.admin.api.http.forwarding import ForwardRequest
+from perdure.admin.api.triggers.stream_subscriptions import list_stream_subscriptions
 from perdure.core.errors import PartitionUnavailable
 
 SHOWN = {

@@ -13,13 +13,13 @@ from tests.node.webhooks.receiver import JSON, Receiver, Scene, serving, with_no
 from tests.web.loopback import until
 
 from perdure.core.errors import NotImplementedHere, PartitionUnavailable
-from perdure.engine.apply_version import VERSIONS
+from perdure.engine.commands.apply_version import VERSIONS
 from perdure.engine.tables.streams import stream_group, stream_key
 from perdure.node.access.register import AuthMode
 from perdure.node.config.model import Config
 from perdure.node.registry.model import OnMaxAttempts
+from perdure.node.streams.notifier import WebhookGuard
 from perdure.node.streams.requests import ReadGrowth, StreamChanges
-from perdure.node.streams.wake_delivery import WebhookGuard
 
 ROOT = "/perdure/streams/room"
 SUBSCRIPTION = "__ds/subscriptions/s"

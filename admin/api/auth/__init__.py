@@ -1,0 +1,1 @@
+"""Endpoints for authentication, API keys and the audit log."""

@@ -1,0 +1,232 @@
+"""/perdure/access/sources: issuers of tokens, client certificates and a proxy, with their rules."""
+
+from typing import Annotated, Any
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.auth.api_keys import GrantedPermissions, check_role, permissions_json
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.json_types import Given, given
+from perdure.admin.api.http.requests import Request
+from perdure.core.errors import Conflict, Unprocessable
+from perdure.node.access.identity_sources import (
+    CERTIFICATES,
+    PROXY,
+    add_rule,
+    remove_rule,
+    remove_source,
+    rule_id,
+    rules_of,
+    set_issuer,
+    set_proxy,
+)
+from perdure.node.access.permissions import Permission
+from perdure.node.access.register import Access
+from perdure.node.access.rules import Issuer, Proxy, Rule, RuleText, read_rules
+
+_AT = "/perdure/access/sources"
+_Header = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9-]+$", max_length=100)]
+ROUTES = Routes("access")
+_CHANGE_ERRORS = (400, 409, 415, 422, 503)
+
+
+class NewRule(GrantedPermissions, kw_only=True):
+    """Permissions for callers that have all the claims in `when`, such as `{"groups": "shop"}`."""
+
+    when: dict[str, Any]
+
+
+class IdentityRule(NewRule, kw_only=True):
+    """A rule, whose ID is derived from its content. `is_in_file` marks access file rules."""
+
+    id: str
+    is_in_file: bool
+
+
+class SourceSettings(msgspec.Struct, kw_only=True):
+    """An issuer's settings, or the headers that a proxy uses to identify users.
+
+    An issuer requires `url` and `audience`, which must match its tokens. Set `jwks_url` if it has
+    no discovery document, and `client_id` and `scope` to enable web UI sign-in.
+    """
+
+    url: Given[str] = UNSET
+    audience: Given[str] = UNSET
+    jwks_url: Given[str] = UNSET
+    client_id: Given[str] = UNSET
+    scope: Given[str] = UNSET
+    user_header: Given[_Header] = UNSET
+    groups_header: Given[_Header] = UNSET
+    address_header: Given[_Header] = UNSET
+
+
+class IdentitySource(SourceSettings, kw_only=True):
+    """An identity source: `certificates`, `proxy` or the name of an issuer.
+
+    If `is_in_file` is true, it is defined in this node's access file and can only be changed there.
+    """
+
+    name: str
+    is_in_file: bool
+    rules: list[IdentityRule]
+
+
+class IdentitySources(msgspec.Struct):
+    """All identity sources that have settings or rules."""
+
+    sources: list[IdentitySource]
+
+
+@ROUTES.add("GET", _AT, permission=Permission.OWN)
+async def list_sources(context: Context, request: Request) -> IdentitySources:
+    """List identity sources (token issuers, client certificates and the proxy) and their rules."""
+    access = context.authenticators.store.table.access
+    names = [*sorted(access.issuers)]
+    names += [CERTIFICATES] if access.certificates else []
+    names += [PROXY] if access.proxy is not None else []
+    return IdentitySources([_source(context, name) for name in names])
+
+
+@ROUTES.add(
+    "PUT",
+    f"{_AT}/{{source}}",
+    permission=Permission.OWN,
+    body=SourceSettings,
+    errors=_CHANGE_ERRORS,
+)
+async def put_source(context: Context, request: Request) -> IdentitySource:
+    """Trust an issuer, or update the settings of an issuer or the proxy. Rules are unchanged."""
+    name, body = request.parameters["source"], request.json(SourceSettings)
+    _check_changeable(context, name)
+    if name == CERTIFICATES:
+        raise Unprocessable(
+            "client certificates have only rules here, not settings. Set their certificate "
+            "authority with tls.client-authority-file"
+        )
+    if name == PROXY:
+        request.ignore(
+            "it applies only to an issuer",
+            url=body.url,
+            audience=body.audience,
+            jwks_url=body.jwks_url,
+            client_id=body.client_id,
+            scope=body.scope,
+        )
+        known = Proxy()
+        proxy = Proxy(
+            user_header=(body.user_header or known.user_header).lower(),
+            groups_header=(body.groups_header or known.groups_header).lower(),
+            address_header=(body.address_header or known.address_header).lower(),
+        )
+        await context.authenticators.store.change(lambda access: set_proxy(access, proxy))
+    else:
+        if not body.url or not body.audience:
+            raise Unprocessable(
+                "an issuer requires `url` and `audience`, which must match its tokens"
+            )
+        request.ignore(
+            "it applies only to the proxy",
+            user_header=body.user_header,
+            groups_header=body.groups_header,
+            address_header=body.address_header,
+        )
+        if not body.client_id:
+            request.ignore("it requires `client_id`", scope=body.scope)
+        issuer = Issuer(
+            url=body.url,
+            audience=body.audience,
+            jwks_url=body.jwks_url or None,
+            client_id=body.client_id or None,
+            scope=body.scope or Issuer(url="", audience="").scope,
+        )
+        await context.authenticators.store.change(lambda access: set_issuer(access, name, issuer))
+    return _source(context, name)
+
+
+@ROUTES.add("DELETE", f"{_AT}/{{source}}", permission=Permission.OWN, errors=(404, 409, 503))
+async def delete_source(context: Context, request: Request) -> None:
+    """Remove an issuer, or all certificate or proxy rules. Affected callers are rejected."""
+    name = request.parameters["source"]
+    _check_changeable(context, name)
+    await context.authenticators.store.change(lambda access: remove_source(access, name))
+
+
+@ROUTES.add(
+    "POST",
+    f"{_AT}/{{source}}/rules",
+    permission=Permission.OWN,
+    body=NewRule,
+    status=201,
+    errors=(404, *_CHANGE_ERRORS),
+)
+async def create_rule(context: Context, request: Request) -> IdentityRule:
+    """Add a rule that grants permissions to callers from an identity source."""
+    name, body = request.parameters["source"], request.json(NewRule)
+    _check_changeable(context, name)
+    check_role(context, body.role or None, body.rights)
+    text = RuleText(
+        when=body.when,
+        role=body.role or None,
+        rights=body.rights,
+        services=body.services,
+        handlers=body.handlers,
+        keys=body.keys,
+    )
+    try:
+        (rule,) = read_rules([text])
+    except ValueError as error:
+        raise Unprocessable(str(error)) from error
+    await context.authenticators.store.change(lambda access: add_rule(access, name, rule))
+    return _rule(rule, is_in_file=False)
+
+
+@ROUTES.add(
+    "DELETE", f"{_AT}/{{source}}/rules/{{rule}}", permission=Permission.OWN, errors=(404, 409, 503)
+)
+async def delete_rule(context: Context, request: Request) -> None:
+    """Remove a rule. Callers that no other rule covers are rejected."""
+    name, id = request.parameters["source"], request.parameters["rule"]
+    _check_changeable(context, name)
+    await context.authenticators.store.change(lambda access: remove_rule(access, name, id))
+
+
+def _is_in_file(context: Context, name: str) -> bool:
+    file: Access = context.authenticators.store.from_file
+    return file.proxy is not None if name == PROXY else name in file.issuers
+
+
+def _check_changeable(context: Context, name: str) -> None:
+    """Checks that a source isn't in the access file, which wins over the register.
+
+    Raises:
+        Conflict: it is.
+    """
+    if _is_in_file(context, name):
+        raise Conflict(f"{name} is defined in the access file: change it there")
+
+
+def _source(context: Context, name: str) -> IdentitySource:
+    store = context.authenticators.store
+    in_file = _is_in_file(context, name)
+    from_file = rules_of(store.from_file, name) if in_file or name == CERTIFICATES else ()
+    source = IdentitySource(
+        name=name,
+        is_in_file=in_file,
+        rules=[
+            _rule(rule, is_in_file=rule in from_file) for rule in rules_of(store.table.access, name)
+        ],
+    )
+    proxy, issuer = store.table.access.proxy, store.table.access.issuers.get(name)
+    if name == PROXY and proxy is not None:
+        source.user_header, source.groups_header = proxy.user_header, proxy.groups_header
+        source.address_header = proxy.address_header
+    elif issuer is not None:
+        source.url, source.audience, source.scope = issuer.url, issuer.audience, issuer.scope
+        source.jwks_url, source.client_id = given(issuer.jwks_url), given(issuer.client_id)
+    return source
+
+
+def _rule(rule: Rule, *, is_in_file: bool) -> IdentityRule:
+    permissions = msgspec.structs.asdict(permissions_json(rule.grant))
+    return IdentityRule(**permissions, when=rule.when, id=rule_id(rule), is_in_file=is_in_file)

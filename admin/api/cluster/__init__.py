@@ -1,0 +1,1 @@
+"""Endpoints for nodes, partitions, logs, metadata, zones and snapshots."""

@@ -1,0 +1,244 @@
+"""Status of the cluster, its nodes and partitions as the admin API returns it. Pure.
+
+Nodes are named as people name them.
+"""
+
+from collections.abc import Iterable
+from typing import Annotated
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http.json_types import Count, Given, given
+from perdure.admin.maintenance.cluster_status import (
+    ClusterStatus,
+    NodeStatus,
+    PartitionStatus,
+    ReplicaStatus,
+)
+from perdure.admin.maintenance.failure_domains import find_zones
+from perdure.admin.maintenance.problem_types import Severity
+from perdure.admin.maintenance.problems import problems, removal_blockers
+from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.cluster.protocol.leader_zones import leader_zones
+
+Severities = Annotated[
+    str, msgspec.Meta(extra_json_schema={"enum": [each.name.lower() for each in Severity]})
+]
+State = Annotated[str, msgspec.Meta(extra_json_schema={"enum": [each.value for each in NodeState]})]
+
+
+class Node(msgspec.Struct, kw_only=True):
+    """A cluster node.
+
+    `leads` and `holds` count the partitions that it leads and stores. `clock_error_ms` is how far
+    its clock is ahead of the other nodes' clocks.
+    """
+
+    name: str
+    id: Count
+    generation: Count
+    state: State
+    is_controller: bool
+    roles: list[str]
+    storage: str
+    worker: str
+    metadata: str
+    leads: Count
+    holds: Count
+    loop_lag_ms: Count
+    is_disk_unfit: bool
+    addresses: dict[str, str]
+    zone: Given[str] = UNSET
+    host: Given[str] = UNSET
+    software: Given[str] = UNSET
+    clock_error_ms: Given[int] = UNSET
+
+
+class NodeDetail(Node, kw_only=True):
+    """A node, including anything that blocks its removal."""
+
+    held_by: list[str]
+
+
+class Nodes(msgspec.Struct):
+    """The nodes of the cluster."""
+
+    nodes: list[Node]
+
+
+class Replica(msgspec.Struct, kw_only=True):
+    """A partition's replica. `is_coming` is true while a new replica is copying the tables."""
+
+    node: str
+    role: str
+    applied_lsn: Count
+    durable_lsn: Count
+    is_coming: bool
+    lag_records: Given[Count] = UNSET
+
+
+class Partition(msgspec.Struct, kw_only=True):
+    """A partition, with its replicas and the nodes that store its log.
+
+    `pinned` is the preferred leader. `waits_for` and `waits_because` describe what is blocking a
+    takeover.
+    """
+
+    partition: Count
+    leader: str | None
+    epoch: Count
+    replicas: list[Replica]
+    segments: Count
+    nodeset: list[str]
+    trim_lsn: Count
+    is_frozen: bool
+    committed_lsn: Given[Count] = UNSET
+    pinned: Given[str] = UNSET
+    state: Given[str] = UNSET
+    waits_for: Given[list[str]] = UNSET
+    waits_because: Given[str] = UNSET
+    broken_because: Given[str] = UNSET
+
+
+class Partitions(msgspec.Struct):
+    """The partitions of the cluster."""
+
+    partitions: list[Partition]
+
+
+class Problem(msgspec.Struct):
+    """A problem and its remedy. `node` is set if only that node can detect it."""
+
+    severity: Severities
+    what: str
+    advice: str
+    node: Given[str] = UNSET
+
+
+class Cluster(msgspec.Struct, kw_only=True):
+    """The cluster's status as seen by the node in `seen_by`, most severe problem first.
+
+    `zone_quorum` is `on` if records are committed in two zones, and otherwise gives the reason.
+    `leader_zones` lists the zones that are currently preferred for leaders.
+    """
+
+    name: str
+    fingerprint: str
+    seen_by: str
+    is_single_node: bool
+    replication: Count
+    partition_replicas: Count
+    problems: list[Problem]
+    nodes: list[Node]
+    partitions: list[Partition]
+    controller: Given[str] = UNSET
+    zone_quorum: Given[str] = UNSET
+    leader_zones: Given[list[str]] = UNSET
+
+
+def cluster_json(status: ClusterStatus) -> Cluster:
+    """Returns the whole status."""
+    cluster, controller = status.cluster, status.controller
+    seen_by = status.name_of(status.seen_by)
+    return Cluster(
+        name=cluster.name,
+        fingerprint=cluster.fingerprint,
+        seen_by=seen_by,
+        is_single_node=status.is_single_node,
+        replication=cluster.replication,
+        partition_replicas=cluster.partition_replicas,
+        controller=status.name_of(controller) if controller is not None else UNSET,
+        zone_quorum=status.zone_quorum.value if find_zones(status) else UNSET,
+        leader_zones=[*leader_zones({node.node: node.value for node in status.nodes})] or UNSET,
+        problems=[
+            Problem(
+                problem.severity.name.lower(),
+                problem.what,
+                problem.advice,
+                seen_by if problem.is_of_node else UNSET,
+            )
+            for problem in problems(status)
+        ],
+        nodes=[node_json(node, status) for node in status.nodes],
+        partitions=[partition_json(part, status) for part in status.partitions],
+    )
+
+
+def merge_problems(own: list[Problem], others: Iterable[Problem]) -> list[Problem]:
+    """Returns the problems of a node with those that only others can know, the worst first."""
+    by_subject = {problem.what: problem for problem in own}
+    for problem in others:
+        if problem.node is not UNSET:
+            by_subject.setdefault(problem.what, problem)
+    return sorted(by_subject.values(), key=lambda problem: Severity[problem.severity.upper()])
+
+
+def node_json(node: NodeStatus, status: ClusterStatus) -> Node:
+    """Returns a node as lists show it."""
+    value = node.value
+    addresses = {
+        "fabric": value.addresses.fabric,
+        "ingress": value.addresses.ingress,
+        "admin": value.addresses.admin,
+    }
+    return Node(
+        name=value.name,
+        id=node.node,
+        generation=value.generation,
+        state=node.state.value,
+        is_controller=node.node == status.controller,
+        roles=[role.value for role in value.roles],
+        storage=value.storage.value,
+        worker=value.worker.value,
+        metadata=value.metadata.value,
+        leads=node.led_count,
+        holds=node.held_count,
+        loop_lag_ms=node.loop_lag_ms,
+        is_disk_unfit=node.is_disk_unfit,
+        addresses={name: address for name, address in addresses.items() if address},
+        zone=value.zone or UNSET,
+        host=value.host or UNSET,
+        software=value.software or UNSET,
+        clock_error_ms=node.clock_error_ms if node.clock_error_ms is not None else UNSET,
+    )
+
+
+def node_detail(node: NodeStatus, status: ClusterStatus) -> NodeDetail:
+    """Returns a node as its own page shows it."""
+    row = msgspec.structs.asdict(node_json(node, status))
+    return NodeDetail(**row, held_by=removal_blockers(status, node))
+
+
+def partition_json(part: PartitionStatus, status: ClusterStatus) -> Partition:
+    """Returns a partition with each of its replicas."""
+    meta, name_of = part.meta, status.name_of
+    last = meta.chain[-1] if meta.chain else None
+    pinned, waiting = meta.policy.pinned, part.waiting
+    return Partition(
+        partition=part.partition,
+        leader=name_of(part.leader) if part.leader is not None else None,
+        epoch=part.epoch,
+        replicas=[_replica(replica, status) for replica in part.replicas],
+        segments=len(meta.chain),
+        nodeset=[name_of(member.node) for member in last.nodeset] if last else [],
+        trim_lsn=meta.trim_lsn,
+        is_frozen=meta.policy.is_frozen,
+        committed_lsn=given(part.committed_lsn),
+        pinned=name_of(pinned) if pinned is not None else UNSET,
+        state=part.state.value if part.state is not None else UNSET,
+        waits_for=[name_of(member.node) for member in waiting.members] if waiting else UNSET,
+        waits_because=waiting.reason if waiting else UNSET,
+        broken_because=given(part.broken_because),
+    )
+
+
+def _replica(replica: ReplicaStatus, status: ClusterStatus) -> Replica:
+    return Replica(
+        node=status.name_of(replica.node),
+        role=replica.role,
+        applied_lsn=replica.applied_lsn,
+        durable_lsn=replica.durable_lsn,
+        is_coming=replica.is_coming,
+        lag_records=given(replica.lag_records),
+    )

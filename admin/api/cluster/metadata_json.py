@@ -1,0 +1,86 @@
+"""The cluster's metadata as the admin API returns it. Pure."""
+
+from typing import Annotated, Any, Literal
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http.json_types import Count, Given, given
+from perdure.admin.maintenance import metadata_inspection
+
+Backend = Annotated[str, msgspec.Meta(extra_json_schema={"enum": ["local", "members", "etcd"]})]
+
+
+class MetadataMemberStatus(msgspec.Struct):
+    """A metadata member or an etcd server. `term` is the latest term that it has seen."""
+
+    place: str
+    state: Literal["leader", "up", "unreachable"]
+    term: Count
+    detail: str
+
+
+class Metadata(msgspec.Struct, kw_only=True):
+    """The status of the metadata and its members. `failure` explains why it is unreadable."""
+
+    backend: Backend
+    places: list[MetadataMemberStatus]
+    registers: Given[Count] = UNSET
+    failure: Given[str] = UNSET
+
+
+class Register(msgspec.Struct):
+    """A register with its version and its value."""
+
+    key: str
+    version: Count
+    value: Any
+
+
+class Registers(msgspec.Struct):
+    """Registers, sorted by key."""
+
+    registers: list[Register]
+
+
+class MetadataBackup(msgspec.Struct):
+    """A point-in-time copy of all registers. `content` is the backup file in base64."""
+
+    cluster: str
+    fingerprint: str
+    content: str
+
+
+class Voters(msgspec.Struct, kw_only=True):
+    """The metadata voters. `following` lists the nodes that the metadata is moving to.
+
+    If `is_automatic` is true, the cluster replaces failed or crowded voters automatically.
+    """
+
+    quorum: Count
+    voters: list[str]
+    is_automatic: bool
+    following: Given[list[str]] = UNSET
+
+
+def metadata_json(status: metadata_inspection.MetadataStatus, backend: str) -> Metadata:
+    """Returns the status of the metadata."""
+    return Metadata(
+        backend=backend,
+        places=[
+            MetadataMemberStatus(
+                place=place.name,
+                state="unreachable" if place.failure else "leader" if place.is_leader else "up",
+                term=place.term,
+                detail=place.failure or place.detail,
+            )
+            for place in status.members
+        ],
+        registers=given(status.register_count),
+        failure=given(status.failure),
+    )
+
+
+def register_json(register: metadata_inspection.Register) -> Register:
+    """Returns a register with its value."""
+    return Register(register.key, register.version, register.value)

@@ -1,0 +1,346 @@
+"""/perdure/cluster, /perdure/nodes and /perdure/partitions: status and changes of the cluster.
+
+A change is an edit of one register, or a message to a leader; controller and leaders carry it out.
+A single node has a status and refuses changes.
+"""
+
+import asyncio
+from collections.abc import Callable
+from itertools import chain
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.cluster.cluster_json import (
+    Cluster,
+    NodeDetail,
+    Nodes,
+    Partition,
+    Partitions,
+    Problem,
+    cluster_json,
+    merge_problems,
+    node_detail,
+    node_json,
+    partition_json,
+)
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import ONE_PARTITION, by_partition_parameter
+from perdure.admin.api.http.json_types import Count
+from perdure.admin.api.http.permissions import limited_viewer
+from perdure.admin.api.http.requests import Request, Response, json_response
+from perdure.admin.api.http.routes import Success
+from perdure.admin.api.http.scatter import query_other_nodes
+from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus, PartitionStatus
+from perdure.cluster.protocol import host_edits, segment_chain, zone_quorum
+from perdure.cluster.protocol import membership as edits
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import NodeMeta, WorkerState
+from perdure.cluster.protocol.segment_chain import PartitionMeta, freeze, pin
+from perdure.core.errors import BadRequest, MembershipRefused, NotFound
+from perdure.core.limits import FD_TICK_MS, HAND_OVER_MS
+from perdure.node.access.permissions import Permission
+
+if TYPE_CHECKING:  # a single node starts sooner without them
+    from perdure.cluster.control.control_plane import ControlPlane
+
+_DIGITS_MAX = 9
+_AT = "/perdure/cluster"
+TO = parameters.text("to", "The node's name or number.")
+ROUTES = Routes("cluster")
+_CHANGED = (404, 409, 503)
+
+
+class NodeRemoved(msgspec.Struct):
+    """The node that was removed."""
+
+    name: str
+    id: Count
+    is_removed: bool
+
+
+class _NodeProblems(msgspec.Struct):
+    """The part of another node's `Cluster` response that is merged into this node's."""
+
+    problems: list[Problem]
+
+
+# --- Status -------------------------------------------------------------------------------------
+
+
+@ROUTES.add(
+    "GET", _AT, permission=Permission.LOOK, is_filtered=True, routing=by_partition_parameter
+)
+async def get_cluster(context: Context, request: Request) -> Cluster:
+    """Get the cluster's status as this node sees it, including problems reported by other nodes.
+
+    With `partition`, return only the view of that partition's leader.
+    """
+    cluster = cluster_json(context.cluster.status())
+    if limited_viewer(request.caller) is not None:  # what parts of nodes do names services
+        cluster.problems = [each for each in cluster.problems if each.node is UNSET]
+    elif request.get(ONE_PARTITION) is None:
+        # A node that is down needs no handling here: it is already reported as a problem.
+        remote = await query_other_nodes(context, _AT, _NodeProblems, {})
+        problems = chain.from_iterable(each.problems for each in remote.results.values())
+        cluster.problems = merge_problems(cluster.problems, problems)
+    return cluster
+
+
+@ROUTES.add("GET", "/perdure/nodes", permission=Permission.LOOK, is_filtered=True)
+async def list_nodes(context: Context, request: Request) -> Nodes:
+    """List the cluster's nodes."""
+    seen = context.cluster.status()
+    return Nodes([node_json(node, seen) for node in seen.nodes])
+
+
+@ROUTES.add(
+    "GET", "/perdure/nodes/{node}", permission=Permission.LOOK, is_filtered=True, errors=(404,)
+)
+async def get_node(context: Context, request: Request) -> NodeDetail:
+    """Get a node by name or number, including anything that blocks its removal."""
+    seen = context.cluster.status()
+    return node_detail(find_node(seen, request.parameters["node"]), seen)
+
+
+@ROUTES.add("GET", "/perdure/partitions", permission=Permission.LOOK, is_filtered=True)
+async def list_partitions(context: Context, request: Request) -> Partitions:
+    """List partitions with their leaders, epochs and replicas."""
+    seen = context.cluster.status()
+    return Partitions([partition_json(part, seen) for part in seen.partitions])
+
+
+@ROUTES.add(
+    "GET",
+    "/perdure/partitions/{partition}",
+    permission=Permission.LOOK,
+    is_filtered=True,
+    errors=(404,),
+)
+async def get_partition(context: Context, request: Request) -> Partition:
+    """Get a partition and its replicas."""
+    seen = context.cluster.status()
+    return partition_json(find_partition(seen, request), seen)
+
+
+# --- Nodes --------------------------------------------------------------------------------------
+
+
+@ROUTES.add("PATCH", "/perdure/nodes/{node}/drain", permission=Permission.RUN, errors=_CHANGED)
+async def drain_node(context: Context, request: Request) -> NodeDetail:
+    """Drain a node by moving its leaderships, tables and log records to other nodes."""
+    plane = plane_of(context)
+    seen = context.cluster.status()
+    status = find_node(seen, request.parameters["node"])
+    node, copies = status.node, seen.cluster.replication
+
+    def change(known: NodeMeta) -> NodeMeta:
+        zone_quorum.check_drain(seen.cluster, plane.membership.nodes, node)
+        return edits.drain({**plane.membership.nodes, node: known}, node, copies)
+
+    drained = await _edit_node(context, node, change)
+    if status.value.worker is not WorkerState.ACTIVE:
+        return drained  # a repeated request must not end the drain
+    await plane.membership.refresh()
+    try:  # two drains at once: the one that was written last sees both
+        edits.check_remaining(plane.membership.nodes, node, copies if status.value.may_store else 0)
+        zone_quorum.check_drain(seen.cluster, {**plane.membership.nodes, node: status.value}, node)
+    except MembershipRefused:
+        await plane.membership.edit_node(node, edits.undrain)
+        raise
+    return drained
+
+
+@ROUTES.add("PATCH", "/perdure/nodes/{node}/undrain", permission=Permission.RUN, errors=_CHANGED)
+async def undrain_node(context: Context, request: Request) -> NodeDetail:
+    """Cancel a drain, so that the node is assigned work again."""
+    return await _edit_named(context, request, edits.undrain)
+
+
+@ROUTES.add("PATCH", "/perdure/nodes/{node}/resume", permission=Permission.RUN, errors=_CHANGED)
+async def resume_node(context: Context, request: Request) -> NodeDetail:
+    """Allow a node that lost its log to store log records again after its next start."""
+    return await _edit_named(context, request, edits.resume)
+
+
+@ROUTES.add("PATCH", "/perdure/nodes/{node}/mark-lost", permission=Permission.OWN, errors=_CHANGED)
+async def mark_lost_node(context: Context, request: Request) -> NodeDetail:
+    """Mark a dead node's disk as permanently lost."""
+    plane = plane_of(context)
+    node = find_node(context.cluster.status(), request.parameters["node"])
+    if not plane.detector.state(node.node).is_gone:
+        raise MembershipRefused(
+            f"node {node.value.name!r} is {node.state.value}: stop it before marking its disk as "
+            "lost"
+        )
+    return await _edit_node(context, node.node, edits.mark_lost)
+
+
+@ROUTES.add("DELETE", "/perdure/nodes/{node}", permission=Permission.OWN, errors=_CHANGED)
+async def remove_node(context: Context, request: Request) -> NodeRemoved:
+    """Permanently remove a drained node."""
+    plane = plane_of(context)
+    await plane.membership.refresh()  # what holds it may be newer than what this node has seen
+    node = find_node(context.cluster.status(), request.parameters["node"])
+
+    def change(known: NodeMeta) -> NodeMeta:
+        nodes = {**plane.membership.nodes, node.node: known}
+        removed = edits.remove(nodes, node.node, plane.membership.partitions)
+        is_gone = plane.detector.state(node.node).is_gone
+        host_edits.check_stopped(nodes, node.node, () if is_gone else (node.node,))
+        return removed
+
+    await plane.membership.edit_node(node.node, change)
+    return NodeRemoved(node.value.name, node.node, True)
+
+
+async def _edit_named(
+    context: Context, request: Request, change: Callable[[NodeMeta], NodeMeta]
+) -> NodeDetail:
+    plane_of(context)
+    node = find_node(context.cluster.status(), request.parameters["node"])
+    return await _edit_node(context, node.node, change)
+
+
+async def _edit_node(
+    context: Context, node: NodeId, change: Callable[[NodeMeta], NodeMeta]
+) -> NodeDetail:
+    await plane_of(context).membership.edit_node(node, change)
+    seen = context.cluster.status()
+    return node_detail(find_node(seen, str(node)), seen)
+
+
+# --- Partitions ---------------------------------------------------------------------------------
+
+
+@ROUTES.add(
+    "PATCH",
+    "/perdure/partitions/{partition}/lead",
+    permission=Permission.RUN,
+    query=(TO,),
+    returns=(
+        Success(200, Partition, "The node is now the partition's leader."),
+        Success(
+            202, Partition, "The request was accepted, but is still in progress after ten seconds."
+        ),
+    ),
+    errors=(400, 404, 409),
+)
+async def lead_partition(context: Context, request: Request) -> Response:
+    """Transfer a partition's leadership to a node. Rebalancing may move it again later."""
+    plane = plane_of(context)
+    seen = context.cluster.status()
+    part, to = find_partition(seen, request), _to(seen, request)
+    if part.leader != to.node:
+        plane.hand_over(part.partition, to.node)
+    deadline = context.clock.monotonic() + HAND_OVER_MS / 1000
+    while part.leader != to.node and context.clock.monotonic() < deadline:
+        await asyncio.sleep(FD_TICK_MS / 1000)
+        plane.membership.notify_partition_changed(part.partition)
+        seen = context.cluster.status()
+        part = find_partition(seen, request)
+    return json_response(200 if part.leader == to.node else 202, partition_json(part, seen))
+
+
+@ROUTES.add(
+    "PATCH",
+    "/perdure/partitions/{partition}/pin",
+    permission=Permission.RUN,
+    query=(TO,),
+    errors=(400, *_CHANGED),
+)
+async def pin_partition(context: Context, request: Request) -> Partition:
+    """Set a preferred leader, which leads the partition whenever it can."""
+    node = _to(context.cluster.status(), request).node
+    return await _edit_partition(context, request, lambda meta: pin(meta, node))
+
+
+@ROUTES.add(
+    "PATCH", "/perdure/partitions/{partition}/unpin", permission=Permission.RUN, errors=_CHANGED
+)
+async def unpin_partition(context: Context, request: Request) -> Partition:
+    """Clear the preferred leader, so that any node can lead the partition."""
+    return await _edit_partition(context, request, lambda meta: pin(meta, None))
+
+
+@ROUTES.add(
+    "PATCH", "/perdure/partitions/{partition}/freeze", permission=Permission.RUN, errors=_CHANGED
+)
+async def freeze_partition(context: Context, request: Request) -> Partition:
+    """Exclude a partition from rebalancing, so that its leader doesn't move."""
+    return await _edit_partition(context, request, lambda meta: freeze(meta, True))
+
+
+@ROUTES.add(
+    "PATCH", "/perdure/partitions/{partition}/unfreeze", permission=Permission.RUN, errors=_CHANGED
+)
+async def unfreeze_partition(context: Context, request: Request) -> Partition:
+    """Include a partition in rebalancing again."""
+    return await _edit_partition(context, request, lambda meta: freeze(meta, False))
+
+
+async def _edit_partition(
+    context: Context, request: Request, change: Callable[[PartitionMeta], PartitionMeta]
+) -> Partition:
+    plane = plane_of(context)
+    partition = find_partition(context.cluster.status(), request).partition
+    await plane.membership.edit_partition(
+        partition, lambda known: change(known if known is not None else segment_chain.empty())
+    )
+    seen = context.cluster.status()
+    return partition_json(find_partition(seen, request), seen)
+
+
+# --- Lookups ------------------------------------------------------------------------------------
+
+
+def plane_of(context: Context) -> "ControlPlane":
+    """Returns the control plane.
+
+    Raises:
+        MembershipRefused: a single node has none.
+    """
+    if context.cluster.control_plane is None:
+        raise MembershipRefused(
+            "this command requires a cluster, but this is a single node: run `perdure cluster "
+            "promote` to turn it into a cluster"
+        )
+    return context.cluster.control_plane
+
+
+def find_node(seen: ClusterStatus, text: str) -> NodeStatus:
+    """Returns a node by name, or else by number (``3`` or ``N3``)."""
+    for node in seen.nodes:
+        if node.value.name == text:
+            return node
+    number = text.removeprefix("N")
+    for node in seen.nodes:
+        if number == str(node.node):
+            return node
+    names = ", ".join(node.value.name for node in seen.nodes)
+    raise NotFound(f"there is no node {text!r}: the nodes are {names}")
+
+
+def find_partition(seen: ClusterStatus, request: Request) -> PartitionStatus:
+    """Returns the partition that the path names.
+
+    Raises:
+        NotFound: there is no such partition.
+    """
+    text = request.parameters["partition"]
+    if text.isascii() and text.isdigit() and len(text) <= _DIGITS_MAX:
+        for part in seen.partitions:
+            if part.partition == int(text):
+                return part
+    raise NotFound(
+        f"there is no partition {text!r}: partitions are numbered 0 to {len(seen.partitions) - 1}"
+    )
+
+
+def _to(seen: ClusterStatus, request: Request) -> NodeStatus:
+    text = request.get(TO)
+    if text is None:
+        raise BadRequest("specify the node with ?to=NODE")
+    return find_node(seen, text)

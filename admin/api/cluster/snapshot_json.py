@@ -1,0 +1,69 @@
+"""Snapshots as the admin API returns them. Pure."""
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time
+from perdure.node.snapshots import snapshot_format
+
+
+class PartitionSnapshot(msgspec.Struct):
+    """The snapshot of one partition in a set."""
+
+    partition: Count
+    lsn: Count
+    snapshot: str
+    size: Count
+
+
+class SnapshotSet(msgspec.Struct):
+    """A consistent set of snapshots, one for each partition."""
+
+    name: str
+    created_at: Time
+    cluster: str
+    software: str
+    size: Count
+    partitions: list[PartitionSnapshot]
+
+
+class Snapshots(msgspec.Struct, kw_only=True):
+    """The snapshot destination, the restorable snapshot sets and the last failure.
+
+    `is_sound` reports whether the object store passed its self-test, and is null until the test has
+    run. `fault` explains why snapshots are not being taken, or why the log is not being trimmed.
+    `writable_nodes` lists the nodes that are not in read-only mode.
+    """
+
+    destination: str | None
+    sets: list[SnapshotSet]
+    is_sound: Given[bool | None] = UNSET
+    is_taking: Given[bool] = UNSET
+    failures: Given[Count] = UNSET
+    stored_bytes: Given[Count] = UNSET
+    fault: Given[str] = UNSET
+    last_failure: Given[str] = UNSET
+    writable_nodes: Given[list[str]] = UNSET
+
+
+class SnapshotStarted(msgspec.Struct):
+    """Snapshots are being taken; `GET /perdure/snapshots` shows the result."""
+
+    is_taking: bool
+
+
+def set_json(document: snapshot_format.SnapshotSet) -> SnapshotSet:
+    """Returns a set of snapshots."""
+    return SnapshotSet(
+        name=document.name,
+        created_at=format_time(document.created_ms),
+        cluster=document.cluster,
+        software=document.software,
+        size=sum(member.snapshot.size for member in document.members),
+        partitions=[
+            PartitionSnapshot(
+                member.partition, member.snapshot.lsn, member.snapshot.id, member.snapshot.size
+            )
+            for member in document.members
+        ],
+    )

@@ -1,0 +1,155 @@
+"""/perdure/metadata/voters: the nodes that hold the cluster's metadata, and moving it to others."""
+
+import asyncio
+
+from msgspec import UNSET
+
+from perdure.admin.api.cluster.metadata_json import Voters
+from perdure.admin.api.cluster.nodes import find_node, plane_of
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.requests import Request, Response, json_response
+from perdure.admin.api.http.routes import Success
+from perdure.admin.maintenance.cluster_status import NodeStatus
+from perdure.cluster.control.voter_moves import (
+    VoterPolicy,
+    check_voters,
+    is_automatic,
+    plan_quorum,
+    read_quorum_register,
+    set_policy,
+)
+from perdure.cluster.metadata.raft.configuration import QUORUM_KEY, Quorum, Quorums, begin_move
+from perdure.cluster.metadata.register_edits import edit_register
+from perdure.cluster.metadata.register_store import MetadataStore
+from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.cluster.protocol.membership import MemberState, NodeRole
+from perdure.core.errors import BadRequest, MembershipRefused, MetadataUnavailable
+from perdure.core.limits import FD_TICK_MS
+from perdure.node.access.permissions import Permission
+
+# How long an operator's request to change the members stays open.
+QUORUM_MOVE_MS = 20_000
+
+
+NAMES = parameters.text("names", "The nodes, separated by commas.")
+AUTO = parameters.flag("auto", "Let the cluster replace failed or crowded voters afterwards.")
+ROUTES = Routes("metadata")
+
+
+@ROUTES.add(
+    "GET",
+    "/perdure/metadata/voters",
+    permission=Permission.LOOK,
+    is_filtered=True,
+    errors=(409, 503),
+)
+async def get_voters(context: Context, request: Request) -> Voters:
+    """List the metadata voters, and the nodes that the metadata is moving to."""
+    store = plane_of(context).membership.store
+    quorums = await read_quorum_register(store)
+    return _voters(context, quorums, is_auto=await is_automatic(store, quorums))
+
+
+@ROUTES.add(
+    "PATCH",
+    "/perdure/metadata/voters",
+    permission=Permission.OWN,
+    query=(NAMES, AUTO),
+    returns=(
+        Success(200, Voters, "These nodes are now the metadata voters."),
+        Success(202, Voters, "The move has started and is still in progress."),
+    ),
+    errors=(400, 404, 409, 503),
+)
+async def set_voters(context: Context, request: Request) -> Response:
+    """Move the metadata to one, three or five running nodes.
+
+    It stays on these nodes unless `auto` is true. With `auto`, the names are optional.
+    """
+    store = plane_of(context).membership.store
+    names = [name for name in (request.get(NAMES) or "").split(",") if name]
+    seen, is_auto = context.cluster.status(), request.get(AUTO)
+    chosen = [find_node(seen, name) for name in names]
+    if not chosen and not is_auto:
+        raise BadRequest("specify the nodes with ?names=NODE,NODE,NODE")
+    if not _voting(context):
+        raise MembershipRefused(
+            "this cluster has no voters, because its metadata is stored in etcd"
+        )
+    known = await read_quorum_register(store)
+    if not chosen:
+        await set_policy(store, VoterPolicy(is_automatic=True))
+        return json_response(200, _voters(context, known, is_auto=True))
+    target = _plan(context, chosen)
+    has_disks = known.current is None or known.current.disks == target.disks
+    is_move = set(target.members) != _voting(context) or not has_disks
+    if is_move:
+        begin_move(known, target)  # a request that is refused must not change the policy
+        if known.following is None:
+            await check_voters(store, [node.value for node in chosen])
+    await set_policy(store, VoterPolicy(is_auto))
+    if is_move:
+        await edit_register(store, QUORUM_KEY, Quorums, lambda known: begin_move(known, target))
+    return await _wait(context, store, set(target.members), is_auto=is_auto)
+
+
+async def move_voters(context: Context, chosen: list[NodeStatus]) -> bool:
+    """Moves the metadata to these nodes, and keeps the policy. False: the move is under way."""
+    store, target = plane_of(context).membership.store, _plan(context, chosen)
+    known = await read_quorum_register(store)
+    if known.following is None:
+        await check_voters(store, [node.value for node in chosen])
+    is_auto = await is_automatic(store, known)
+    await set_policy(store, VoterPolicy(is_auto))
+    await edit_register(store, QUORUM_KEY, Quorums, lambda known: begin_move(known, target))
+    return (await _wait(context, store, set(target.members), is_auto=is_auto)).status == 200
+
+
+def _plan(context: Context, chosen: list[NodeStatus]) -> Quorum:
+    for node in chosen:
+        if node.state is not NodeState.ALIVE:
+            raise MembershipRefused(
+                f"node {node.value.name!r} is {node.state.value}: only running nodes can become "
+                "metadata voters"
+            )
+        if NodeRole.METADATA not in node.value.roles:
+            raise MembershipRefused(
+                f"node {node.value.name!r} can't be a metadata voter: only the first engine "
+                "process on a machine can"
+            )
+    nodes = {node.node: node.value for node in chosen}
+    return plan_quorum(nodes, nodes, context.cluster.status().cluster.fingerprint, context.entropy)
+
+
+async def _wait(
+    context: Context, store: MetadataStore, names: set[str], *, is_auto: bool
+) -> Response:
+    """Waits for the move: a second or two in which the metadata does not respond."""
+    deadline = context.clock.monotonic() + QUORUM_MOVE_MS / 1000
+    quorums = Quorums()
+    while context.clock.monotonic() < deadline:
+        try:
+            quorums = await read_quorum_register(store)
+        except MetadataUnavailable:
+            continue  # reading it took its time
+        plane_of(context).membership.notify_nodes_changed()
+        if quorums.following is None and _voting(context) == names:
+            return json_response(200, _voters(context, quorums, is_auto=is_auto))
+        await asyncio.sleep(FD_TICK_MS / 1000)
+    return json_response(202, _voters(context, quorums, is_auto=is_auto))
+
+
+def _voting(context: Context) -> set[str]:
+    nodes = context.cluster.status().nodes
+    return {node.value.name for node in nodes if node.value.metadata is MemberState.VOTER}
+
+
+def _voters(context: Context, quorums: Quorums, *, is_auto: bool) -> Voters:
+    following = quorums.following
+    return Voters(
+        quorum=quorums.number,
+        voters=sorted(_voting(context)),
+        following=list(following.members) if following is not None else UNSET,
+        is_automatic=is_auto and bool(_voting(context)),
+    )

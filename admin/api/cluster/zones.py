@@ -1,0 +1,114 @@
+"""/perdure/cluster/zone-quorum and /perdure/cluster/continue-in-zone: commits across zones."""
+
+import msgspec
+
+from perdure.admin.api.cluster.nodes import plane_of
+from perdure.admin.api.cluster.voters import move_voters
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.json_types import Count
+from perdure.admin.api.http.requests import Request
+from perdure.cluster.protocol import zone_quorum
+from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.cluster.protocol.membership import ClusterMeta, MemberState
+from perdure.cluster.protocol.voter_placement import can_vote
+from perdure.core.errors import BadRequest, MembershipRefused, MetadataUnavailable
+from perdure.node.access.permissions import Permission
+
+ZONE = parameters.text("zone", "The surviving zone.")
+ROUTES = Routes("cluster")
+_AT = "/perdure/cluster/zone-quorum"
+_VOTERS = 3
+
+
+class ZoneQuorumChanged(msgspec.Struct):
+    """The state of the zone quorum, and the zones that store the log."""
+
+    state: str
+    zones: list[str]
+
+
+class ZoneContinued(msgspec.Struct):
+    """The surviving zone, the removed nodes, and the number of copies of each new record."""
+
+    zone: str
+    removed: list[str]
+    replication: Count
+
+
+@ROUTES.add("PATCH", f"{_AT}/enable", permission=Permission.RUN, errors=(409, 503))
+async def enable_zone_quorum(context: Context, request: Request) -> ZoneQuorumChanged:
+    """Require two zones for each commit, even if losing one node could then stop writes."""
+    plane = plane_of(context)
+    await plane.membership.refresh()
+    changed = await plane.membership.edit_cluster(
+        lambda known: zone_quorum.enable(known, plane.membership.nodes, plane.detector)
+    )
+    return _changed(context, changed)
+
+
+@ROUTES.add("PATCH", f"{_AT}/disable", permission=Permission.OWN, errors=(409, 503))
+async def disable_zone_quorum(context: Context, request: Request) -> ZoneQuorumChanged:
+    """Allow commits within one zone. Losing a zone may then lose acknowledged records."""
+    return _changed(context, await plane_of(context).membership.edit_cluster(zone_quorum.disable))
+
+
+@ROUTES.add(
+    "PATCH",
+    "/perdure/cluster/continue-in-zone",
+    permission=Permission.OWN,
+    query=(ZONE,),
+    errors=(400, 409, 503),
+)
+async def continue_in_zone(context: Context, request: Request) -> ZoneContinued:
+    """Permanently remove all nodes outside a zone, and continue with that zone alone."""
+    plane, zone = plane_of(context), request.get(ZONE)
+    membership = plane.membership
+    if not zone:
+        raise BadRequest("specify the surviving zone with ?zone=ZONE")
+    try:
+        await membership.refresh()
+    except MetadataUnavailable as failure:
+        raise MetadataUnavailable(
+            "the metadata is unavailable. If its quorum was lost, stop the nodes in zone "
+            f"{zone!r} and run `perdure cluster continue-in-zone {zone} --offline` on a metadata "
+            "voter"
+        ) from failure
+    assert membership.cluster is not None
+    plan = zone_quorum.continue_in_zone(membership.cluster, membership.nodes, zone)
+    zone_quorum.check_zone_has_log(membership.nodes, membership.partitions, zone)
+    names = [value.name for value in plan.removed.values()]
+    for node, value in plan.removed.items():
+        if plane.detector.state(node) is not NodeState.DEAD:
+            raise MembershipRefused(
+                f"node {value.name!r} is outside zone {zone!r} and is not dead: stop it first"
+            )
+    if any(membership.nodes[node].metadata is MemberState.VOTER for node in plan.removed):
+        await _move_metadata(context)
+    for node in plan.removed:
+        await membership.edit_node(node, zone_quorum.give_up)
+    changed = await membership.edit_cluster(
+        lambda known: zone_quorum.continue_in_zone(known, membership.nodes, zone).cluster
+    )
+    return ZoneContinued(zone, names, changed.replication)
+
+
+async def _move_metadata(context: Context) -> None:
+    """Moves the metadata to three running nodes on different hosts, or else to one."""
+    running = [
+        node
+        for node in context.cluster.status().nodes
+        if node.state is NodeState.ALIVE and can_vote(node.value)
+    ]
+    if not running:
+        raise MembershipRefused("no running node can be a metadata voter: undrain one first")
+    by_host = list({node.value.host_name: node for node in reversed(running)}.values())[::-1]
+    if not await move_voters(context, by_host[: _VOTERS if len(by_host) >= _VOTERS else 1]):
+        raise MetadataUnavailable("the metadata is still moving to this zone: repeat the command")
+
+
+def _changed(context: Context, cluster: ClusterMeta) -> ZoneQuorumChanged:
+    plane = plane_of(context)
+    nodes = plane.membership.nodes
+    state = zone_quorum.zone_quorum_state(cluster, nodes, plane.detector)
+    return ZoneQuorumChanged(state.value, sorted(zone_quorum.storing_zones(nodes)))

@@ -1,0 +1,1 @@
+"""Endpoints that summarize or search across resources, mostly for the web UI."""

@@ -1,0 +1,326 @@
+"""/perdure/history: invocations that ended within the last hour or day, by handler."""
+
+from collections.abc import Iterable, Sequence
+from itertools import zip_longest
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import ONE_PARTITION, by_partition_parameter
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time
+from perdure.admin.api.http.permissions import limited_viewer
+from perdure.admin.api.http.requests import Request
+from perdure.admin.api.http.scatter import query_other_nodes
+from perdure.admin.api.invocations.times import TimeSpent
+from perdure.core.ids import (
+    InvocationId,
+    format_invocation_id,
+    parse_invocation_id,
+    partition_key_of,
+)
+from perdure.core.limits import HISTORY_ENTRIES_MAX, HISTORY_SLOWEST_COUNT
+from perdure.engine.tables.invocations import Completed
+from perdure.node.access.permissions import Permission
+from perdure.node.partition.activity import read_course
+from perdure.node.partition.invocation_history import (
+    COARSE_COUNT,
+    COARSE_MS,
+    FINE_COUNT,
+    FINE_MS,
+    HandlerHistory,
+    Sample,
+    StepSample,
+    duration_class,
+    quantile_ms,
+)
+from perdure.node.partition.invocation_phases import (
+    TimeBreakdown,
+    phases_of,
+    steps_of,
+    time_spent,
+    with_waits,
+)
+
+_HISTORY_AT = "/perdure/history"
+# Open pages share a response, as the journals of slow invocations are read for it.
+_SHARED_SECONDS = 5.0
+SERVICE = parameters.text("service", "Include only this service.")
+HANDLER = parameters.text("handler", "Include only this handler.")
+RANGE = parameters.choice(
+    "range", "`1h` has a resolution of 10 seconds, and `24h` of 5 minutes.", ("1h", "24h"), "1h"
+)
+ROUTES = Routes("reading")
+
+
+class SlowInvocation(msgspec.Struct, kw_only=True):
+    """One of the slowest invocations, and when it finished.
+
+    `spent` is a breakdown of its duration, and is present only for the very slowest.
+    """
+
+    id: str
+    duration_ms: Count
+    ended_at: Time
+    spent: Given[TimeSpent] = UNSET
+
+
+class Sampled(TimeSpent, kw_only=True):
+    """Totals for `count` invocations in one bucket of `durations`."""
+
+    duration_class: Count
+    count: Count
+
+
+class StepTotals(msgspec.Struct, kw_only=True):
+    """Totals for the steps with one name.
+
+    `duration_ms` is a sum. `slowest` is the invocation in which the step took longest.
+    """
+
+    name: str
+    count: Count
+    duration_ms: Count
+    slowest_ms: Count
+    slowest: str
+
+
+class HandlerTotals(msgspec.Struct, kw_only=True):
+    """Totals for a handler's finished invocations on one deployment.
+
+    An entry with empty names aggregates all other handlers. `duration_ms` is the total duration,
+    and `turn_ms` the total time queued before the first attempt. `durations` is a histogram in
+    which bucket n is centred on 2^(n/2) ms. `sampled` and `steps` are based on the journals of up
+    to 128 recent invocations.
+    """
+
+    service: str
+    handler: str
+    deployment: str
+    ended: Count = 0
+    failed: Count = 0
+    duration_ms: Count = 0
+    turn_ms: Count = 0
+    p50_ms: Count = 0
+    p95_ms: Count = 0
+    p99_ms: Count = 0
+    durations: list[Count]
+    slowest: list[SlowInvocation]
+    sampled: list[Sampled] = []
+    steps: list[StepTotals] = []
+
+
+class HistoryPoint(msgspec.Struct, kw_only=True):
+    """The invocations that finished in one time interval. `duration_ms` is a sum."""
+
+    at: Time
+    ended: Count = 0
+    failed: Count = 0
+    duration_ms: Count = 0
+
+
+class History(msgspec.Struct, kw_only=True):
+    """Finished invocations, by handler and by time. Empty intervals are omitted.
+
+    No data is available before `since`, because a node started at that time. `missing` lists the
+    partitions of nodes that didn't respond.
+    """
+
+    since: Time
+    step_ms: Count
+    handlers: list[HandlerTotals]
+    points: list[HistoryPoint]
+    missing: Given[list[Count]] = UNSET
+
+
+@ROUTES.add(
+    "GET",
+    _HISTORY_AT,
+    permission=Permission.LOOK,
+    is_filtered=True,
+    routing=by_partition_parameter,
+    query=(SERVICE, HANDLER, RANGE),
+    errors=(400,),
+)
+async def get_history(context: Context, request: Request) -> History:
+    """Get counts, failures and durations of invocations that finished in the last hour or day."""
+    if request.get(ONE_PARTITION) is not None:
+        return _read(context, request)
+    viewer = limited_viewer(request.caller)
+    query = (request.get(SERVICE), request.get(HANDLER), request.get(RANGE))
+    name = f"history {query} {viewer.grants if viewer is not None else ''}"
+    return await context.shared.get(name, _SHARED_SECONDS, lambda: _collect(context, request))
+
+
+async def _collect(context: Context, request: Request) -> History:
+    """Returns the history of all nodes."""
+    local, viewer = _read(context, request), limited_viewer(request.caller)
+    remote = await query_other_nodes(context, _HISTORY_AT, History, request.query, viewer)
+    history = merge([local, *remote.results.values()])
+    history.missing = remote.missing
+    return history
+
+
+def _read(context: Context, request: Request) -> History:
+    """Returns the history of this node."""
+    now_ms, history = context.clock.now_ms(), context.activity.history
+    is_day = request.get(RANGE) == "24h"
+    step_ms, count = (COARSE_MS, COARSE_COUNT) if is_day else (FINE_MS, FINE_COUNT)
+    start_ms = now_ms - step_ms * count
+    handlers: list[HandlerTotals] = []
+    points: dict[int, HistoryPoint] = {}
+    for (service, handler, deployment), recorded in history.handlers.items():
+        if not request.caller.may(Permission.LOOK, service, handler):
+            continue
+        if request.get(SERVICE) in (None, service) and request.get(HANDLER) in (None, handler):
+            totals = HandlerTotals(
+                service=service, handler=handler, deployment=deployment, durations=[], slowest=[]
+            )
+            _count(totals, recorded, start_ms)
+            if totals.ended:
+                totals.sampled = _sampled(recorded.samples, start_ms)
+                totals.steps = _steps(recorded.steps, start_ms)
+                handlers.append(totals)
+            for at_ms, step in (recorded.coarse if is_day else recorded.fine).since(start_ms):
+                point = points.setdefault(at_ms, HistoryPoint(at=format_time(at_ms)))
+                point.ended += step.count
+                point.failed += step.failed
+                point.duration_ms += step.duration_ms
+    slowest = sorted((slow for each in handlers for slow in each.slowest), key=_duration)
+    for slow in slowest[-HISTORY_SLOWEST_COUNT:]:
+        slow.spent = _spent_by(context, parse_invocation_id(slow.id))
+    return History(
+        since=format_time(max(history.since_ms, start_ms)),
+        step_ms=step_ms,
+        handlers=handlers,
+        points=[points[at_ms] for at_ms in sorted(points)],
+    )
+
+
+def _count(totals: HandlerTotals, history: HandlerHistory, start_ms: int) -> None:
+    """Adds up the steps since a time. Only the long ones have classes of durations."""
+    for _, step in history.coarse.since(start_ms - COARSE_MS):
+        totals.ended += step.count
+        totals.failed += step.failed
+        totals.duration_ms += step.duration_ms
+        totals.turn_ms += step.turn_ms
+        totals.durations = _sum(totals.durations, step.durations or ())
+    totals.slowest = [
+        SlowInvocation(
+            id=format_invocation_id(slow.id),
+            duration_ms=slow.duration_ms,
+            ended_at=format_time(slow.at_ms),
+        )
+        for slow in history.slowest
+        if slow.at_ms >= start_ms
+    ]
+
+
+def _sampled(samples: Iterable[Sample], start_ms: int) -> list[Sampled]:
+    """Adds up samples by the class of their duration."""
+    by_class: dict[int, Sampled] = {}
+    for sample in samples:
+        if sample.at_ms >= start_ms:
+            number = duration_class(sample.duration_ms)
+            sums = by_class.setdefault(number, Sampled(duration_class=number, count=0))
+            _add_sampled(sums, Sampled(**sample.spent._asdict(), duration_class=number, count=1))
+    return [by_class[number] for number in sorted(by_class)]
+
+
+def _steps(samples: Iterable[StepSample], start_ms: int) -> list[StepTotals]:
+    """Adds up steps by their name."""
+    by_name: dict[str, StepTotals] = {}
+    for sample in samples:
+        if sample.at_ms >= start_ms:
+            one = StepTotals(
+                name=sample.name,
+                count=1,
+                duration_ms=sample.duration_ms,
+                slowest_ms=sample.duration_ms,
+                slowest=format_invocation_id(sample.id),
+            )
+            _add_step(by_name, one)
+    return list(by_name.values())
+
+
+def _spent_by(context: Context, id: InvocationId) -> Given[TimeSpent]:
+    """Returns how an invocation spent its time, if its journal is still there."""
+    store = context.gateway.store(partition_key_of(id))
+    row = store.invocations.get(id)
+    if not isinstance(row, Completed) or not row.progress.journal_length:
+        return UNSET
+    course = read_course(store, id, row, row.completed_at_ms, HISTORY_ENTRIES_MAX)
+    steps = steps_of(course.entries, row.completed_at_ms)
+    return TimeSpent(**time_spent(with_waits(phases_of(course), steps))._asdict())
+
+
+def merge(parts: Iterable[History]) -> History:
+    """Merges the histories of several nodes; the handlers with most failures come first."""
+    handlers: dict[tuple[str, str, str], HandlerTotals] = {}
+    points: dict[str, HistoryPoint] = {}
+    since, step_ms = "", 0
+    for part in parts:
+        since, step_ms = max(since, part.since), part.step_ms
+        for incoming in part.handlers:
+            group_key = (incoming.service, incoming.handler, incoming.deployment)
+            known = handlers.setdefault(group_key, incoming)
+            if known is not incoming:
+                _add(known, incoming)
+        for point in part.points:
+            total = points.setdefault(point.at, point)
+            if total is not point:
+                total.ended += point.ended
+                total.failed += point.failed
+                total.duration_ms += point.duration_ms
+    for totals in handlers.values():
+        totals.p50_ms, totals.p95_ms, totals.p99_ms = (
+            quantile_ms(totals.durations, quantile) for quantile in (0.5, 0.95, 0.99)
+        )
+    return History(
+        since=since,
+        step_ms=step_ms,
+        handlers=sorted(handlers.values(), key=lambda each: (-each.failed, -each.ended)),
+        points=[points[at] for at in sorted(points)],
+    )
+
+
+def _add(known: HandlerTotals, incoming: HandlerTotals) -> None:
+    known.ended += incoming.ended
+    known.failed += incoming.failed
+    known.duration_ms += incoming.duration_ms
+    known.turn_ms += incoming.turn_ms
+    known.durations = _sum(known.durations, incoming.durations)
+    slowest = sorted([*known.slowest, *incoming.slowest], key=_duration, reverse=True)
+    known.slowest = slowest[:HISTORY_SLOWEST_COUNT]
+    sampled = {each.duration_class: each for each in known.sampled}
+    for more in incoming.sampled:
+        _add_sampled(sampled.setdefault(more.duration_class, more), more)
+    known.sampled = [sampled[number] for number in sorted(sampled)]
+    steps = {step.name: step for step in known.steps}
+    for step in incoming.steps:
+        _add_step(steps, step)
+    known.steps = list(steps.values())
+
+
+def _add_sampled(known: Sampled, incoming: Sampled) -> None:
+    if known is not incoming:
+        for name in ("count", *TimeBreakdown._fields):
+            setattr(known, name, getattr(known, name) + getattr(incoming, name))
+
+
+def _add_step(known: dict[str, StepTotals], incoming: StepTotals) -> None:
+    step = known.setdefault(incoming.name, incoming)
+    if step is not incoming:
+        step.count += incoming.count
+        step.duration_ms += incoming.duration_ms
+        if incoming.slowest_ms > step.slowest_ms:
+            step.slowest_ms, step.slowest = incoming.slowest_ms, incoming.slowest
+
+
+def _duration(slow: SlowInvocation) -> int:
+    return slow.duration_ms
+
+
+def _sum(one: Sequence[int], other: Sequence[int]) -> list[int]:
+    return [first + second for first, second in zip_longest(one, other, fillvalue=0)]

@@ -1,0 +1,119 @@
+"""Resources that the search finds by their names: one list for all kinds.
+
+`find` itself looks for services, objects and invocations. A new kind joins `OF_CLUSTER`, or what a
+partition yields, and `PLACES` in `admin/ui/static/lib/places.js`, which names its page.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from typing import Any, Literal
+
+from perdure.admin.api.http.context import Context
+from perdure.admin.api.triggers.stream_subscriptions import key_of
+from perdure.engine.tables.keys import after_prefix, key_range
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.pools import is_pool
+from perdure.engine.tables.schedules import schedule_key, split_schedule_key
+from perdure.engine.tables.table_rows import Rows
+from perdure.node.access.caller import Caller
+from perdure.node.access.permissions import Permission
+from perdure.node.sources.connectors import KAFKA, POSTGRES
+from perdure.node.streams.subscription_names import SERVICE, subscription_name
+
+# Hits of one kind, so that a thousand schedules hide no hook.
+FIND_KIND_MAX = 10
+# Names of each kind that a search compares in a partition, after those that begin with its word.
+FIND_NAMES_MAX = 1_000
+
+
+Kind = Literal[
+    "schedule", "limit", "pool", "stream", "stream-subscription", "subscription", "kafka-cluster",
+    "database", "hook", "webhook", "node",
+]  # fmt: skip
+
+_LAST = b"\xff"  # after all keys that are UTF-8
+
+
+def _connections(context: Context, scheme: str) -> Iterator[str]:
+    addresses = (each.split("/", 1) for each in context.rule_store.ruleset.connections)
+    return (name for address_scheme, name in addresses if address_scheme == scheme)
+
+
+OF_CLUSTER: dict[Kind, Callable[[Context], Iterable[str]]] = {
+    "limit": lambda context: context.rule_store.ruleset.rules,
+    "pool": lambda context: (row.pool for row in context.rule_store.ruleset.memberships.values()),
+    "subscription": lambda context: (
+        row.source for row in context.rule_store.ruleset.subscriptions.values()
+    ),
+    "kafka-cluster": lambda context: _connections(context, KAFKA),
+    "database": lambda context: _connections(context, POSTGRES),
+    "hook": lambda context: context.rule_store.ruleset.hooks,
+    "webhook": lambda context: context.rule_store.ruleset.webhooks,
+    "node": lambda context: (each.value.name for each in context.cluster.status().nodes),
+}
+"""Names that each node knows."""
+
+
+def find_in_cluster(context: Context, text: str, caller: Caller) -> Iterator[tuple[Kind, str]]:
+    """Yields names with a text that each node knows. Callers with limits may see none."""
+    if caller.may(Permission.LOOK):
+        for kind, names in OF_CLUSTER.items():
+            yield from ((kind, name) for name in _best(names(context), text))
+
+
+async def find_streams(context: Context, text: str, caller: Caller) -> list[tuple[Kind, str]]:
+    """Returns streams that begin with a text: there may be millions."""
+    if not caller.may(Permission.LOOK):
+        return []
+    streams = await context.streams.access.list(text, "", FIND_KIND_MAX)
+    return [("stream", each.name) for each in streams]
+
+
+def find_in_partition(
+    store: PartitionStore, text: str, caller: Caller
+) -> Iterator[tuple[Kind, str]]:
+    """Yields names with a text from the tables of a partition."""
+    small = text.lower()
+    schedules = map(split_schedule_key, _near(store.schedules, text))
+    fitting = (name for name in schedules if small in name.lower())
+    visible = (name for name in fitting if _may_see_schedule(store, name, caller))
+    yield from (("schedule", name) for name in _best(visible, text))
+    if not caller.may(Permission.LOOK):
+        return
+    pools = (key.decode() for key in _near(store.pools, text) if is_pool(key))
+    yield from (("pool", name) for name in _best(pools, text))
+    subscriptions = islice(_stream_subscriptions(store), FIND_NAMES_MAX)
+    yield from (("stream-subscription", name) for name in _best(subscriptions, text))
+
+
+def _best(names: Iterable[str], text: str) -> list[str]:
+    """Returns some names with a text: first those that begin with it."""
+    small = text.lower()
+    lowered = {name: name.lower() for name in names}
+    fitting = (name for name, lower in lowered.items() if small in lower)
+    begins = sorted(fitting, key=lambda name: (not lowered[name].startswith(small), lowered[name]))
+    return begins[:FIND_KIND_MAX]  # a name sorts before all that it begins
+
+
+def _near(table: Rows[Any], text: str) -> Iterator[bytes]:
+    """Yields keys that begin with a text, then any others, up to a limit."""
+    first = text.encode()
+    yield from (key for key, _ in table.scan(first, FIND_KIND_MAX) if key.startswith(first))
+    yield from islice(table.keys_back(b"", _LAST), FIND_NAMES_MAX)
+
+
+def _may_see_schedule(store: PartitionStore, name: str, caller: Caller) -> bool:
+    row = store.schedules.get(schedule_key(name))
+    if row is None:
+        return False
+    service, *key, handler = row.definition.call.split("/")
+    return caller.may(Permission.LOOK, service, handler, key[0] if key else None)
+
+
+def _stream_subscriptions(store: PartitionStore) -> Iterator[str]:
+    lower, upper = key_range(SERVICE, "")
+    while (group := store.next_object(lower, upper)) is not None:
+        lower = after_prefix(group)
+        key = key_of(store, group)
+        if key is not None:
+            yield subscription_name(key)

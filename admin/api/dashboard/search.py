@@ -1,0 +1,250 @@
+"""/perdure/find: looks up a word as an id, as a key of an object or of a call, and in names.
+
+No invocations are scanned: a key is looked up in each keyed service, and the id of an idempotent
+call follows from handler and idempotency key.
+"""
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Literal, cast
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.dashboard.named_resources import (
+    Kind,
+    find_in_cluster,
+    find_in_partition,
+    find_streams,
+)
+from perdure.admin.api.deployments.deployments import may_see_deployment
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import ONE_PARTITION, by_partition_parameter
+from perdure.admin.api.http.json_types import Given
+from perdure.admin.api.http.permissions import limited_viewer
+from perdure.admin.api.http.requests import Request
+from perdure.admin.api.http.scatter import query_partitions
+from perdure.admin.api.http.table_scan import store_of
+from perdure.admin.api.invocations.invocation_json import Invocation
+from perdure.admin.api.invocations.listing import read_by_id
+from perdure.core.errors import PerdureError, catalogue
+from perdure.core.hashing import idempotent_invocation_id, key_partition_key
+from perdure.core.ids import (
+    IdError,
+    InvocationId,
+    format_invocation_id,
+    parse_awakeable_id,
+    parse_invocation_id,
+    partition_of,
+)
+from perdure.engine.tables.keys import after_prefix, object_group
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.access.caller import Caller
+from perdure.node.access.permissions import Permission
+from perdure.node.registry.model import Registry, Service
+
+# Hits of a search by one word, and services or handlers that are looked at for it.
+FIND_HITS_MAX = 50
+FIND_CANDIDATES_MAX = 5_000
+
+
+_FOUND_AT = "/perdure/find"
+_TOGETHER = 3
+QUERY = parameters.text("q", "The term to search for.")
+ROUTES = Routes("reading")
+
+
+class Hit(msgspec.Struct, kw_only=True):
+    """A search result. `is_exact` is true if the whole name or ID matched.
+
+    `invocation` is set, in list format, for the kinds `invocation`, `awakeable` and
+    `idempotency-key`.
+    """
+
+    kind: Literal[
+        "invocation", "awakeable", "deployment", "object", "idempotency-key", "service", "handler",
+        "error-code", Kind,
+    ]  # fmt: skip
+    name: str
+    is_exact: bool
+    service: Given[str] = UNSET
+    key: Given[str] = UNSET
+    handler: Given[str] = UNSET
+    invocation: Given[Invocation] = UNSET
+
+
+class Hits(msgspec.Struct, kw_only=True):
+    """Search results, with exact matches first.
+
+    `is_complete` is true if all leaders responded. If there are very many names, only prefix
+    matches are returned.
+    """
+
+    hits: list[Hit]
+    is_complete: bool
+
+
+@ROUTES.add(
+    "GET",
+    _FOUND_AT,
+    permission=Permission.LOOK,
+    is_filtered=True,
+    routing=by_partition_parameter,
+    query=(QUERY,),
+)
+async def find(context: Context, request: Request) -> Hits:
+    """Search for an ID, key, name or error code."""
+    text = request.get(QUERY) or ""
+    registry = context.registry.registry
+    partition, caller = request.get(ONE_PARTITION), request.caller
+    if partition is not None:
+        hits = _find_in_partition(context, partition, text, caller)
+        return Hits(hits=hits, is_complete=True)
+    if not text:
+        return Hits(hits=[], is_complete=True)
+
+    async def search_local(partition: int) -> Hits:
+        return Hits(hits=_find_in_partition(context, partition, text, caller), is_complete=True)
+
+    viewer, query = limited_viewer(caller), {QUERY.name: text}
+    invocations, streams, parts = await asyncio.gather(
+        _find_invocations(context, registry, text, viewer),
+        _find_streams(context, text, caller),
+        query_partitions(context, _FOUND_AT, Hits, query, viewer, read_local=search_local),
+    )
+    hits = [*islice(_find_names(registry, text, caller), FIND_HITS_MAX)]
+    hits += [*(invocations or ()), *(streams or ())]
+    hits += [hit for part in parts.results.values() for hit in part.hits]
+    hits += _hits(find_in_cluster(context, text, caller), text)
+    is_complete = invocations is not None and streams is not None and not parts.missing
+    return Hits(hits=_rank(hits, text), is_complete=is_complete)
+
+
+def _rank(hits: Iterable[Hit], text: str) -> list[Hit]:
+    """Returns the exact hits, then the best ones of each kind, and then further ones."""
+    unique = {(hit.kind, hit.name, hit.service, hit.handler): hit for hit in hits}.values()
+    small, counts = text.lower(), Counter[str]()
+    ranked: list[tuple[bool, int, Hit]] = []
+    for hit in sorted(unique, key=lambda hit: not hit.name.lower().startswith(small)):
+        ranked.append((not hit.is_exact, counts[hit.kind] // _TOGETHER, hit))
+        counts[hit.kind] += 1
+    ranked.sort(key=lambda each: each[:2])
+    return [hit for *_, hit in ranked[:FIND_HITS_MAX]]
+
+
+async def _find_invocations(
+    context: Context, registry: Registry, text: str, viewer: Caller | None
+) -> list[Hit] | None:
+    """Returns invocations by their id, an awakeable's id or an idempotency key.
+
+    Returns None if some could not be read.
+    """
+    candidates: dict[str, Hit] = {}
+    for id, hit in islice(_candidates(registry, text), FIND_CANDIDATES_MAX):
+        candidates[format_invocation_id(id)] = hit
+    rows, missing = await read_by_id(
+        context, [parse_invocation_id(id) for id in candidates], viewer
+    )
+    if missing and not rows:
+        return None
+    hits: list[Hit] = []
+    for name, row in rows.items():
+        candidates[name].invocation = cast("Invocation", row)
+        hits.append(candidates[name])
+    return hits
+
+
+def _candidates(registry: Registry, text: str) -> Iterator[tuple[InvocationId, Hit]]:
+    """Yields ids of invocations that a word may stand for."""
+    with contextlib.suppress(IdError):
+        yield parse_invocation_id(text), Hit(kind="invocation", name=text, is_exact=True)
+    try:
+        awakeable = parse_awakeable_id(text)
+    except IdError:
+        awakeable = None
+    if awakeable is not None:
+        yield awakeable[0], Hit(kind="awakeable", name=text, is_exact=True)
+    for service in _services(registry):
+        for handler in service.handlers if not service.type.is_keyed else ():
+            hit = Hit(
+                kind="idempotency-key",
+                name=text,
+                is_exact=True,
+                service=service.name,
+                handler=handler,
+            )
+            yield idempotent_invocation_id(service.name, None, handler, text), hit
+
+
+async def _find_streams(context: Context, text: str, caller: Caller) -> list[Hit] | None:
+    """Returns streams that begin with a text, or None if a leader doesn't answer."""
+    try:
+        return _hits(await find_streams(context, text, caller), text)
+    except PerdureError:
+        return None
+
+
+def _hits(names: Iterable[tuple[Kind, str]], text: str) -> list[Hit]:
+    return [
+        Hit(kind=kind, name=name, is_exact=name.lower() == text.lower()) for kind, name in names
+    ]
+
+
+def _find_in_partition(context: Context, partition: int, text: str, caller: Caller) -> list[Hit]:
+    """Returns objects by their key, and resources by a part of their name."""
+    hits = _hits(find_in_partition(store_of(context, partition), text, caller), text)
+    if partition == partition_of(key_partition_key(text), context.gateway.partition_count):
+        hits += _objects(context, context.registry.registry, text, caller)
+    return hits
+
+
+def _objects(context: Context, registry: Registry, key: str, caller: Caller) -> list[Hit]:
+    store = context.gateway.store(key_partition_key(key))
+    keyed = (service for service in _services(registry) if service.type.is_keyed)
+    return [
+        Hit(kind="object", name=key, is_exact=True, service=service.name, key=key)
+        for service in islice(keyed, FIND_CANDIDATES_MAX)
+        if caller.may(Permission.LOOK, service.name, None, key)
+        and _is_known(store, object_group(service.name, key))
+    ]
+
+
+def _is_known(store: PartitionStore, group: bytes) -> bool:
+    """Returns whether an object has state, or invocations that are kept."""
+    if store.locks.get(group) is not None or not store.state.is_empty(group):
+        return True
+    return next(store.targets.keys_back(group, after_prefix(group)), None) is not None
+
+
+def _find_names(registry: Registry, text: str, caller: Caller) -> Iterator[Hit]:
+    """Yields names that contain a word: services, handlers, deployments and error codes."""
+    small = text.lower()
+    if text in registry.deployments and may_see_deployment(caller, registry.deployments[text]):
+        yield Hit(kind="deployment", name=text, is_exact=True)
+    if small.upper() in catalogue():
+        yield Hit(kind="error-code", name=small.upper(), is_exact=True)
+    for service in _services(registry):
+        if small in service.name.lower() and caller.may(Permission.LOOK, service.name):
+            is_exact = small == service.name.lower()
+            yield Hit(kind="service", name=service.name, is_exact=is_exact, service=service.name)
+        for handler in service.handlers:
+            if small in handler.lower() and caller.may(Permission.LOOK, service.name, handler):
+                yield Hit(
+                    kind="handler",
+                    name=f"{service.name}/{handler}",
+                    is_exact=small == handler.lower(),
+                    service=service.name,
+                    handler=handler,
+                )
+
+
+def _services(registry: Registry) -> Iterator[Service]:
+    """Yields the latest revision of each service."""
+    for name in sorted(registry.latest):
+        service = registry.service(name)
+        if service is not None:
+            yield service

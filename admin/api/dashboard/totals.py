@@ -1,0 +1,312 @@
+"""Totals of unfinished invocations: by status, service and deployment, failures, queues. Pure.
+
+Each partition counts its own invocations, up to a limit, and the totals of all are merged.
+"""
+
+from collections.abc import Iterable
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.deployments.deployment_json import DeploymentTotal
+from perdure.admin.api.deployments.worker_json import ConnectedWorker, merge_workers
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time
+from perdure.admin.invocation_status import STATUSES, PublicStatus
+from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.engine.tables.invocations import Invocation, Target
+from perdure.engine.tables.journal import AttemptFailure
+from perdure.engine.tables.objects import Lock
+from perdure.node.invoker.cancellation import mask_numbers
+
+GROUPS_MAX = 50
+"""Groups of failures that are listed, the largest first."""
+
+QUEUES_MAX = 10
+_DEPLOYMENTS_MAX = 8
+_MESSAGE_CHARACTERS = 300
+
+
+class StatusTotal(msgspec.Struct, kw_only=True):
+    """The number of invocations with a status. `is_more` is true if the count was capped."""
+
+    status: PublicStatus
+    count: Count = 0
+    is_more: bool = False
+    oldest_at: Given[Time] = UNSET
+    oldest: Given[str] = UNSET
+
+
+class ServiceTotal(msgspec.Struct, kw_only=True):
+    """A service's in-flight invocations, by status."""
+
+    service: str
+    counts: dict[PublicStatus, Count]
+
+
+class FailureGroup(msgspec.Struct, kw_only=True):
+    """Invocations that fail at the same step with the same message, ignoring numbers and IDs.
+
+    `paused` counts the paused ones. `example` is the ID of one invocation, and `text` its message.
+    `message` has `#` in place of numbers and IDs, and can be passed to the `error` filter.
+    """
+
+    service: str
+    handler: str
+    message: str
+    text: str
+    example: str
+    first_at: Time
+    last_at: Time
+    deployments: list[str]
+    count: Count = 0
+    paused: Count = 0
+    step: Given[str] = UNSET
+    error_code: Given[str] = UNSET
+
+
+class KeyQueue(msgspec.Struct, kw_only=True):
+    """A key with queued invocations, and the invocation that holds its lock.
+
+    `held_by` is the holder's target, and `why` briefly explains its status.
+    """
+
+    service: str
+    key: str
+    waiting: Count
+    holder: str
+    held_since: Time
+    held_by: Given[str] = UNSET
+    why: Given[str] = UNSET
+
+
+class Deadlock(msgspec.Struct, kw_only=True):
+    """Deadlocked objects, and one of the invocations that hold their locks."""
+
+    objects: list[str]
+    example: str
+    since: Time
+
+
+class Totals(msgspec.Struct, kw_only=True):
+    """Totals of in-flight invocations.
+
+    Everything except `statuses` is based on the newest `looked_at` invocations, and `is_complete`
+    is true if there are no others. `processes` refers to the connected workers.
+    """
+
+    statuses: list[StatusTotal]
+    services: list[ServiceTotal]
+    deployments: list[DeploymentTotal]
+    failures: list[FailureGroup]
+    queues: list[KeyQueue]
+    deadlocks: list[Deadlock] = []
+    processes: list[ConnectedWorker] = []
+    looked_at: Count = 0
+    is_complete: bool = True
+
+
+class CountedInvocation(msgspec.Struct, frozen=True, kw_only=True):
+    """An unfinished invocation as the totals count it. ``failing_since_ms``: of ``failure``."""
+
+    id: InvocationId
+    row: Invocation
+    status: PublicStatus
+    deployment: str | None = None
+    failure: AttemptFailure | None = None
+    failing_since_ms: int = 0
+    failed_at_ms: int = 0
+
+
+class TotalsAccumulator:
+    """Counts the unfinished invocations of a partition."""
+
+    def __init__(self) -> None:
+        self.statuses = {status: StatusTotal(status=status) for status in STATUSES[:-1]}
+        self.looked_at = 0
+        self.is_complete = True
+        self._oldest: dict[PublicStatus, tuple[int, InvocationId]] = {}
+        self._services: dict[str, ServiceTotal] = {}
+        self._deployments: dict[str, DeploymentTotal] = {}
+        self._failures: dict[tuple[str, ...], FailureGroup] = {}
+        self.queues: dict[tuple[str, str], KeyQueue] = {}
+        self.deadlocks: list[Deadlock] = []
+
+    def add(self, seen: CountedInvocation) -> None:
+        """Counts an invocation by its service and deployment, and its failure."""
+        self.looked_at += 1
+        service = seen.row.spec.target.service
+        total = self._services.get(service)
+        if total is None:
+            total = self._services[service] = ServiceTotal(service=service, counts={})
+        total.counts[seen.status] = total.counts.get(seen.status, 0) + 1
+        if seen.deployment is not None:
+            self._add_deployment(seen, seen.deployment)
+        if seen.failure is not None:
+            self._add_failure(seen, seen.failure)
+
+    def count(
+        self, status: PublicStatus, created_at_ms: int, id: InvocationId, count: int = 1
+    ) -> None:
+        """Counts invocations by their status. ``id``: the oldest of them."""
+        self.statuses[status].count += count
+        oldest = self._oldest.get(status)
+        if oldest is None or created_at_ms < oldest[0]:
+            self._oldest[status] = created_at_ms, id
+
+    def end_early(self, statuses: Iterable[PublicStatus]) -> None:
+        """Notes that there are more invocations with some statuses than were counted."""
+        self.is_complete = False
+        for status in statuses:
+            self.statuses[status].is_more = True
+
+    def has_queue(self, target: Target) -> bool:
+        """Returns whether the queue of an object is known."""
+        return (target.service, target.key) in self.queues
+
+    def add_queue(self, target: Target, lock: Lock) -> None:
+        """Adds the queue of an object."""
+        key = target.key or ""
+        self.queues[target.service, key] = KeyQueue(
+            service=target.service,
+            key=key,
+            waiting=lock.tail - lock.head,
+            holder=format_invocation_id(lock.holder),
+            held_since=format_time(lock.acquired_at_ms),
+        )
+
+    def totals(self) -> Totals:
+        """Returns the totals so far."""
+        for status, (created_at_ms, id) in self._oldest.items():
+            total = self.statuses[status]
+            total.oldest_at, total.oldest = format_time(created_at_ms), format_invocation_id(id)
+        return merge(
+            [
+                Totals(
+                    statuses=list(self.statuses.values()),
+                    services=list(self._services.values()),
+                    deployments=list(self._deployments.values()),
+                    failures=list(self._failures.values()),
+                    queues=list(self.queues.values()),
+                    deadlocks=self.deadlocks,
+                    looked_at=self.looked_at,
+                    is_complete=self.is_complete,
+                )
+            ]
+        )
+
+    def _add_deployment(self, seen: CountedInvocation, id: str) -> None:
+        total = self._deployments.get(id)
+        if total is None:
+            total = self._deployments[id] = DeploymentTotal(id=id)
+        total.unfinished += 1
+        total.failing += seen.failure is not None
+        created_at = format_time(seen.row.spec.created_at_ms)
+        if total.oldest_at is UNSET or created_at < total.oldest_at:
+            total.oldest_at, total.oldest = created_at, format_invocation_id(seen.id)
+
+    def _add_failure(self, seen: CountedInvocation, failure: AttemptFailure) -> None:
+        target = seen.row.spec.target
+        text = _beginning(failure.message)
+        message = mask_numbers(text)
+        step = failure.command_name or ""
+        group_key = (target.service, target.handler, step, failure.error_code, message)
+        first_at, last_at = format_time(seen.failing_since_ms), format_time(seen.failed_at_ms)
+        group = self._failures.get(group_key)
+        if group is None:
+            group = self._failures[group_key] = FailureGroup(
+                service=target.service,
+                handler=target.handler,
+                message=message,
+                text=text,
+                step=step or UNSET,
+                error_code=failure.error_code or UNSET,
+                first_at=first_at,
+                last_at=last_at,
+                deployments=[],
+                example=format_invocation_id(seen.id),
+            )
+        group.count += 1
+        group.paused += seen.status == "paused"
+        group.first_at, group.last_at = min(group.first_at, first_at), max(group.last_at, last_at)
+        if seen.deployment is not None:
+            _add_deployments(group, [seen.deployment])
+
+
+def _beginning(message: str) -> str:
+    """Returns the first words of a message in one line."""
+    if len(message) > _MESSAGE_CHARACTERS:
+        message = message[:_MESSAGE_CHARACTERS].rpartition(" ")[0] or message[:_MESSAGE_CHARACTERS]
+    return " ".join(message.split())
+
+
+def merge(parts: Iterable[Totals]) -> Totals:
+    """Returns the totals of several partitions; the largest groups and queues come first."""
+    statuses = {status: StatusTotal(status=status) for status in STATUSES[:-1]}
+    services: dict[str, ServiceTotal] = {}
+    deployments: dict[str, DeploymentTotal] = {}
+    failures: dict[tuple[object, ...], FailureGroup] = {}
+    queues: list[KeyQueue] = []
+    deadlocks: dict[tuple[str, ...], Deadlock] = {}
+    processes: list[ConnectedWorker] = []
+    looked_at, is_complete = 0, True
+    for part in parts:
+        looked_at += part.looked_at
+        is_complete = is_complete and part.is_complete
+        queues += part.queues
+        processes += part.processes
+        deadlocks.update((tuple(each.objects), each) for each in part.deadlocks)
+        for status in part.statuses:
+            known = statuses[status.status]
+            known.count += status.count
+            known.is_more = known.is_more or status.is_more
+            _keep_oldest(known, status)
+        for service in part.services:
+            counts = services.setdefault(
+                service.service, ServiceTotal(service=service.service, counts={})
+            ).counts
+            for name, count in service.counts.items():
+                counts[name] = counts.get(name, 0) + count
+        for deployment in part.deployments:
+            total = deployments.setdefault(deployment.id, DeploymentTotal(id=deployment.id))
+            total.unfinished += deployment.unfinished
+            total.failing += deployment.failing
+            _keep_oldest(total, deployment)
+        for group in part.failures:
+            group_key = (group.service, group.handler, group.step, group.error_code, group.message)
+            if group_key in failures:
+                _add_group(failures[group_key], group)
+            else:
+                failures[group_key] = msgspec.structs.replace(
+                    group, deployments=list(group.deployments)
+                )
+    return Totals(
+        statuses=list(statuses.values()),
+        services=sorted(services.values(), key=lambda each: each.service),
+        deployments=sorted(deployments.values(), key=lambda each: each.id),
+        failures=sorted(failures.values(), key=lambda each: -each.count)[:GROUPS_MAX],
+        queues=sorted(queues, key=lambda each: -each.waiting)[:QUEUES_MAX],
+        deadlocks=sorted(deadlocks.values(), key=lambda each: each.since),
+        processes=merge_workers(processes),
+        looked_at=looked_at,
+        is_complete=is_complete,
+    )
+
+
+def _keep_oldest(
+    known: StatusTotal | DeploymentTotal, other: StatusTotal | DeploymentTotal
+) -> None:
+    if other.oldest_at and (not known.oldest_at or other.oldest_at < known.oldest_at):
+        known.oldest_at, known.oldest = other.oldest_at, other.oldest
+
+
+def _add_group(known: FailureGroup, other: FailureGroup) -> None:
+    known.count += other.count
+    known.paused += other.paused
+    known.first_at = min(known.first_at, other.first_at)
+    known.last_at = max(known.last_at, other.last_at)
+    _add_deployments(known, other.deployments)
+
+
+def _add_deployments(group: FailureGroup, ids: Iterable[str]) -> None:
+    fresh = [id for id in ids if id not in group.deployments]
+    group.deployments += fresh[: max(_DEPLOYMENTS_MAX - len(group.deployments), 0)]

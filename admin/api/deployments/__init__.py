@@ -1,0 +1,1 @@
+"""Endpoints for deployments, their services, and connected workers."""

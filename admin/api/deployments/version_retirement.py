@@ -1,0 +1,67 @@
+"""Removes versions of programs that nothing needs any longer, on the leader of partition 0."""
+
+import asyncio
+from functools import partial
+
+from perdure.admin.api.deployments.usage import DEPLOYMENTS_AT, DeploymentUsage, count_uses
+from perdure.admin.api.http.context import Context
+from perdure.admin.api.http.scatter import query_partitions
+from perdure.core.errors import PartitionUnavailable, PerdureError
+from perdure.core.ids import PartitionId
+from perdure.core.structured_logging import logger
+from perdure.node.registry.model import Registry
+from perdure.node.workers.retirement import find_unserving, retire_versions
+
+log = logger("admin")
+
+# How often a node checks for unused versions.
+VERSION_CHECK_MS = 1_800_000
+
+
+async def poll_forever(context: Context) -> None:
+    """Looks for such versions every half an hour."""
+    while True:
+        await asyncio.sleep(VERSION_CHECK_MS / 1000)
+        if not context.forwarder.is_local(PartitionId(0)):
+            continue
+        try:
+            await retire(context)
+        except PerdureError as error:  # a node doesn't answer: nothing goes meanwhile
+            log.debug("admin.versions.kept", reason=error)
+
+
+async def retire(context: Context) -> None:
+    """Removes the versions that nothing has needed for a day.
+
+    Raises:
+        PerdureError: it is unknown what some partition needs, or the registry can't be written.
+    """
+    store = context.registry
+    if not find_unserving(store.registry):
+        return
+    needed = await _deployments_in_use(context)
+
+    def edit(registry: Registry) -> Registry:
+        present = {each.deployment for each in context.processes()}  # some came meanwhile
+        return retire_versions(registry, needed | present, context.clock.now_ms())
+
+    known = store.registry
+    if edit(known) is not known:
+        changed = await store.change(edit)
+        for id in known.deployments.keys() - changed.deployments.keys():
+            log.info("admin.deployment.removed", id=id)
+
+
+async def _deployments_in_use(context: Context) -> set[str]:
+    """Returns the deployments that have pinned invocations, or workers connected to a leader."""
+    count_local = partial(count_uses, context)
+    parts = await query_partitions(
+        context, DEPLOYMENTS_AT, DeploymentUsage, {}, read_local=count_local, wait_for_leader=True
+    )
+    parts.raise_if_missing()
+    for partition, uses in parts.results.items():
+        if not uses.is_complete:
+            raise PartitionUnavailable(
+                f"the leader of partition {partition} is running an older release"
+            )
+    return {use.id for uses in parts.results.values() for use in uses.deployments}

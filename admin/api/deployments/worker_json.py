@@ -1,0 +1,37 @@
+"""Processes that connect by themselves, as the admin API shows them. Pure."""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from perdure.admin.api.http.json_types import Count, Time, format_time
+from perdure.node.workers.connections import WorkerInfo
+
+
+class ConnectedWorker(msgspec.Struct, kw_only=True):
+    """A connected worker, with its location and the time at which it connected."""
+
+    id: str
+    deployment: str
+    machine: str
+    pid: Count
+    since: Time
+
+
+def show_worker(worker: WorkerInfo) -> ConnectedWorker:
+    """Returns a process as the admin API shows it."""
+    return ConnectedWorker(
+        id=worker.id,
+        deployment=worker.deployment,
+        machine=worker.machine,
+        pid=worker.pid,
+        since=format_time(worker.since_ms),
+    )
+
+
+def merge_workers(connected_workers: Iterable[ConnectedWorker]) -> list[ConnectedWorker]:
+    """Returns each process once, the oldest first: it may be connected to several nodes."""
+    known: dict[str, ConnectedWorker] = {}
+    for worker in sorted(connected_workers, key=lambda each: each.since):
+        known.setdefault(worker.id, worker)
+    return list(known.values())

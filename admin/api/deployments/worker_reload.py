@@ -1,0 +1,74 @@
+"""/perdure/workers/reload: switches the workers that this node supervises to new code."""
+
+import json
+from pathlib import Path
+
+import msgspec
+
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.json_types import Count
+from perdure.admin.api.http.requests import Request
+from perdure.core.errors import NoWorkers, ReloadFailed
+from perdure.core.limits import HANDLER_READY_MS, HANDLER_READY_MS_MAX
+from perdure.node.access.permissions import Permission
+from perdure.web.upgrade import UNIX, send_alone
+
+_PATH = "/perdure/workers/reload"
+TIMEOUT = parameters.number(
+    "timeout",
+    "How many seconds to wait for the new workers to become ready.",
+    1,
+    HANDLER_READY_MS_MAX // 1000,
+    HANDLER_READY_MS // 1000,
+)
+ALONE = parameters.flag(
+    "alone", "With several engine processes, reload only the one that receives this request."
+)
+ROUTES = Routes("deployments")
+
+
+class ReloadedWorkers(msgspec.Struct):
+    """Process IDs of the new workers, and of the old ones, which exit after their last step."""
+
+    started: list[Count]
+    draining: list[Count]
+
+
+@ROUTES.add("POST", _PATH, permission=Permission.DEPLOY, query=(TIMEOUT, ALONE), errors=(400, 409))
+async def reload_workers(context: Context, request: Request) -> ReloadedWorkers:
+    """Replace this node's workers with new ones that load the program from disk."""
+    timeout_s, is_alone = request.get(TIMEOUT), request.get(ALONE)
+    if (group := context.worker_group()) is None:
+        raise NoWorkers(
+            "this node was started without a program, so it has no workers to reload. For `perdure "
+            "run --connect`, run `perdure reload` in its directory, as the same user"
+        )
+    from perdure.core.worker_group import WorkerFailed
+
+    try:
+        reloaded = ReloadedWorkers(*await group.reload(timeout_s))
+    except WorkerFailed as error:
+        raise ReloadFailed(f"the old workers keep running: {error}") from error
+    for sibling in () if is_alone else context.sibling_sockets:
+        more = await _reload_sibling(sibling, timeout_s)
+        reloaded.started += more.started
+        reloaded.draining += more.draining
+    return reloaded
+
+
+async def _reload_sibling(socket: Path, timeout_s: int) -> ReloadedWorkers:
+    failure = f"only some engine processes were reloaded, because {socket.parent.name} failed"
+    try:
+        target = f"{_PATH}?timeout={timeout_s}&alone=true"
+        response = await send_alone(_url_of(socket), "POST", target, [])
+    except OSError as error:
+        raise ReloadFailed(f"{failure}: {error}") from error
+    if response.status != 200:
+        raise ReloadFailed(f"{failure}: {json.loads(response.body)['message']}")
+    return msgspec.json.decode(response.body, type=ReloadedWorkers)
+
+
+def _url_of(socket: Path) -> str:
+    """A socket whose path would be too long is a link to a shorter one."""
+    return f"{UNIX}:{socket.readlink() if socket.is_symlink() else socket}"

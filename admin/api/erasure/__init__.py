@@ -1,0 +1,1 @@
+"""Endpoints that erase a customer's data and report the progress."""

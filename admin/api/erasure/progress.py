@@ -1,0 +1,128 @@
+"""GET /perdure/erasure: whether erased data has left the files of all nodes, or when it will."""
+
+import asyncio
+
+import msgspec
+
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import ONE_PARTITION, OtherNode, on_receiving_node
+from perdure.admin.api.http.json_types import Count, Time, format_time
+from perdure.admin.api.http.requests import Request
+from perdure.admin.api.http.scatter import query_other_nodes
+from perdure.admin.maintenance.scrub_progress import estimate_wait_ms, find_stuck_scrubs
+from perdure.node.access.permissions import Permission
+from perdure.node.runtime.scrubber import SCRUB_TARGETS
+
+ERASURE_AT = "/perdure/erasure"
+_FOLLOWER_WAIT_S = 3.0  # followers apply records a moment after their leader
+ROUTES = Routes("invocations")
+
+
+class NodeErasure(msgspec.Struct, kw_only=True):
+    """The locations on one node that may still contain erased data.
+
+    `pending` gives the estimated completion time for each location, or null if it is unknown.
+    `lsns` gives the position of the last erasure in each of the node's partitions.
+    """
+
+    node: str
+    pending: dict[str, Time | None]
+    problems: list[str]
+    lsns: dict[str, Count] = {}
+
+
+class ErasureStatus(msgspec.Struct, kw_only=True):
+    """Where erased data may still remain: `tables`, `log` or `snapshots`.
+
+    `pending` gives the latest estimate across all nodes for each location. If it is empty, the data
+    is gone.
+    """
+
+    pending: dict[str, Time | None]
+    nodes: list[NodeErasure]
+
+
+@ROUTES.add(
+    "GET", ERASURE_AT, permission=Permission.LOOK, is_filtered=True, routing=on_receiving_node
+)
+async def get_erasure_status(context: Context, request: Request) -> ErasureStatus:
+    """Check whether erased data is gone from the tables, log and snapshots, or when it will be."""
+    return await read_status(context, is_local=request.get(ONE_PARTITION) is not None)
+
+
+async def read_status(context: Context, *, is_local: bool = False) -> ErasureStatus:
+    """Returns the status of all nodes, including those that are down, or only of this one."""
+    nodes = [_read_local(context)] if is_local else await _read_nodes(context)
+    pending: dict[str, Time | None] = {}
+    for scrub_target in SCRUB_TARGETS:
+        if times := [node.pending[scrub_target] for node in nodes if scrub_target in node.pending]:
+            pending[scrub_target] = None if None in times else max(filter(None, times))
+    return ErasureStatus(pending=pending, nodes=nodes)
+
+
+async def read_last_erasures(context: Context) -> dict[str, int]:
+    """Returns the record of the last erasure in each partition."""
+    lsns = dict[str, int]()
+    for node in await _read_nodes(context, wait_s=0):
+        lsns |= {each: lsn for each, lsn in node.lsns.items() if lsn > lsns.get(each, 0)}
+    return lsns
+
+
+async def _read_nodes(context: Context, wait_s: float = _FOLLOWER_WAIT_S) -> list[NodeErasure]:
+    if (plane := context.cluster.control_plane) is None:
+        return [_read_local(context)]
+    other_ids = sorted({*plane.membership.members()} - {context.runtime.identity.node_id})
+    others = [OtherNode(node_id, None) for node_id in other_ids]
+    names, loop = plane.membership.nodes, asyncio.get_running_loop()
+    deadline = loop.time() + wait_s
+    while True:
+        remote = await query_other_nodes(context, ERASURE_AT, ErasureStatus, {}, nodes=others)
+        nodes = [_read_local(context)]
+        for other in others:
+            status = remote.results.get(other)
+            nodes.append(
+                _unreachable(names[other.node].name) if status is None else status.nodes[0]
+            )
+        behind = [node for node in nodes if not node.problems and _is_behind(node, nodes)]
+        if not behind or loop.time() >= deadline:
+            break
+        await asyncio.sleep(_FOLLOWER_WAIT_S / 10)
+    for node in behind:
+        node.pending = dict.fromkeys(SCRUB_TARGETS)
+        node.problems.append("it missed the last erasure. If this persists, run the erasure again")
+    return nodes
+
+
+def _is_behind(node: NodeErasure, nodes: list[NodeErasure]) -> bool:
+    if not node.lsns:  # it may have a log
+        return any(lsn for other in nodes for lsn in other.lsns.values())
+    return any(other.lsns.get(p, 0) > lsn for other in nodes for p, lsn in node.lsns.items())
+
+
+def _unreachable(name: str) -> NodeErasure:
+    problem = "it is down or not responding, and will scrub its files when it returns"
+    return NodeErasure(node=name, pending=dict.fromkeys(SCRUB_TARGETS), problems=[problem])
+
+
+def _read_local(context: Context) -> NodeErasure:
+    scrubber, pending = context.scrubber, dict[str, Time | None]()
+    stuck = find_stuck_scrubs(context)
+    for scrub_target in SCRUB_TARGETS:
+        if (scrubs := scrubber.pending(scrub_target)) and (
+            scrub_target != "snapshots" or context.snapshotter
+        ):
+            last = max(scrubs, key=lambda scrub: scrub.due_ms)
+            is_forced = last.forced_lsn == last.lsn and last.is_urgent(context.clock.now_ms())
+            wait_ms = (
+                None
+                if scrub_target in stuck
+                else estimate_wait_ms(context, scrub_target, is_forced=is_forced)
+            )
+            due_ms = max(last.due_ms, scrubber.began_ms.get(scrub_target, 0))
+            pending[scrub_target] = None if wait_ms is None else format_time(due_ms + wait_ms)
+    return NodeErasure(
+        node=context.config.node_name,
+        pending=pending,
+        problems=[f"{scrub_target}: {reason}" for scrub_target, reason in stuck.items()],
+        lsns={str(each): scrub.lsn for each, scrub in scrubber.scrubs().items()},
+    )

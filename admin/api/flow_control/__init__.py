@@ -1,0 +1,1 @@
+"""Endpoints for concurrency limits, rate limits, debouncing and batching."""

@@ -1,0 +1,138 @@
+"""Rules of pools, and members of shared pools, as the admin API has them. Pure."""
+
+from typing import Annotated
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
+from perdure.core.durations import format_duration, parse_duration
+from perdure.core.errors import Unprocessable
+from perdure.engine.tables.ruleset import Membership, Rule
+from perdure.node.config.rates import format_rate, parse_rate
+
+_COUNT_MAX = (1 << 32) - 1
+
+Limit = Annotated[int, msgspec.Meta(ge=0, le=_COUNT_MAX)]
+
+
+class LimitRule(msgspec.Struct, kw_only=True):
+    """A rule. `concurrency` is unlimited by default, and 0 holds all new invocations.
+
+    `rate` is a rate limit such as `300/1m`, and `burst` is how many invocations can start together.
+    `queue` is the maximum queue length, beyond which calls are rejected with 429. `weight` is the
+    share of capacity relative to sibling pools. `rank` sets the order in which calls enter shared
+    pools. `idle` is the time after which waiting attempts are suspended.
+    """
+
+    pattern: str
+    concurrency: Given[Limit] = UNSET
+    rate: Given[str] = UNSET
+    burst: Given[Limit] = UNSET
+    queue: Given[Limit] = UNSET
+    weight: Given[Limit] = UNSET
+    rank: Given[Limit] = UNSET
+    idle: Given[str] = UNSET
+    description: Given[str] = UNSET
+    disabled: bool = False
+
+
+class ListedRule(LimitRule, kw_only=True):
+    """A rule with its version and modification time.
+
+    `declared_by` lists the services that declare the rule in code, unless an operator has set it.
+    `overrides` lists the services whose declared rule applies again if this rule is removed.
+    """
+
+    version: Count
+    modified_at: Time
+    declared_by: Given[list[str]] = UNSET
+    overrides: Given[list[str]] = UNSET
+
+
+class PoolMember(msgspec.Struct, kw_only=True):
+    """Handlers whose calls count towards a shared pool.
+
+    `handlers` is a pattern such as `Agent/*`, and `pool` a template such as
+    `@openai/{header:x-tenant}`. `urgency` is a priority from 0 (highest) to 7 that overrides the
+    caller's.
+    """
+
+    handlers: str
+    pool: str
+    urgency: Given[Limit] = UNSET
+    rank: Given[Limit] = UNSET
+    disabled: bool = False
+
+
+def rule_from(body: LimitRule) -> Rule:
+    """Returns the rule that a request describes. ``put_rules`` checks its numbers.
+
+    Raises:
+        Unprocessable: the rate or the time can't be read.
+    """
+    return Rule(
+        concurrency=_number(body.concurrency),
+        description=body.description or None,
+        disabled=body.disabled,
+        rate=parse_rate(body.rate) if body.rate else None,
+        burst=1 if body.burst is UNSET else body.burst,
+        queue=_number(body.queue),
+        weight=1 if body.weight is UNSET else body.weight,
+        rank=_number(body.rank),
+        idle_ms=_parse_idle(body.idle) if body.idle else None,
+    )
+
+
+def listed_rule(pattern: str, rule: Rule, declared: Rule | None = None) -> ListedRule:
+    """Returns a rule without the fields that have no effect. ``declared``: the code's default."""
+    is_override = declared is not None and not rule.declared_by
+    return ListedRule(
+        pattern=pattern,
+        concurrency=given(rule.concurrency),
+        rate=given(format_rate(rule.rate) if rule.rate is not None else None),
+        burst=given(rule.burst if rule.burst != 1 else None),
+        queue=given(rule.queue),
+        weight=given(rule.weight if rule.weight != 1 else None),
+        rank=given(rule.rank),
+        idle=given(format_duration(rule.idle_ms) if rule.idle_ms is not None else None),
+        description=given(rule.description),
+        disabled=rule.disabled,
+        version=rule.version,
+        modified_at=format_time(rule.modified_at_ms),
+        declared_by=given([*rule.declared_by] or None),
+        overrides=[*declared.declared_by] if declared and is_override else UNSET,
+    )
+
+
+def member_from(member: PoolMember) -> Membership:
+    """Returns the membership that a request describes. ``put_membership`` checks it."""
+    return Membership(
+        handlers=member.handlers,
+        pool=member.pool,
+        urgency=_number(member.urgency),
+        rank=_number(member.rank),
+        disabled=member.disabled,
+    )
+
+
+def pool_member(membership: Membership) -> PoolMember:
+    """Returns a membership as the API has it."""
+    return PoolMember(
+        handlers=membership.handlers,
+        pool=membership.pool,
+        urgency=given(membership.urgency),
+        rank=given(membership.rank),
+        disabled=membership.disabled,
+    )
+
+
+def _parse_idle(text: str) -> int:
+    try:
+        return parse_duration(text)
+    except ValueError as error:
+        raise Unprocessable(f"idle {text!r} is not valid: {error}") from error
+
+
+def _number(value: Given[int]) -> int | None:
+    return None if value is UNSET else value

@@ -1,0 +1,195 @@
+"""/perdure/limits: rules for pools, and how many invocations run and wait there.
+
+Pools are scopes, limit keys in them, and shared pools.
+"""
+
+import asyncio
+from collections.abc import Mapping
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.flow_control.limit_json import (
+    LimitRule,
+    ListedRule,
+    PoolMember,
+    listed_rule,
+    pool_member,
+    rule_from,
+)
+from perdure.admin.api.flow_control.limit_rules import FEATURE
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import by_partition_parameter
+from perdure.admin.api.http.json_types import Count, Given, Json, Time, format_time, given
+from perdure.admin.api.http.permissions import limited_viewer
+from perdure.admin.api.http.requests import Request
+from perdure.admin.api.http.scatter import query_partitions
+from perdure.admin.api.http.table_scan import store_of
+from perdure.core.errors import Conflict, NotFound
+from perdure.core.hashing import key_partition_key
+from perdure.core.ids import partition_of
+from perdure.engine.pools.rules import find_rule
+from perdure.engine.pools.saturation import find_closed
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.pools import Pool, is_pool, root_of
+from perdure.engine.tables.ruleset import Rule
+from perdure.node.access.permissions import Permission
+from perdure.node.config.declared_limits import declared_rules
+from perdure.node.ruleset.rules import (
+    RuleChange,
+    parse_pattern,
+    put_rules,
+    remove_rules,
+    version_of_rule,
+)
+
+# Scopes and limit keys that the admin API lists, those with the most waiting invocations first.
+POOLS_SHOWN_MAX = 1_000
+
+
+_LISTED_AT = "/perdure/limits"
+SCOPE = parameters.text("scope", "Return only this scope or shared pool.")
+PATTERN = parameters.text("pattern", "The rule's pattern.")
+ROUTES = Routes("limits")
+
+_ROWS_PER_ITERATION = 1_000
+
+
+class PoolUse(msgspec.Struct, kw_only=True):
+    """The usage, limit and queue length of a scope, a shared pool or a key within one.
+
+    `rule` is the pattern of the applicable rule. `waits_for` is the pool that has no capacity for
+    the queued invocations, which may be this pool. `next_at` is when its rate limit allows the next
+    start or, if `is_held` is true, when a hold requested with `RetryLater` ends.
+    """
+
+    pool: str
+    running: Count
+    waiting: Count
+    limit: Given[Count] = UNSET
+    rule: Given[str] = UNSET
+    waits_for: Given[str] = UNSET
+    next_at: Given[Time] = UNSET
+    is_held: Given[bool] = UNSET
+
+
+class LimitsInUse(msgspec.Struct, kw_only=True):
+    """Rules, shared pool members and active pools, longest queue first.
+
+    `missing` lists partitions that were omitted because they have no leader.
+    """
+
+    rules: list[ListedRule]
+    members: list[PoolMember]
+    pools: list[PoolUse]
+    missing: list[Count]
+
+
+@ROUTES.add(
+    "GET", _LISTED_AT, permission=Permission.LOOK, routing=by_partition_parameter, query=(SCOPE,)
+)
+async def list_limits(context: Context, request: Request) -> LimitsInUse:
+    """List rules, shared pool members, and the running and queued invocations in each pool."""
+    scope, ruleset = request.get(SCOPE), context.rule_store.ruleset
+    count = context.gateway.partition_count
+    home = None if scope is None else [partition_of(key_partition_key(scope), count)]
+    viewer = limited_viewer(request.caller)
+    parts = await query_partitions(
+        context, _LISTED_AT, Json, request.query, viewer, partitions=home
+    )
+    uses = [
+        use
+        for page in parts.results.values()
+        for use in msgspec.convert(page["pools"], list[PoolUse])
+    ]
+    for partition in parts.local:
+        store = store_of(context, partition)
+        uses += await _read_uses(store, ruleset.rules, scope, context.clock.now_ms())
+    pools = sorted(uses, key=_rank_of)[:POOLS_SHOWN_MAX]
+    declared = declared_rules(context.registry.registry)
+    rules = [listed_rule(p, rule, declared.get(p)) for p, rule in sorted(ruleset.rules.items())]
+    members = [pool_member(each) for _, each in sorted(ruleset.memberships.items())]
+    return LimitsInUse(rules=rules, members=members, pools=pools, missing=parts.missing)
+
+
+@ROUTES.add(
+    "PUT", _LISTED_AT, permission=Permission.RUN, body=LimitRule, errors=(415, 422, 501, 503)
+)
+async def put_limit(context: Context, request: Request) -> ListedRule:
+    """Create or replace the rule for a pattern. Running invocations are not interrupted."""
+    body = request.json(LimitRule)
+    pattern = parse_pattern(body.pattern)
+    rule = rule_from(body)
+    context.gateway.check_version(version_of_rule(pattern, rule), FEATURE)
+    change = RuleChange(pattern=pattern, rule=rule)
+    now_ms = context.clock.now_ms()
+    ruleset = await context.rule_store.change(lambda ruleset: put_rules(ruleset, [change], now_ms))
+    declared = declared_rules(context.registry.registry).get(pattern)
+    return listed_rule(pattern, ruleset.rules[pattern], declared)
+
+
+@ROUTES.add(
+    "DELETE",
+    _LISTED_AT,
+    permission=Permission.RUN,
+    query=(PATTERN,),
+    meaning="The rule was removed, and invocations that it held back can start.",
+    errors=(404, 409, 422, 503),
+)
+async def remove_limit(context: Context, request: Request) -> None:
+    """Remove the rule for a pattern. Any default declared in code applies again."""
+    pattern = parse_pattern(request.get(PATTERN) or "")
+    if pattern not in context.rule_store.ruleset.rules:
+        raise NotFound(f"there is no rule {pattern!r}")
+    if services := context.rule_store.ruleset.rules[pattern].declared_by:
+        raise Conflict(
+            f"rule {pattern!r} is declared in the code of {', '.join(services)}: remove it there, "
+            f"or override it with `perdure limits set '{pattern}' --unlimited`"
+        )
+    await context.rule_store.change(lambda ruleset: remove_rules(ruleset, [(pattern, None)]))
+
+
+async def _read_uses(
+    store: PartitionStore, rules: Mapping[str, Rule], scope: str | None, now_ms: int
+) -> list[PoolUse]:
+    """Returns the pools of a partition, or those of one scope, read in short turns."""
+    uses: list[PoolUse] = []
+    scope_key = scope.encode() if scope is not None else None
+    lower = scope_key or b""
+    while rows := store.pools.scan(lower, _ROWS_PER_ITERATION):
+        for key, row in rows:
+            if scope_key is not None and root_of(key) != scope_key:
+                if key > scope_key + b"0":  # keys of the scope continue with a slash
+                    return uses
+                continue
+            # Skip idle pools: their rows only hold rate-limiter state.
+            if is_pool(key) and (row.usage or row.waiting):
+                uses.append(_use_of(store, rules, key.decode(), row, now_ms))
+        uses = sorted(uses, key=_rank_of)[:POOLS_SHOWN_MAX]
+        lower = rows[-1][0] + b"\0"
+        await asyncio.sleep(0)
+    return uses
+
+
+def _rank_of(pool: PoolUse) -> tuple[int, int, str]:
+    """Sort key: longest queue first."""
+    return -pool.waiting, -pool.running, pool.pool
+
+
+def _use_of(
+    store: PartitionStore, rules: Mapping[str, Rule], pool: str, row: Pool, now_ms: int
+) -> PoolUse:
+    rule = find_rule(rules, pool)
+    use = PoolUse(
+        pool=pool,
+        running=row.usage,
+        waiting=row.waiting,
+        limit=given(rule[1].concurrency) if rule is not None else UNSET,
+        rule=rule[0] if rule is not None else UNSET,
+    )
+    if row.waiting and (closed := find_closed(pool, rules, store.pools.get, now_ms)) is not None:
+        use.waits_for = closed.pool
+        use.next_at = format_time(closed.next_at_ms) if closed.next_at_ms else UNSET
+        use.is_held = closed.is_held or UNSET
+    return use

@@ -1,0 +1,1 @@
+"""What all endpoints share: routing, permissions, forwarding and queries to other nodes."""

@@ -1,0 +1,330 @@
+"""Forwards a request of the admin API to the leader of its partition.
+
+An invocation, or the state of an object, belongs to one partition, and only that partition's leader
+has the latest data. Each route declares how to find the partition with ``routing=``, and the common
+rules are defined here. Before it responds, a leader confirms that it hasn't been replaced, because
+its tables would then be stale. Its response is returned unchanged. While the partition has no
+leader, the request is retried.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from typing import NamedTuple
+from urllib.parse import urlencode
+
+import msgspec
+
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.requests import Error, Response, parse_invocation
+from perdure.admin.api.http.routes import NO_ROUTE, Routing
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.message_codec import Message, Peer, Request
+from perdure.cluster.transport.deferred_responses import DeferredResponses
+from perdure.cluster.transport.interface import Respond
+from perdure.core.errors import (
+    BadRequest,
+    MethodNotAllowed,
+    NotFound,
+    NotImplementedHere,
+    OutcomeUnknown,
+    PartitionUnavailable,
+    Unprocessable,
+    Unreachable,
+)
+from perdure.core.hashing import key_partition_key
+from perdure.core.ids import PartitionId, partition_key_of, partition_of
+from perdure.core.limits import (
+    ADMIN_FORWARD_BYTES_MAX,
+    PARTITIONS_MAX,
+    ROUTE_RETRY_MS_INITIAL,
+    ROUTE_RETRY_MS_MAX,
+    ROUTE_TIMEOUT_MS,
+)
+from perdure.core.retry import Backoff
+from perdure.node.access.caller import Caller
+from perdure.node.access.caller_message import CallerMessage, to_message
+from perdure.node.partition.gateway import Gateway
+from perdure.node.partition.leader_directory import LeaderDirectory
+
+# Timeout of a request that is forwarded to another node.
+ADMIN_FORWARD_MS = 10_000
+# Timeout of a query whose response can omit a node that is late.
+ADMIN_FORWARD_ONCE_MS = 2_000
+
+
+PARTITION = "partition"
+ONE_PARTITION = parameters.number(
+    PARTITION, "Return only rows from this partition.", 0, PARTITIONS_MAX - 1, None
+)
+
+
+class ForwardedResponse(Message, frozen=True, tag=0x0480):
+    """The response of a forwarded request."""
+
+    status: int
+    headers: tuple[tuple[bytes, bytes], ...]
+    body: bytes
+    is_checked: bool = False  # the node knows callers and their rights
+
+
+class ForwardRequest(Request[ForwardedResponse], frozen=True, tag=0x0481):
+    """A request about a partition that the receiver leads, or with ``is_of_node`` about itself.
+
+    ``caller`` None: the sending node asks for itself.
+    """
+
+    partition: int
+    method: str
+    target: str
+    content_type: str | None
+    accept: str | None
+    body: bytes
+    caller: CallerMessage | None = None
+    is_of_node: bool = False
+
+
+class OtherNode(NamedTuple):
+    """Another node that is up, and a partition that it leads; None if it leads none."""
+
+    node: NodeId
+    partition: PartitionId | None
+
+
+Serve = Callable[[ForwardRequest], Awaitable[Response]]
+"""Handles a request on this node."""
+
+
+def by_key(name: str) -> Routing:
+    """Returns a rule that routes requests by the hash of the path parameter ``name``."""
+    return Routing(lambda path, _, count: partition_of(key_partition_key(path[name]), count))
+
+
+def _invocation_partition(path: Mapping[str, str], _: Mapping[str, str], count: int) -> PartitionId:
+    return partition_of(partition_key_of(parse_invocation(path["id"])), count)
+
+
+def _object_partition(path: Mapping[str, str], query: Mapping[str, str], count: int) -> PartitionId:
+    return partition_of(key_partition_key(query.get("scope", path["key"])), count)
+
+
+def _requested_partition(
+    _: Mapping[str, str], query: Mapping[str, str], count: int
+) -> PartitionId | None:
+    text = query.get(PARTITION)
+    if text is None:
+        return None
+    if not (text.isascii() and text.isdecimal() and len(text) < 6 and int(text) < count):
+        raise BadRequest(f"partition {text!r}: expected a number below {count}")
+    return PartitionId(int(text))
+
+
+def _validate_partition(path: Mapping[str, str], query: Mapping[str, str], count: int) -> None:
+    _requested_partition(path, query, count)
+
+
+by_invocation = Routing(_invocation_partition)
+"""Routes a request by the invocation ``{id}`` in its path."""
+
+by_object = Routing(_object_partition)
+"""Routes a request by its ``scope`` query parameter, or otherwise by the ``{key}`` in its path."""
+
+by_partition_parameter = Routing(_requested_partition, (ONE_PARTITION,))
+"""Declares and validates the optional ``partition`` query parameter, and routes a request by it."""
+
+on_receiving_node = Routing(_validate_partition, (ONE_PARTITION,))
+"""Declares and validates ``partition``, but never forwards the request.
+
+This is for endpoints that report on nodes, where any partition means "only this node".
+"""
+
+
+class LeaderForwarder:
+    """Forwards requests to leaders, and serves those that other nodes forward."""
+
+    def __init__(self, gateway: Gateway, members: LeaderDirectory | None) -> None:
+        self._gateway = gateway
+        self._members = members
+        self._serve: Serve
+        self._replies = DeferredResponses()
+        self._me = members.me if members is not None else None
+
+    def start(self, serve: Serve) -> None:
+        """Accepts requests from now on; ``serve`` handles one on this node."""
+        self._serve = serve
+        if self._members is not None:
+            self._members.transport.serve(ForwardRequest, self._serve_forwarded)
+
+    def is_local(self, partition: PartitionId) -> bool:
+        """Returns whether this node handles the requests of a partition."""
+        return self._members is None or self._gateway.leads(partition)
+
+    def other_nodes(self) -> list[OtherNode]:
+        """Returns all other nodes that are up."""
+        if self._members is None:
+            return []
+        leaders, led = self._members.leaders, dict[NodeId | None, PartitionId]()
+        for partition in map(PartitionId, range(self._gateway.partition_count)):
+            led.setdefault(leaders.leader_of(partition), partition)
+        others = (node for node in leaders.present_nodes() if node != self._me)
+        return [OtherNode(node, led.get(node)) for node in others]
+
+    async def respond(
+        self, request: ForwardRequest, handle: Callable[[], Awaitable[Response]]
+    ) -> Response:
+        """Returns the response of this node, by ``handle``, if it leads the partition.
+
+        Otherwise this is ``forward``.
+        """
+        partition = PartitionId(request.partition)
+        if self.is_local(partition):
+            try:
+                await self._gateway.confirm(partition)
+            except PartitionUnavailable:
+                pass  # the next leader responds
+            else:
+                return await handle()
+        return await self.forward(request)
+
+    async def forward(self, request: ForwardRequest, *, wait_for_leader: bool = True) -> Response:
+        """Returns the leader's response.
+
+        Retries for ``ROUTE_TIMEOUT_MS``, or with ``wait_for_leader=False`` not at all.
+
+        Raises:
+            PerdureError: no leader responded. A change may have been made nevertheless.
+        """
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + (ROUTE_TIMEOUT_MS / 1000 if wait_for_leader else 0)
+        timeout_ms = ADMIN_FORWARD_MS if wait_for_leader else ADMIN_FORWARD_ONCE_MS
+        backoff = Backoff(ROUTE_RETRY_MS_INITIAL, ROUTE_RETRY_MS_MAX)
+        while True:
+            try:
+                return await self._send(request, timeout_ms / 1000)
+            except (PartitionUnavailable, Unreachable, OutcomeUnknown) as error:
+                may_be_done = isinstance(error, OutcomeUnknown) and request.method != "GET"
+                if may_be_done or loop.time() >= deadline:
+                    raise
+            await asyncio.sleep(backoff.next_delay_ms() / 1000)
+
+    async def _send(self, request: ForwardRequest, seconds: float) -> Response:
+        partition = PartitionId(request.partition)
+        if self.is_local(partition) or self._members is None:
+            await self._gateway.confirm(partition)
+            return await self._serve(request)
+        return await self._send_to(self._members.leader_of(partition), request, seconds)
+
+    async def _send_to(self, node: NodeId, request: ForwardRequest, seconds: float) -> Response:
+        assert self._members is not None, "there are other nodes"
+        partition = request.partition
+        response = await self._members.transport.request(node, request, seconds)
+        if _is_unknown_route(response):
+            raise NotImplementedHere(
+                f"node {node} leads partition {partition}, but its release doesn't support this "
+                "request: retry when all nodes are upgraded"
+            )
+        if request.caller is not None and not response.is_checked:
+            raise NotImplementedHere(
+                f"node {node} leads partition {partition}, but its release doesn't support caller "
+                "permissions: retry when all nodes are upgraded"
+            )
+        return Response(response.status, list(response.headers), response.body)
+
+    async def get_from(
+        self, other: OtherNode, path: str, query: dict[str, str], viewer: Caller | None = None
+    ) -> dict[str, object]:
+        """Returns the JSON body that another node has for a path, about itself.
+
+        ``viewer``: a caller that may see only some services. The node leaves out the others.
+
+        Raises:
+            PerdureError: the node doesn't answer, or it returned an error.
+        """
+        request = _get(other.partition or 0, path, query, viewer, is_of_node=True)
+        response = await self._send_to(other.node, request, ADMIN_FORWARD_ONCE_MS / 1000)
+        return _read(f"node {other.node}", response)
+
+    async def query_node(self, node: NodeId, request: ForwardRequest) -> dict[str, object]:
+        """Returns the JSON body of another node's response to a request about itself.
+
+        Raises:
+            PerdureError: the node doesn't answer, or it returned an error.
+        """
+        return _read(f"node {node}", await self._send_to(node, request, ADMIN_FORWARD_MS / 1000))
+
+    async def get_part(
+        self,
+        partition: int,
+        path: str,
+        query: dict[str, str],
+        *,
+        wait_for_leader: bool = True,
+        viewer: Caller | None = None,
+    ) -> dict[str, object]:
+        """Returns the JSON body that a partition's leader has for a path.
+
+        ``viewer``: a caller that may see only some services. The leader leaves out the others.
+
+        Raises:
+            PerdureError: no leader responded, or it returned an error.
+        """
+        return await self.query_leader(
+            _get(partition, path, query, viewer), wait_for_leader=wait_for_leader
+        )
+
+    async def query_leader(
+        self, request: ForwardRequest, *, wait_for_leader: bool = False
+    ) -> dict[str, object]:
+        """Returns the JSON body of the leader's response.
+
+        Raises:
+            PerdureError: no leader responded, or it returned an error.
+        """
+        response = await self.forward(request, wait_for_leader=wait_for_leader)
+        return _read(f"the leader of partition {request.partition}", response)
+
+    def _serve_forwarded(self, _: Peer, request: ForwardRequest, respond: Respond) -> None:
+        async def serve() -> ForwardedResponse:
+            if not request.is_of_node:
+                await self._gateway.confirm(PartitionId(request.partition))
+            response = await self._serve(request)
+            if len(response.body) > ADMIN_FORWARD_BYTES_MAX:
+                raise Unprocessable(
+                    f"the response is {len(response.body)} bytes, which exceeds the forwarding "
+                    f"limit of {ADMIN_FORWARD_BYTES_MAX}: request less data (limit=1), or send "
+                    f"the request to node {self._me}, which leads partition {request.partition}"
+                )
+            return ForwardedResponse(
+                response.status, tuple(response.headers), response.body, is_checked=True
+            )
+
+        self._replies.start(serve(), respond)
+
+
+def _get(
+    partition: int,
+    path: str,
+    query: dict[str, str],
+    viewer: Caller | None,
+    *,
+    is_of_node: bool = False,
+) -> ForwardRequest:
+    target = f"{path}?{urlencode({**query, PARTITION: str(partition)})}"
+    caller = to_message(viewer) if viewer is not None else None
+    return ForwardRequest(partition, "GET", target, None, None, b"", caller, is_of_node)
+
+
+def _read(sender: str, response: Response) -> dict[str, object]:
+    if response.status != 200:
+        error = msgspec.json.decode(response.body, type=Error)
+        raise PartitionUnavailable(f"{sender}: {error.message}")
+    document: dict[str, object] = msgspec.json.decode(response.body)
+    return document
+
+
+def _is_unknown_route(response: ForwardedResponse) -> bool:
+    """Returns whether another node has no such route. This one has, or it had not forwarded."""
+    if response.status == MethodNotAllowed.http_status:
+        return True
+    if response.status != NotFound.http_status:
+        return False
+    return NO_ROUTE in msgspec.json.decode(response.body, type=Error).message

@@ -1,0 +1,222 @@
+"""A job: one verb for all invocations that match a filter, page by page and behind users' calls.
+
+Only invocations that existed when it began are changed. A job lives in the memory of one node. If
+the node stops, the rest of the work is left, and a new job with the same filter goes on with it.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Literal, NamedTuple
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http.json_types import Count, Given, Time
+from perdure.core.errors import PerdureError, TooManyRequests
+from perdure.core.limits import JOBS_RUNNING_MAX
+from perdure.core.structured_logging import logger
+
+log = logger("admin")
+
+# Jobs change invocations in small steps, no faster than this, so that calls come first.
+JOB_INVOCATIONS_PER_SECOND = 500
+JOB_INVOCATIONS_PER_STEP = 25
+# Number of jobs that a node remembers, and of failures and failed ids that each job remembers.
+JOBS_KEPT_MAX = 100
+JOB_FAILURES_MAX = 20
+JOB_FAILED_IDS_MAX = 1_000
+
+
+Verb = Literal[
+    "cancel",
+    "kill",
+    "pause",
+    "resume",
+    "start",
+    "restart-as-new",
+    "retry",
+    "purge",
+    "purge-journal",
+    "signal",
+]
+JobState = Literal["running", "done", "stopped", "failed"]
+
+_UNFINISHED = ("scheduled", "pending", "ready", "running", "backing-off", "suspended", "paused")
+FITTING: dict[Verb, tuple[str, ...]] = {
+    "cancel": _UNFINISHED,
+    "kill": _UNFINISHED,
+    "signal": _UNFINISHED,
+    "pause": ("ready", "running", "backing-off", "suspended"),
+    "resume": ("paused", "backing-off"),
+    "start": ("scheduled",),
+    "restart-as-new": ("completed",),
+    "retry": ("completed",),
+    "purge": ("completed",),
+    "purge-journal": ("completed",),
+}
+"""Statuses of the invocations that a verb changes."""
+
+
+class JobFailure(msgspec.Struct, kw_only=True):
+    """A reason why the operation was rejected, with an example invocation."""
+
+    reason: str
+    count: Count
+    example: str
+
+
+class JobStatus(msgspec.Struct, kw_only=True):
+    """A job and its progress.
+
+    `total` is the number of matches when the job started, or a lower bound if `has_more` is true.
+    `error` explains why the job ended early. `failed_ids` lists up to 1,000 invocations for which
+    the operation was rejected, for use in another job. `started_by` is the caller's name, and
+    `skipped` counts invocations that needed no retry.
+    """
+
+    id: str
+    verb: Verb
+    filter: dict[str, str]
+    state: JobState
+    started_at: Time
+    total: Count
+    has_more: bool
+    done: Count = 0
+    failed: Count = 0
+    skipped: Count = 0
+    failures: list[JobFailure]
+    failed_ids: list[str]
+    ended_at: Given[Time] = UNSET
+    error: Given[str] = UNSET
+    started_by: str = ""
+
+
+class Matches(NamedTuple):
+    """Ids of a page of matching invocations. ``cursor``: of the next page."""
+
+    ids: Sequence[str]
+    cursor: str | None
+
+
+ReadPage = Callable[[str | None], Awaitable[Matches]]
+Apply = Callable[[Sequence[str]], Awaitable[Sequence[tuple[str, str | None]]]]
+"""Applies the verb to invocations; returns the refused ones with the reason, or None if skipped."""
+
+
+class Job:
+    """Applies a verb, and counts the outcome in ``status``."""
+
+    def __init__(
+        self,
+        status: JobStatus,
+        read: ReadPage,
+        apply: Apply,
+        now: Callable[[], Time],
+        on_progress: Callable[[], None],
+    ) -> None:
+        self.status = status
+        self._read = read
+        self._apply = apply
+        self._now = now
+        self._on_progress = on_progress
+        self._task: asyncio.Task[None] | None = None
+        self._failures: dict[str, JobFailure] = {}
+
+    def start(self) -> None:
+        """Starts the work in the background."""
+        self._task = asyncio.create_task(self._run(), name=f"admin {self.status.id}")
+
+    async def wait(self) -> None:
+        """Waits until the job changes nothing any longer."""
+        if self._task is not None:
+            await self._task
+
+    def stop(self) -> None:
+        """Ends the work after the invocations that are being changed."""
+        if self.status.state == "running":
+            self._end("stopped")
+
+    async def _run(self) -> None:
+        try:
+            cursor: str | None = None
+            while self.status.state == "running":
+                ids, cursor = await self._read(cursor)
+                await self._change(ids)
+                if cursor is None:
+                    break
+        except PerdureError as error:
+            self.status.error = str(error)
+            self._end("failed")
+        except Exception as error:  # bulkhead: one job's bug must not take the node down
+            log.error("admin.job.failed", cause=error, id=self.status.id)
+            self.status.error = "internal error: see the node's log"
+            self._end("failed")
+        if self.status.state == "running":
+            self._end("done")
+
+    async def _change(self, ids: Sequence[str]) -> None:
+        """Applies the verb to a few invocations at a time, no faster than the limit."""
+        loop = asyncio.get_running_loop()
+        step = JOB_INVOCATIONS_PER_STEP
+        for start in range(0, len(ids), step):
+            if self.status.state != "running":
+                return
+            due_at = loop.time() + step / JOB_INVOCATIONS_PER_SECOND
+            chosen = ids[start : start + step]
+            rejected = await self._apply(chosen)
+            self.status.done += len(chosen) - len(rejected)
+            for id, reason in rejected:
+                if reason is None:
+                    self.status.skipped += 1
+                else:
+                    self._add_failure(id, reason)
+            self._on_progress()
+            await asyncio.sleep(max(due_at - loop.time(), 0))
+
+    def _add_failure(self, id: str, reason: str) -> None:
+        self.status.failed += 1
+        if len(self.status.failed_ids) < JOB_FAILED_IDS_MAX:
+            self.status.failed_ids.append(id)
+        reason = reason.replace(id, "it")
+        known = self._failures.get(reason)
+        if known is not None:
+            known.count += 1
+        elif len(self._failures) < JOB_FAILURES_MAX:
+            self._failures[reason] = failure = JobFailure(reason=reason, count=1, example=id)
+            self.status.failures.append(failure)
+
+    def _end(self, state: JobState) -> None:
+        self.status.state = state
+        self.status.ended_at = self._now()
+        self._on_progress()
+        log.info(
+            "admin.job.ended",
+            id=self.status.id,
+            state=state,
+            done=self.status.done,
+            failed=self.status.failed,
+        )
+
+
+class JobRegistry:
+    """The jobs of a node, running ones and the latest that have ended."""
+
+    def __init__(self) -> None:
+        self.jobs: dict[str, Job] = {}
+
+    def add(self, job: Job) -> None:
+        """Starts a job; forgets the oldest ones.
+
+        Raises:
+            TooManyRequests: too many jobs are running.
+        """
+        running = [each for each in self.jobs.values() if each.status.state == "running"]
+        if len(running) >= JOBS_RUNNING_MAX:
+            raise TooManyRequests(
+                f"{JOBS_RUNNING_MAX} jobs are already running: wait for one to finish, or stop one"
+            )
+        ended = [id for id, each in self.jobs.items() if each.status.state != "running"]
+        for id in ended[: max(len(self.jobs) + 1 - JOBS_KEPT_MAX, 0)]:
+            del self.jobs[id]
+        self.jobs[job.status.id] = job
+        job.start()

@@ -1,0 +1,111 @@
+"""Records requests of the admin API in the audit log.
+
+The node that a client asks records a request, even if another node handles it.
+"""
+
+from collections.abc import Awaitable, Callable
+
+from perdure.admin.api.http.audit_target import subject_of
+from perdure.admin.api.http.context import Endpoint
+from perdure.admin.api.http.requests import Response
+from perdure.admin.api.http.routes import Match, Route
+from perdure.core.errors import (
+    CredentialsMissing,
+    CredentialsRefused,
+    CrossSiteRequest,
+    NoRuleFits,
+    PerdureError,
+    RightMissing,
+)
+from perdure.node.access.audit import REJECTED, AuditedRequest
+from perdure.node.access.audit_log import AuditLog
+from perdure.node.access.permissions import Permission, PublicAccess
+from perdure.web.exchange import Exchange
+
+REJECTIONS = (
+    CredentialsMissing,
+    CredentialsRefused,
+    NoRuleFits,
+    RightMissing,
+    CrossSiteRequest,
+)
+_READING_METHODS = ("GET", "HEAD")
+CONFIDENTIAL = frozenset(
+    {
+        *("query", "get_journal_entry", "get_object"),
+        *("list_registers", "get_register", "back_up_metadata"),
+    }
+)
+"""Operations with another right than ``read`` that may show payloads, state or credentials."""
+
+
+class RequestRecorder:
+    """Records the requests of one node. ``audit``: None if it has no audit log."""
+
+    def __init__(self, audit: AuditLog | None) -> None:
+        self._audit = audit
+
+    def reject(self, exchange: Exchange, error: PerdureError) -> None:
+        """Records a refusal, unless it has nothing to do with the caller."""
+        if self._audit is not None and isinstance(error, REJECTIONS):
+            self._audit.reject(_audited(exchange, REJECTED, error.code), error.http_status)
+
+    async def respond(
+        self, exchange: Exchange, match: Match[Endpoint], handle: Callable[[], Awaitable[Response]]
+    ) -> Response:
+        """Returns the response of ``handle``. A change is recorded before that is called.
+
+        Raises:
+            AuditUnwritable: the change can't be recorded, and was not made.
+            PerdureError: any error of ``handle``.
+        """
+        audit, operation = self._audit, match.route.operation_id
+        if audit is None:
+            return await handle()
+        if not is_change(match.route):
+            if is_read(match.route):
+                audit.read(_audited(exchange, operation, match.parameters.get("service", "")))
+            return await handle()
+        subject = subject_of(match.parameters, match.query, exchange.body)
+        audited = _audited(exchange, operation, subject)
+        number = await audit.begin(audited)
+        status = None
+        try:
+            response = await handle()
+            status = response.status
+            return response
+        except PerdureError as error:
+            status = error.http_status
+            raise
+        finally:
+            audit.end(audited, number, status)
+
+
+def is_change(route: Route[Endpoint]) -> bool:
+    """Returns whether a route can change something."""
+    is_reading = route.method in _READING_METHODS or route.permission in (
+        Permission.LOOK,
+        Permission.READ,
+    )
+    return not is_reading and not isinstance(route.permission, PublicAccess)
+
+
+def is_read(route: Route[Endpoint]) -> bool:
+    """Returns whether a route may show payloads, state or credentials."""
+    return route.permission is Permission.READ or route.operation_id in CONFIDENTIAL
+
+
+def client_address(exchange: Exchange) -> str:
+    """Returns the IP address of a client; empty on a Unix socket, and within a process.
+
+    Behind a proxy that names its users, it is that of the user.
+    """
+    if exchange.client_address:
+        return exchange.client_address
+    peer = exchange.get_extra_info("peername")
+    return str(peer[0]) if isinstance(peer, tuple) else ""
+
+
+def _audited(exchange: Exchange, did: str, on: str) -> AuditedRequest:
+    who = exchange.caller.name if exchange.caller is not None else ""
+    return AuditedRequest(caller=who, source=client_address(exchange), operation=did, subject=on)

@@ -1,0 +1,40 @@
+"""Tells the caller and the operator about the parts of a request that were ignored."""
+
+import json
+from collections.abc import Sequence
+from typing import Any
+
+from perdure.admin.api.http.requests import Response
+from perdure.admin.api.http.routes import Route
+from perdure.core.structured_logging import logger
+
+log = logger("admin")
+
+# Warnings about ignored parts of an admin request. Proxies limit the size of response headers.
+WARNINGS_SENT_MAX = 8
+WARNING_CHARACTERS_MAX = 200
+# So that a client that polls doesn't fill the log, a node remembers what it has logged.
+WARNINGS_LOGGED_MAX = 1000
+
+
+class RequestWarnings:
+    """Adds ``Warning`` headers to responses, and logs each distinct warning once."""
+
+    def __init__(self) -> None:
+        self._logged: set[tuple[str, str]] = set()
+
+    def attach(self, route: Route[Any], response: Response, warnings: Sequence[str]) -> Response:
+        """Returns the response with the warnings."""
+        if not warnings:
+            return response
+        texts = [each[:WARNING_CHARACTERS_MAX] for each in dict.fromkeys(warnings)]
+        del texts[WARNINGS_SENT_MAX:]
+        name = f"{route.method} {route.pattern}"
+        for text in texts:
+            if (name, text) not in self._logged:
+                if len(self._logged) >= WARNINGS_LOGGED_MAX:
+                    self._logged.clear()
+                self._logged.add((name, text))
+                log.warning("admin.field.ignored", route=name, notice=text)
+        headers = [(b"warning", f"299 - {json.dumps(text)}".encode()) for text in texts]
+        return response._replace(headers=[*response.headers, *headers])

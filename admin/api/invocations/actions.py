@@ -1,0 +1,521 @@
+"""/invocations: cancel, kill, purge, pause, resume and restart single invocations."""
+
+import msgspec
+
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import by_invocation
+from perdure.admin.api.http.requests import (
+    Request,
+    Response,
+    check_deployment_id,
+    empty_response,
+    parse_invocation,
+)
+from perdure.admin.api.http.routes import Success
+from perdure.admin.api.invocations.rerun_points import find_cut, find_step
+from perdure.core.entropy import ulid
+from perdure.core.errors import (
+    BadRequest,
+    Conflict,
+    Gone,
+    NotFound,
+    PerdureError,
+    TooEarly,
+    Unprocessable,
+)
+from perdure.core.ids import (
+    InvocationId,
+    format_invocation_id,
+    make_invocation_id,
+    partition_key_of,
+)
+from perdure.core.structured_logging import logger
+from perdure.engine.commands.actions import OperatorResult
+from perdure.engine.commands.apply_version import RUNS
+from perdure.engine.commands.commands import (
+    Cancel,
+    Command,
+    FireTimers,
+    Kill,
+    Move,
+    Pause,
+    Purge,
+    PurgeJournal,
+    Rerun,
+    Restart,
+    Resume,
+)
+from perdure.engine.tables.invocations import (
+    Completed,
+    HandlerKind,
+    Inboxed,
+    Invocation,
+    Invoked,
+    Paused,
+    Pin,
+    Scheduled,
+    Suspended,
+    Target,
+)
+from perdure.engine.tables.keys import index_suffix, timer_key
+from perdure.engine.tables.timers import TimerKind
+from perdure.node.access.permissions import Permission
+from perdure.node.registry.catalogue import Route
+from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
+
+log = logger("admin")
+
+KEEP, LATEST = "keep", "latest"
+_JOURNAL_INDEX_MAX = 0xFFFF_FFFF
+_HOST_CHARACTERS_MAX = 255
+_WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
+VERBS: dict[str, type[Cancel | Kill | Purge | PurgeJournal | Pause]] = {
+    "cancel": Cancel,
+    "kill": Kill,
+    "purge": Purge,
+    "purge-journal": PurgeJournal,
+    "pause": Pause,
+}
+ROUTES = Routes("invocations")
+DEPLOYMENT = parameters.text("deployment", "`keep`, `latest` or a deployment ID.")
+FROM = parameters.number("from", "The first journal index to run again.", 0, _JOURNAL_INDEX_MAX, 0)
+FROM_STEP = parameters.text(
+    "from_step",
+    "The first step or call to run again, such as `charge`, `charge#2` or `charge#last`. "
+    "Workflows are rerun under their own id.",
+)
+FROM_ENTRY = parameters.number(
+    "from_entry",
+    "Like `from_step`, but takes the journal index of a command. Use 0 to retain only the input.",
+    0,
+    _JOURNAL_INDEX_MAX,
+    0,
+)
+MODE = parameters.choice("mode", "The action to perform.", ("cancel", "kill", "purge"), "cancel")
+HOST = parameters.text("host", "The new host. By default, the next attempt chooses one.")
+_DONE, _ACCEPTED = (
+    Success(200),
+    Success(202, meaning="The request was accepted and will take effect shortly."),
+)
+
+
+class Restarted(msgspec.Struct):
+    """The new invocation's id."""
+
+    new_invocation_id: str
+
+
+# --- Actions ------------------------------------------------------------------------------------
+
+
+async def act(context: Context, target: InvocationId, verb: str) -> int:
+    """Applies one of ``VERBS``; returns 200 if it is done, 202 if it will be.
+
+    Raises:
+        NotFound, Conflict: there is no such invocation; its state doesn't allow the verb.
+    """
+    command = VERBS[verb](target)
+    verdict = await _propose(context, target, command)
+    if verdict is OperatorResult.DONE:
+        return 200
+    if verdict is OperatorResult.ACCEPTED:
+        return 202
+    raise _rejection(target, verb, verdict)
+
+
+async def resume(context: Context, target: InvocationId, deployment: str) -> int:
+    """Resumes an invocation; one that backs off, or waits for code that fits, is retried at once.
+
+    Raises:
+        NotFound, Conflict, TooEarly: there is no such invocation; its state doesn't allow it.
+        BadRequest: the deployment doesn't fit its journal.
+    """
+    pin = _pin_to_resume_with(context, target, deployment) if deployment != KEEP else None
+    verdict = await _propose(context, target, Resume(target, pin))
+    if verdict is OperatorResult.NOT_STARTED:
+        raise TooEarly(f"{format_invocation_id(target)} has not started, so it can't be resumed")
+    if verdict is not OperatorResult.DONE:
+        raise _rejection(target, "resume", verdict)
+    run = context.gateway.session_of(target)
+    if run is not None and (run.is_backing_off or run.is_incompatible):
+        run.force_retry()
+    return 200
+
+
+async def start(context: Context, target: InvocationId) -> int:
+    """Starts a scheduled invocation now.
+
+    Raises:
+        NotFound, Conflict: there is no such invocation; it isn't scheduled.
+    """
+    text = format_invocation_id(target)
+    row = context.gateway.store(partition_key_of(target)).invocations.get(target)
+    if row is None:
+        raise NotFound(f"there is no invocation {text}")
+    if not isinstance(row, Scheduled):
+        raise Conflict(f"{text} has already started: only scheduled invocations can be started")
+    timer = timer_key(row.spec.execute_at_ms, TimerKind.START, target, 0)
+    await context.propose(FireTimers([timer]), partition_key_of(target))
+    log.info("admin.invocation.changed", verb="start", id=text)
+    return 200
+
+
+async def restart(
+    context: Context, target: InvocationId, from_index: int, deployment: str
+) -> InvocationId:
+    """Runs a completed invocation again from a journal index; returns the new one's id.
+
+    Raises:
+        NotFound, TooEarly, Conflict, Unprocessable, Gone: it can't be restarted.
+        BadRequest: the index or the deployment doesn't fit its journal.
+    """
+    text = format_invocation_id(target)
+    store = context.gateway.store(partition_key_of(target))
+    row = _completed(store.invocations.get(target), text)
+    spec = row.spec
+    if spec.target.kind in _WORKFLOWS:
+        raise Unprocessable(
+            f"{text} belongs to a workflow, which runs once per key. To replace its run, pass "
+            "from_step, or from_entry=0 to run it from the start"
+        )
+    entry = store.journal.get(target, index_suffix(0))
+    if entry is None:
+        raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
+    if from_index >= row.progress.journal_length:
+        raise BadRequest(
+            f"from={from_index}: the journal has {row.progress.journal_length} entries"
+        )
+    route = context.registry.catalogue.latest(spec.target.service, spec.target.handler)
+    pin = _pin_to_restart_with(context, row, from_index, deployment)
+    retention = (
+        route.effective.retention(spec.target.kind, False)
+        if route is not None
+        else (spec.completion_retention_ms, spec.journal_retention_ms)
+    )
+    fresh = make_invocation_id(
+        partition_key_of(target), ulid(context.clock.now_ms(), context.entropy)
+    )
+    outcome = await context.propose(
+        Restart(target, fresh, from_index, pin, *retention), partition_key_of(target)
+    )
+    if outcome is OperatorResult.NOT_RESTARTABLE:
+        raise Unprocessable(
+            f"{text} can't be restarted from={from_index}: an earlier step has no result, or was "
+            "recorded with service protocol 5"
+        )
+    if isinstance(outcome, OperatorResult):
+        raise _rejection(target, "restart-as-new", outcome)
+    log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(fresh))
+    return fresh
+
+
+async def rerun(
+    context: Context,
+    target: InvocationId,
+    point: str | int,
+    deployment: str,
+    is_retry: bool = False,
+) -> InvocationId | None:
+    """Reruns a completed invocation from a step's name or a journal index. Returns the run's id.
+
+    With ``is_retry``, it returns None if the invocation has been rerun before.
+
+    Raises:
+        NotFound, TooEarly, Conflict, Unprocessable, Gone: it can't be rerun.
+        BadRequest: the point or the deployment doesn't fit its journal.
+        NotImplementedHere: some nodes have not been upgraded yet.
+    """
+    context.gateway.check_version(RUNS, "reruns and retries")
+    text, key = format_invocation_id(target), partition_key_of(target)
+    store = context.gateway.store(key)
+    row = _completed(store.invocations.get(target), text)
+    spec = row.spec
+    if is_retry and row.rerun_as is not None:
+        return None
+    if not row.progress.journal_length:
+        raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
+    cut = 1
+    if point != 0:
+        journal = [entry for _, entry in store.journal.scan(target)]
+        cut = find_cut(journal, find_step(journal, point) if isinstance(point, str) else point)
+    pin = _pin_to_restart_with(context, row, cut - 1, deployment)
+    if pin is None and cut > 1:
+        pin = row.progress.pin
+    catalogue, names = context.registry.catalogue, (spec.target.service, spec.target.handler)
+    if (route := catalogue.latest(*names)) is None:
+        raise Conflict(f"no deployment serves {spec.target.handler_name()}: register one")
+    serving = (catalogue.pinned(pin.deployment_id, *names) if pin else None) or route
+    if cut > 1:
+        _check_sdk(serving)
+    declared = spec.run.declared_input if spec.run is not None else None
+    fresh = target
+    if spec.target.kind != HandlerKind.WORKFLOW_RUN:
+        fresh = make_invocation_id(key, ulid(context.clock.now_ms(), context.entropy))
+    command = Rerun(
+        *(target, spec.accepted_lsn, fresh, cut, pin),
+        *route.effective.retention(spec.target.kind, False),
+        declared_input=declared or route.declared_input(spec.created_at_ms),
+        keeps_awakeables=serving.takes_stream_frames,
+        is_retry=is_retry,
+    )
+    outcome = await context.propose(command, key)
+    if is_retry and outcome in (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED):
+        return None  # another request was first
+    if outcome is OperatorResult.JOURNAL_TOO_SHORT:
+        raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
+    if outcome is OperatorResult.NOT_RESTARTABLE:
+        raise Unprocessable(f"an earlier call of {text} never started: rerun from that call")
+    if isinstance(outcome, OperatorResult):
+        raise _rejection(target, "restart-as-new", outcome)
+    log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(fresh))
+    return fresh
+
+
+def _check_sdk(route: Route) -> None:
+    if route.ignores_runs:
+        raise Conflict(
+            f"deployment {route.deployment_id} has an SDK older than 0.6.0, which would reuse the "
+            "old run's idempotency keys and `once` rows. Upgrade and register it again, or rerun "
+            "from the start"
+        )
+
+
+# --- Endpoints ----------------------------------------------------------------------------------
+
+
+def _add_verb(verb: str, summary: str) -> None:
+    @ROUTES.add(
+        "PATCH",
+        f"/invocations/{{id}}/{verb}",
+        permission=Permission.ACT,
+        routing=by_invocation,
+        returns=(_DONE,) if "purge" in verb else (_DONE, _ACCEPTED),
+        errors=(400, 404, 409, 503),
+        summary=summary,
+        id=f"{verb.replace('-', '_')}_invocation",
+    )
+    async def endpoint(context: Context, request: Request) -> Response:
+        target = parse_invocation(request.parameters["id"])
+        return empty_response(await act(context, target, verb))
+
+
+_add_verb("cancel", "Cancel an invocation, allowing its handler to clean up.")
+_add_verb("kill", "Kill an invocation immediately, along with the invocations that it called.")
+_add_verb("purge", "Purge a completed invocation.")
+_add_verb("purge-journal", "Purge the journal of a completed invocation.")
+_add_verb("pause", "Pause an invocation once its current step has been recorded.")
+
+
+@ROUTES.add(
+    "PATCH",
+    "/invocations/{id}/resume",
+    permission=Permission.ACT,
+    routing=by_invocation,
+    query=(DEPLOYMENT,),
+    errors=(400, 404, 409, 425, 503),
+)
+async def resume_invocation(context: Context, request: Request) -> Response:
+    """Resume an invocation. If it is backing off, it is retried immediately."""
+    target = parse_invocation(request.parameters["id"])
+    deployment = choose(request.get(DEPLOYMENT), KEEP)
+    return empty_response(await resume(context, target, deployment))
+
+
+@ROUTES.add(
+    "PATCH",
+    "/perdure/invocations/{id}/start",
+    permission=Permission.ACT,
+    routing=by_invocation,
+    errors=(400, 404, 409, 503),
+)
+async def start_invocation(context: Context, request: Request) -> Response:
+    """Start a scheduled invocation now."""
+    return empty_response(await start(context, parse_invocation(request.parameters["id"])))
+
+
+@ROUTES.add(
+    "PATCH",
+    "/perdure/invocations/{id}/move",
+    permission=Permission.ACT,
+    routing=by_invocation,
+    query=(HOST,),
+    errors=(400, 404, 409, 503),
+)
+async def move_invocation(context: Context, request: Request) -> Response:
+    """Move a sticky invocation to another host, starting with its next attempt."""
+    target, host = parse_invocation(request.parameters["id"]), request.get(HOST) or ""
+    if len(host) > _HOST_CHARACTERS_MAX or not host.isprintable():
+        raise BadRequest(f"a host name is limited to {_HOST_CHARACTERS_MAX} printable characters")
+    row = context.gateway.store(partition_key_of(target)).invocations.get(target)
+    if row is None:
+        raise _rejection(target, "move", OperatorResult.NOT_FOUND)
+    if isinstance(row, Scheduled | Inboxed) or not row.progress.host:
+        text = format_invocation_id(target)
+        raise Conflict(f"{text} has no host: its handler isn't sticky, or has yet to choose one")
+    verdict = await _propose(context, target, Move(target, host))
+    if verdict is not OperatorResult.DONE:
+        raise _rejection(target, "move", verdict)
+    if (session := context.gateway.session_of(target)) is not None:
+        session.on_moved()
+    return empty_response(200)
+
+
+@ROUTES.add(
+    "PATCH",
+    "/invocations/{id}/restart-as-new",
+    permission=Permission.ACT,
+    routing=by_invocation,
+    query=(FROM, FROM_STEP, FROM_ENTRY, DEPLOYMENT),
+    errors=(400, 404, 409, 410, 422, 425, 501, 503),
+)
+async def restart_invocation(context: Context, request: Request) -> Restarted:
+    """Rerun a completed invocation as a new invocation, from a step or journal index."""
+    target = parse_invocation(request.parameters["id"])
+    given = [each.name for each in (FROM, FROM_STEP, FROM_ENTRY) if each.name in request.query]
+    if len(given) > 1:
+        raise BadRequest(f"specify only one of {' and '.join(given)}")
+    if given and given != [FROM.name]:
+        step = request.get(FROM_STEP)
+        point = request.get(FROM_ENTRY) if step is None else step
+        run = await rerun(context, target, point, choose(request.get(DEPLOYMENT), LATEST))
+        assert run is not None, "only retries are skipped"
+        return Restarted(format_invocation_id(run))
+    from_index = request.get(FROM)
+    # Steps are replayed by the code that recorded them; the input alone fits any revision.
+    usual = KEEP if from_index > 0 else LATEST
+    deployment = choose(request.get(DEPLOYMENT), usual)
+    fresh = await restart(context, target, from_index, deployment)
+    return Restarted(format_invocation_id(fresh))
+
+
+@ROUTES.add(
+    "DELETE",
+    "/invocations/{id}",
+    permission=Permission.ACT,
+    routing=by_invocation,
+    query=(MODE,),
+    status=202,
+    meaning="The request was accepted and will take effect shortly.",
+    errors=(400, 503),
+    is_deprecated=True,
+)
+async def terminate_invocation(context: Context, request: Request) -> None:
+    """Cancel, kill or purge an invocation. The response doesn't report the outcome."""
+    target = parse_invocation(request.parameters["id"])
+    await _propose(context, target, VERBS[request.get(MODE)](target))
+
+
+# --- Rules --------------------------------------------------------------------------------------
+
+
+async def _propose(context: Context, target: InvocationId, command: Command) -> OperatorResult:
+    outcome = await context.propose(command, partition_key_of(target))
+    assert isinstance(outcome, OperatorResult)
+    if outcome in (OperatorResult.DONE, OperatorResult.ACCEPTED):
+        verb = type(command).__name__.lower()
+        log.info("admin.invocation.changed", verb=verb, id=format_invocation_id(target))
+    return outcome
+
+
+def _rejection(target: InvocationId, verb: str, verdict: OperatorResult) -> PerdureError:
+    text = format_invocation_id(target)
+    match verdict:
+        case OperatorResult.NOT_FOUND:
+            return NotFound(f"there is no invocation {text}")
+        case OperatorResult.COMPLETED:
+            return Conflict(f"{text} has completed: {verb} applies only to in-flight invocations")
+        case OperatorResult.NOT_COMPLETED:
+            return Conflict(
+                f"{text} has not completed yet: {verb} applies only to completed invocations"
+            )
+        case OperatorResult.KEY_HELD:
+            return Conflict(f"{text} can't be restarted: another invocation holds its unique key")
+        case _:
+            return Conflict(
+                f"{text} has not started yet: {verb} applies only to invocations that have started"
+            )
+
+
+def _completed(row: Invocation | None, text: str) -> Completed:
+    match row:
+        case None:
+            raise NotFound(f"there is no invocation {text}")
+        case Completed():
+            return row
+        case Scheduled() | Inboxed():
+            raise TooEarly(f"{text} has not started, so it can't be restarted")
+        case _:
+            raise Conflict(f"{text} is still running or waiting: cancel or kill it first")
+
+
+def _pin_to_resume_with(context: Context, target: InvocationId, deployment: str) -> Pin | None:
+    text = format_invocation_id(target)
+    row = context.gateway.store(partition_key_of(target)).invocations.get(target)
+    match row:
+        case None:
+            raise NotFound(f"there is no invocation {text}")
+        case Completed():
+            raise _rejection(target, "resume", OperatorResult.COMPLETED)
+        case Invoked() | Suspended() | Paused():
+            pin = row.progress.pin
+            if pin is None and deployment == LATEST:
+                return None  # each attempt chooses the latest one
+            if isinstance(row, Invoked):
+                raise Conflict(
+                    f"{text} is running or retrying: pause it first to change its deployment"
+                )
+            if pin is None:
+                raise Conflict(f"{text} is not pinned: it will run on the latest deployment")
+            return _repin(context, row.spec.target, pin.protocol_version, deployment)
+        case _:
+            return None  # not started: refused when it is resumed
+
+
+def _pin_to_restart_with(
+    context: Context, row: Completed, from_index: int, deployment: str
+) -> Pin | None:
+    """Returns the deployment to restart with; None: the old one from a step on, else the latest."""
+    pin = row.progress.pin
+    if from_index > 0:
+        if deployment == KEEP or pin is None:
+            return None
+        return _repin(context, row.spec.target, pin.protocol_version, deployment)
+    if deployment == LATEST:
+        return None
+    if deployment == KEEP:
+        return pin
+    return _repin(context, row.spec.target, None, deployment)
+
+
+def _repin(context: Context, target: Target, version: int | None, choice: str) -> Pin:
+    """Returns a pin to the chosen deployment, for a journal of a protocol version or a new one."""
+    catalogue = context.registry.catalogue
+    route = (
+        catalogue.latest(target.service, target.handler)
+        if choice == LATEST
+        else catalogue.pinned(choice, target.service, target.handler)
+    )
+    if route is None:
+        raise BadRequest(f"deployment: {choice} doesn't serve {target.service}/{target.handler}")
+    lower, upper = route.protocol_version_min, min(route.protocol_version_max, PROTOCOL_VERSION_MAX)
+    requested = upper if version is None else version
+    if not lower <= requested <= upper:
+        raise BadRequest(
+            f"deployment: {route.deployment_id} supports protocol versions {lower} to {upper}, "
+            f"but the journal was recorded with {requested}"
+        )
+    return Pin(route.deployment_id, requested)
+
+
+def choose(text: str | None, default: str) -> str:
+    """Returns a choice of deployment: ``keep``, ``latest`` or an id.
+
+    Raises:
+        BadRequest: the text is none of them.
+    """
+    if text is None:
+        return default
+    if text.lower() in (KEEP, LATEST):
+        return text.lower()
+    return check_deployment_id(text)

@@ -1,0 +1,178 @@
+"""Traces the completions and signals that an invocation awaits to their steps. Pure.
+
+A future names completions by number. The command that a number belongs to is usually among the last
+entries of the journal, so they are read from the end, and only so many.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import Any, Literal
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
+from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
+from perdure.core.ids import InvocationId, format_awakeable_id, format_invocation_id
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL
+from perdure.engine.tables.futures import Combinator, Future
+from perdure.engine.tables.invocations import Target
+from perdure.engine.tables.journal import Entry
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import is_command
+from perdure.proto.journal_commands import COMMANDS, decode_entry, type_name
+
+AwaitedKind = Literal["key", "pool", "call", "timer", "awakeable", "promise", "signal", "step"]
+
+AWAITED_MAX = 16
+"""The number of things that are named. A handler may await thousands."""
+
+_ALL = (Combinator.ALL_COMPLETED, Combinator.ALL_SUCCEEDED_OR_FIRST_FAILED)
+# Signals below this index are built in.
+_FIRST_AWAKEABLE = 17
+
+ReadEntry = Callable[[int], Entry | None]
+"""Returns the journal entry with an index."""
+
+
+class AwaitedStep(msgspec.Struct, kw_only=True):
+    """Something that an invocation is waiting for.
+
+    `invocation` is the invocation that must finish first, and `index` the journal entry that
+    started the wait. `name` is an object key, a scope with its limit key, or the name of a promise,
+    signal or step. `id` identifies an awakeable, and `until` is when a timer fires.
+    """
+
+    kind: AwaitedKind
+    index: Given[Count] = UNSET
+    invocation: Given[str] = UNSET
+    target: Given[str] = UNSET
+    name: Given[str] = UNSET
+    id: Given[str] = UNSET
+    until: Given[Time] = UNSET
+
+
+class Waiting(msgspec.Struct, frozen=True):
+    """All that an invocation waits for. ``count`` includes what isn't named.
+
+    ``is_all``: it goes on when all of them have ended, rather than one.
+    """
+
+    awaited: tuple[AwaitedStep, ...] = ()
+    count: int = 0
+    is_all: bool = False
+
+
+class Journal(msgspec.Struct, frozen=True):
+    """The journal of an invocation, to be read from its end."""
+
+    id: InvocationId
+    target: Target
+    length: int
+    read: ReadEntry
+    is_complete: Callable[[int], bool]
+
+    def commands_back(self, entries_max: int) -> Iterator[tuple[int, Entry, Any]]:
+        """Yields index, entry and message of the last commands, the last one first."""
+        for index in range(self.length - 1, max(self.length - 1 - entries_max, 0), -1):
+            entry = self.read(index)
+            if entry is None:
+                return
+            if is_command(entry.type) and entry.type in COMMANDS:
+                message = decode_entry(entry.type, entry.payload)
+                if message is not None:
+                    yield index, entry, message
+
+
+def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
+    """Returns what a future stands for. Completions of older entries are counted, not named."""
+    completions, signals, names = _leaves(future)
+    awaited = [_awakeable(journal.id, index) for index in signals]
+    awaited += [AwaitedStep(kind="signal", name=name) for name in names]
+    pending_ids = set(completions)
+    for index, entry, message in journal.commands_back(entries_max) if pending_ids else ():
+        ids = {getattr(message, name) for name in COMMANDS[entry.type].completion_fields}
+        if ids & pending_ids:
+            pending_ids -= ids
+            awaited.append(_begun_by(journal, index, entry, message))
+            if not pending_ids or len(awaited) >= AWAITED_MAX:
+                break
+    count = len(completions) + len(signals) + len(names)
+    return Waiting(tuple(awaited[:AWAITED_MAX]), max(count, len(awaited)), _is_all(future))
+
+
+def last_steps(journal: Journal, entries_max: int) -> Waiting:
+    """Returns the last steps without a result, for an attempt that doesn't say what it awaits."""
+    steps: list[AwaitedStep] = []
+    for index, entry, message in journal.commands_back(entries_max):
+        command = COMMANDS[entry.type]
+        id = getattr(message, "result_completion_id", 0)
+        if not id or journal.is_complete(id) or len(steps) >= AWAITED_MAX:
+            break
+        if command.is_awaited or not steps:
+            steps.append(_begun_by(journal, index, entry, message))
+        if not command.is_awaited:
+            break
+    return Waiting(tuple(steps), len(steps), False)
+
+
+def _begun_by(journal: Journal, index: int, entry: Entry, message: Any) -> AwaitedStep:
+    """Returns what a command began."""
+    match message:
+        case pb.SleepCommandMessage():
+            until = format_time(message.wake_up_time)
+            return AwaitedStep(kind="timer", index=index, name=message.name or UNSET, until=until)
+        case pb.CallCommandMessage():
+            key = f"/{message.key}" if message.key else ""
+            target = f"{message.service_name}{key}/{message.handler_name}"
+            child = entry.call.own_child if entry.call is not None else None
+            id = UNSET if child is None else format_invocation_id(child)
+            return AwaitedStep(kind="call", index=index, invocation=id, target=target)
+        case pb.AttachInvocationCommandMessage() | pb.GetInvocationOutputCommandMessage():
+            return AwaitedStep(kind="call", index=index, invocation=given(_attached(message)))
+        case pb.GetPromiseCommandMessage():
+            target = f"{journal.target.service}/{journal.target.key}"
+            return AwaitedStep(kind="promise", index=index, name=message.key, target=target)
+        case _:
+            name = getattr(message, "name", "") or type_name(entry.type)
+            return AwaitedStep(kind="step", index=index, name=name)
+
+
+def _attached(message: Any) -> str | None:
+    """Returns the invocation that a command attaches to."""
+    match message.WhichOneof("target"):
+        case "invocation_id":
+            return str(message.invocation_id)
+        case "workflow_target":
+            at = message.workflow_target
+            return format_invocation_id(workflow_invocation_id(at.workflow_name, at.workflow_key))
+        case "idempotent_request_target":
+            at = message.idempotent_request_target
+            key = at.service_key if at.HasField("service_key") else None
+            id = idempotent_invocation_id(at.service_name, key, at.handler_name, at.idempotency_key)
+            return format_invocation_id(id)
+        case _:
+            return None
+
+
+def _awakeable(id: InvocationId, index: int) -> AwaitedStep:
+    if index < _FIRST_AWAKEABLE:
+        return AwaitedStep(kind="signal", name=str(index))
+    return AwaitedStep(kind="awakeable", id=format_awakeable_id(id, index))
+
+
+def _leaves(future: Future) -> tuple[list[int], list[int], list[str]]:
+    """Returns the completions, signals and named signals of a tree, without the cancel signal."""
+    completions, signals, names = [*future.completions], [*future.signals], [*future.names]
+    for nested in future.nested:
+        more = _leaves(nested)
+        completions += more[0]
+        signals += more[1]
+        names += more[2]
+    return completions, [each for each in signals if each != CANCEL_SIGNAL], names
+
+
+def _is_all(future: Future) -> bool:
+    is_wrapper = not (future.completions or future.names or {*future.signals} - {CANCEL_SIGNAL})
+    if is_wrapper and len(future.nested) == 1:  # SDKs wrap each wait in "this or a cancellation"
+        return _is_all(future.nested[0])
+    return future.combinator in _ALL and all(map(_is_all, future.nested))

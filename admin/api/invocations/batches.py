@@ -1,0 +1,291 @@
+"""/internal/invocations_batch_operations: one verb for many invocations, each by itself."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import chain
+from typing import Annotated, Any, cast
+
+import msgspec
+
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import ForwardRequest
+from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
+from perdure.admin.api.invocations.actions import (
+    KEEP,
+    LATEST,
+    VERBS,
+    act,
+    choose,
+    restart,
+    resume,
+    start,
+)
+from perdure.admin.api.invocations.listing import read_by_id
+from perdure.admin.api.invocations.retries import retry
+from perdure.core.errors import BadRequest, PerdureError, Unprocessable
+from perdure.core.ids import (
+    InvocationId,
+    PartitionId,
+    format_invocation_id,
+    partition_key_of,
+    partition_of,
+)
+from perdure.core.limits import BATCH_INVOCATIONS_MAX
+from perdure.engine.commands.apply_version import RUNS
+from perdure.node.access.caller import Caller
+from perdure.node.access.permissions import Permission
+from perdure.node.ingress.awakeables import make_signal
+
+_PATH = "/internal/invocations_batch_operations"
+_RESUME, _RESTART, _RETRY, _START = "resume", "restart-as-new", "retry", "start"
+ROUTES = Routes("invocations")
+
+
+class InvocationBatch(msgspec.Struct):
+    """A list of invocations. Resume and restart accept `deployment`: `keep`, `latest` or an ID."""
+
+    invocation_ids: list[str]
+    deployment: Annotated[str, msgspec.Meta(max_length=64)] | None = None
+
+
+class FailedInvocation(msgspec.Struct):
+    """An invocation for which the operation failed, and why."""
+
+    invocation_id: str
+    error: str
+
+
+class BatchOutcome(msgspec.Struct):
+    """The outcome for each invocation."""
+
+    succeeded: list[str]
+    failed: list[FailedInvocation]
+
+
+class RestartedInvocation(msgspec.Struct):
+    """A completed invocation, and the one that runs in its place."""
+
+    old_invocation_id: str
+    new_invocation_id: str
+
+
+class BatchRestarts(msgspec.Struct):
+    """The outcome for each invocation, including the new invocations."""
+
+    succeeded: list[RestartedInvocation]
+    failed: list[FailedInvocation]
+
+
+class SkippedInvocation(msgspec.Struct):
+    """An invocation that needs no retry, and why."""
+
+    invocation_id: str
+    reason: str
+
+
+class BatchRetries(BatchRestarts):
+    """The outcome for each invocation, with the new runs and the invocations that need none."""
+
+    skipped: list[SkippedInvocation]
+
+
+Outcome = BatchOutcome | BatchRestarts
+_OUTCOMES: dict[str, type[Outcome]] = {_RESTART: BatchRestarts, _RETRY: BatchRetries}
+
+
+def _add_verb(verb: str) -> None:
+    @ROUTES.add(
+        "POST",
+        f"{_PATH}/{verb}",
+        permission=Permission.ACT,
+        is_filtered=True,
+        body=InvocationBatch,
+        returns=_OUTCOMES.get(verb, BatchOutcome),
+        errors=(400, 415, 422, *((501,) if verb == _RETRY else ()), 503),
+        summary=(
+            f"Apply {verb} to up to {BATCH_INVOCATIONS_MAX} invocations. Each succeeds or fails "
+            "independently."
+        ),
+        id=f"batch_{verb.replace('-', '_')}_invocations",
+    )
+    async def endpoint(context: Context, request: Request) -> Response:
+        body = request.json(InvocationBatch)
+        warn_about_deployment(request, verb, body.deployment)
+        viewer = acting_viewer(request.caller)
+        return json_response(
+            200, await apply_verb(context, verb, body.deployment, _parse_targets(body), viewer)
+        )
+
+
+for _verb in (*VERBS, _RESUME, _RESTART, _RETRY, _START):
+    _add_verb(_verb)
+
+
+def warn_about_deployment(request: Request, verb: str, deployment: str | None) -> None:
+    """Warns if a deployment is given for a verb that doesn't choose one."""
+    if verb not in (_RESUME, _RESTART, _RETRY):
+        request.ignore(
+            f"it applies only to {_RESUME}, {_RETRY} and {_RESTART}", deployment=deployment
+        )
+
+
+def acting_viewer(caller: Caller, *also: Permission) -> Caller | None:
+    """Returns a caller that sees only what this one may change. None: that is everything.
+
+    ``also``: rights that the change needs in addition to ``act``.
+    """
+    limited = {permission for permission in (Permission.ACT, *also) if not caller.may(permission)}
+    if not limited:
+        return None
+    return Caller(
+        caller.name,
+        [
+            msgspec.structs.replace(grant, role=None, rights=(Permission.LOOK,))
+            for grant in caller.grants
+            if limited <= grant.all_permissions()
+        ],
+    )
+
+
+async def apply_verb(
+    context: Context,
+    verb: str,
+    deployment: str | None,
+    targets: Sequence[InvocationId],
+    viewer: Caller | None,
+) -> BatchOutcome:
+    """Applies a verb to invocations, each by itself.
+
+    ``viewer``: as ``acting_viewer`` returns it. Other invocations are unknown.
+
+    Raises:
+        BadRequest: the deployment can't be read.
+    """
+    chosen = choose(deployment, LATEST if verb in _OUTCOMES else KEEP)
+    if verb == _RETRY:
+        context.gateway.check_version(RUNS, "reruns and retries")
+    if viewer is not None:
+        known, _ = await read_by_id(context, targets, viewer)
+        unknown = [each for each in targets if format_invocation_id(each) not in known]
+        targets = [each for each in targets if format_invocation_id(each) in known]
+        outcome = await apply_verb(context, verb, deployment, targets, None)
+        for unknown_id in map(format_invocation_id, unknown):
+            outcome.failed.append(
+                FailedInvocation(unknown_id, f"there is no invocation {unknown_id}")
+            )
+        return outcome
+
+    async def apply(target: InvocationId) -> object:
+        text = format_invocation_id(target)
+        if verb == _RESTART:
+            fresh = await restart(context, target, 0, chosen)
+            return RestartedInvocation(text, format_invocation_id(fresh))
+        if verb == _RETRY:
+            run = await retry(context, target, chosen)
+            if isinstance(run, str):
+                return SkippedInvocation(text, run)
+            return RestartedInvocation(text, format_invocation_id(run))
+        if verb == _RESUME:
+            await resume(context, target, chosen)
+        elif verb == _START:
+            await start(context, target)
+        else:
+            await act(context, target, verb)
+        return text
+
+    if verb in VERBS:  # a command, which is proposed to the partition's leader
+        return await _apply_each(targets, apply)
+    # The leader decides by its tables.
+    local, remote = _divide(context, targets)
+    outcomes = await asyncio.gather(
+        _apply_each(local, apply),
+        *(
+            _forward(context, partition, verb, theirs, deployment)
+            for partition, theirs in remote.items()
+        ),
+    )
+    return _merge(verb, outcomes)
+
+
+def _merge(verb: str, outcomes: Sequence[Outcome]) -> BatchOutcome:
+    done: list[Any] = [*chain.from_iterable(outcome.succeeded for outcome in outcomes)]
+    failed = [*chain.from_iterable(outcome.failed for outcome in outcomes)]
+    if verb != _RETRY:
+        return BatchOutcome(done, failed)
+    skipped = [each for each in done if isinstance(each, SkippedInvocation)]
+    skipped += chain.from_iterable(getattr(outcome, "skipped", ()) for outcome in outcomes)
+    started = [each for each in done if isinstance(each, RestartedInvocation)]
+    return cast(BatchOutcome, BatchRetries(started, failed, skipped))
+
+
+def _parse_targets(body: InvocationBatch) -> list[InvocationId]:
+    if len(body.invocation_ids) > BATCH_INVOCATIONS_MAX:
+        raise BadRequest(f"invocation_ids: at most {BATCH_INVOCATIONS_MAX} are allowed per request")
+    try:
+        return [parse_invocation(text) for text in body.invocation_ids]
+    except BadRequest as error:
+        raise Unprocessable(error.message) from error
+
+
+def _divide(
+    context: Context, targets: Sequence[InvocationId]
+) -> tuple[list[InvocationId], dict[PartitionId, list[InvocationId]]]:
+    """Divides invocations into those whose partition this node leads, and the rest by partition."""
+    local: list[InvocationId] = []
+    remote: dict[PartitionId, list[InvocationId]] = {}
+    for target in targets:
+        partition = partition_of(partition_key_of(target), context.gateway.partition_count)
+        if context.forwarder.is_local(partition):
+            local.append(target)
+        else:
+            remote.setdefault(partition, []).append(target)
+    return local, remote
+
+
+async def send_signal(
+    context: Context, name: str, value: bytes, targets: Sequence[InvocationId]
+) -> BatchOutcome:
+    """Sends a signal to invocations. Any that have completed in the meantime ignore it."""
+
+    async def send(target: InvocationId) -> object:
+        await context.propose(make_signal(target, name, True, value), partition_key_of(target))
+        return format_invocation_id(target)
+
+    return await _apply_each(targets, send)
+
+
+async def _apply_each(
+    targets: Sequence[InvocationId], apply: Callable[[InvocationId], Awaitable[object]]
+) -> BatchOutcome:
+    succeeded: list[Any] = []
+    failed: list[FailedInvocation] = []
+    outcomes = await asyncio.gather(*map(apply, targets), return_exceptions=True)
+    for target, outcome in zip(targets, outcomes, strict=True):
+        if isinstance(outcome, PerdureError):
+            failed.append(FailedInvocation(format_invocation_id(target), str(outcome)))
+        elif isinstance(outcome, BaseException):
+            raise outcome
+        else:
+            succeeded.append(outcome)
+    return BatchOutcome(succeeded, failed)
+
+
+async def _forward(
+    context: Context,
+    partition: PartitionId,
+    verb: str,
+    targets: list[InvocationId],
+    deployment: str | None,
+) -> Outcome:
+    """Has the leader of a partition apply the verb to its invocations."""
+    ids = [format_invocation_id(target) for target in targets]
+    body = msgspec.json.encode(InvocationBatch(ids, deployment))
+    request = ForwardRequest(partition, "POST", f"{_PATH}/{verb}", "application/json", None, body)
+    try:
+        response = await context.forwarder.forward(request)
+        return msgspec.json.decode(response.body, type=_OUTCOMES.get(verb, BatchOutcome))
+    except PerdureError as error:
+        reason = str(error)
+    except msgspec.MsgspecError:  # an error, or the response of another release
+        reason = f"the leader of partition {partition} rejected the batch"
+    return BatchOutcome([], [FailedInvocation(id, reason) for id in ids])

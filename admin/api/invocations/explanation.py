@@ -1,0 +1,133 @@
+"""/perdure/invocations/{id}/why: the reason for a state, and the chain of waiting invocations."""
+
+import asyncio
+from urllib.parse import quote
+
+import msgspec
+
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
+from perdure.admin.api.http.json_types import Given
+from perdure.admin.api.http.permissions import limited_viewer
+from perdure.admin.api.http.requests import Request, parse_invocation
+from perdure.admin.api.invocations.reading import ENTRIES_SHOWN, InvocationReader, link_of
+from perdure.admin.api.invocations.redaction import visible_link
+from perdure.admin.api.invocations.status_reason import Action, actions_on
+from perdure.admin.api.invocations.wait_graph import (
+    LINKS_MAX,
+    Chain,
+    Link,
+    describe,
+    objects_of,
+    traverse,
+)
+from perdure.core.errors import NotFound, PerdureError
+from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
+from perdure.node.access.permissions import Permission
+
+# Timeout for following a chain of waiting invocations through other nodes.
+WHY_MS_MAX = 200
+
+
+_ALONE = 1
+LINKS = parameters.number(
+    "links",
+    "The maximum length of the chain. Use `1` for this invocation only.",
+    _ALONE,
+    LINKS_MAX,
+    LINKS_MAX,
+)
+ROUTES = Routes("reading")
+
+
+class Why(msgspec.Struct, kw_only=True):
+    """The reason for an invocation's status, and the invocations that it is waiting for.
+
+    `chain` starts with this invocation, and each entry is waiting for the next. `sentence`
+    describes the whole chain, and `is_cut` is true if it was truncated. In a deadlock, `circle`
+    lists the invocations involved and `objects` the objects that they are waiting for. `actions`
+    lists what an operator can do with this invocation.
+    """
+
+    id: str
+    sentence: str
+    actions: list[Action]
+    chain: list[Link]
+    circle: Given[list[str]] = msgspec.UNSET
+    objects: Given[list[str]] = msgspec.UNSET
+    is_cut: bool = False
+
+
+@ROUTES.add(
+    "GET",
+    "/perdure/invocations/{id}/why",
+    permission=Permission.LOOK,
+    routing=by_invocation,
+    query=(LINKS,),
+    errors=(400, 404),
+)
+async def explain_invocation(context: Context, request: Request) -> Why:
+    """Explain an invocation's status, including the chain of invocations it is waiting for.
+
+    If the caller is restricted to certain services, the names of other services are hidden.
+    """
+    target = parse_invocation(request.parameters["id"])
+    reader = InvocationReader(context, ENTRIES_SHOWN, caller=request.caller)
+    await reader.query_pool(target)
+    row = context.gateway.store(partition_key_of(target)).invocations.get(target)
+    if row is None:
+        raise NotFound(f"there is no invocation {request.parameters['id']}")
+    start = link_of(reader.summary(target, row))
+    chain = Chain([start], [], False)
+    if request.get(LINKS) > _ALONE:
+        chain = await _walk_chain(context, reader, start)
+    viewer = limited_viewer(request.caller)
+    if viewer is not None:
+        links = [visible_link(each, viewer) for each in chain.links]
+        chain = Chain(links, chain.circle, chain.is_cut)
+    objects = objects_of(each for each in chain.links if each.id in chain.circle)
+    return Why(
+        id=start.id,
+        sentence=describe(chain),
+        actions=actions_on(row, reader.session(target, row)),
+        chain=chain.links,
+        circle=chain.circle or msgspec.UNSET,
+        objects=objects or msgspec.UNSET,
+        is_cut=chain.is_cut,
+    )
+
+
+async def _walk_chain(context: Context, reader: InvocationReader, start: Link) -> Chain:
+    """Follows the chain, also through partitions of other nodes."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + WHY_MS_MAX / 1000
+    search = traverse(start)
+    try:
+        next_id = next(search)
+        while True:
+            partition = partition_of(
+                partition_key_of(parse_invocation_id(next_id)), context.gateway.partition_count
+            )
+            if context.forwarder.is_local(partition):
+                link = reader.link(next_id)
+            else:
+                link = await _request(context, partition, next_id, deadline - loop.time())
+            next_id = search.send(link)
+    except StopIteration as end:
+        chain: Chain = end.value
+        return chain
+
+
+async def _request(context: Context, partition: int, id: str, seconds: float) -> Link:
+    """Asks the leader of a partition about one of its invocations."""
+    target = f"/perdure/invocations/{quote(id)}/why?{LINKS.name}={_ALONE}"
+    request = ForwardRequest(partition, "GET", target, None, None, b"")
+    try:
+        async with asyncio.timeout(max(seconds, 0)):
+            document = await context.forwarder.query_leader(request)
+    except PerdureError as error:
+        return Link(id=id, unknown=str(error))
+    except TimeoutError:
+        return Link(id=id, unknown=f"the leader of partition {partition} did not respond in time")
+    return msgspec.convert(document, Why).chain[0]

@@ -1,0 +1,340 @@
+"""Which invocations a list shows: the filters of a query, and how rows are checked. Pure.
+
+Each row is checked twice: as the table has it, which is quick, and as the list shows it. The second
+check also holds for rows of other nodes, because an older release ignores filters that it doesn't
+know.
+"""
+
+from collections.abc import Mapping
+
+import msgspec
+
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.parameters import Parameter, parse_time
+from perdure.admin.api.http.permissions import limited_viewer
+from perdure.admin.api.http.requests import Request
+from perdure.admin.api.invocations.invocation_json import FailedAttempt, Invocation, Outcome
+from perdure.admin.api.invocations.status_reason import OUTCOMES
+from perdure.admin.invocation_status import ALIASES, STATUSES
+from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
+from perdure.core.labels import parse_labels
+from perdure.core.limits import LABELS_MAX
+from perdure.engine.tables import invocations
+from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Scheduled
+from perdure.node.access.caller import Caller
+from perdure.node.access.permissions import Permission
+from perdure.node.invoker.cancellation import mask_numbers, outcome_of
+from perdure.node.streams.append_handler import SERVICE as STREAMS
+from perdure.node.streams.subscription_names import SERVICE as SUBSCRIPTIONS
+
+_ATTENTION_STATUSES = frozenset({"paused", "backing-off", "ready", "pending"})
+_FAILURES_MIN = 3
+_WAIT_MS = 600_000
+
+
+class Filter(msgspec.Struct, frozen=True, kw_only=True):
+    """Which invocations are listed. None: any; created in ``[created_after, created_before)``.
+
+    ``not_services`` and ``not_handlers`` are left out. ``error``: part of the message of a failure,
+    in small letters. ``attention_before_ms``: only those that need attention; they may wait since
+    this time. ``viewer``: a caller that may see only some services.
+
+    Timers of subscriptions are admitted only if ``service`` names theirs. Calls by which handlers
+    have published need ``service`` or ``caller``.
+    """
+
+    statuses: frozenset[str] | None = None
+    outcomes: frozenset[str] | None = None
+    service: str | None = None
+    handler: str | None = None
+    key: str | None = None
+    labels: frozenset[tuple[str, str]] = frozenset()
+    not_services: frozenset[str] = frozenset()
+    not_handlers: frozenset[str] = frozenset()
+    deployment: str | None = None
+    caller: InvocationId | None = None
+    error: str | None = None
+    created_after_ms: int | None = None
+    created_before_ms: int | None = None
+    completed_after_ms: int | None = None
+    completed_before_ms: int | None = None
+    attention_before_ms: int | None = None
+    viewer: Caller | None = None
+
+    @property
+    def needs_failure(self) -> bool:
+        """True if the filter depends on a failure or a result."""
+        return self.error is not None or self.outcomes is not None
+
+    def admits(self, row: invocations.Invocation) -> bool:
+        """Returns whether the filter admits a row, as far as the row alone says."""
+        target, created_at_ms = row.spec.target, row.spec.created_at_ms
+        return (
+            (self.service is None or target.service == self.service)
+            and (self.handler is None or target.handler == self.handler)
+            and (self.key is None or target.key == self.key)
+            and self.labels.issubset(row.spec.labels)
+            and target.service not in self.not_services
+            and target.handler not in self.not_handlers
+            and (self.caller is None or row.spec.source.invocation == self.caller)
+            and (self.outcomes is None or self._may_match_outcome(row))
+            and (self.error is None or _may_have_failed(row))
+            and (self.created_after_ms is None or created_at_ms >= self.created_after_ms)
+            and (self.created_before_ms is None or created_at_ms < self.created_before_ms)
+            and self._admits_completion(row.completed_at_ms if isinstance(row, Completed) else None)
+            and is_visible(self.viewer, target)
+            and (self.service is not None or not is_timer(row))
+            and (self.service is not None or self.caller is not None or not has_published(row))
+        )
+
+    @property
+    def needs_completion(self) -> bool:
+        """True if the filter depends on the time of completion."""
+        return self.completed_after_ms is not None or self.completed_before_ms is not None
+
+    def _admits_completion(self, at_ms: int | None) -> bool:
+        if at_ms is None:
+            return not self.needs_completion
+        before_ms = self.completed_before_ms
+        return (self.completed_after_ms or 0) <= at_ms and (before_ms is None or at_ms < before_ms)
+
+    def _may_match_outcome(self, row: invocations.Invocation) -> bool:
+        if not isinstance(row, Completed) or self.outcomes is None:
+            return False
+        return "succeeded" in self.outcomes if row.is_success else self.outcomes != {"succeeded"}
+
+    def admits_shown(self, invocation: Invocation) -> bool:
+        """Returns whether the filter admits an invocation as lists show it."""
+        return (
+            (self.statuses is None or invocation.status in self.statuses)
+            and (self.outcomes is None or _outcome(invocation) in self.outcomes)
+            and (self.deployment is None or invocation.deployment == self.deployment)
+            and (self.error is None or _contains(_error_text(invocation), self.error))
+            and (
+                self.caller is None or invocation.invoked_by_id == format_invocation_id(self.caller)
+            )
+            and (not self.needs_completion or self._admits_completion(_completed_at_ms(invocation)))
+            and self.labels.issubset((invocation.labels or {}).items())
+            and invocation.service not in self.not_services
+            and invocation.handler not in self.not_handlers
+            and (self.attention_before_ms is None or self._needs_attention(invocation))
+            and _may_see(
+                self.viewer,
+                invocation.service,
+                invocation.handler,
+                invocation.key if isinstance(invocation.key, str) else None,
+            )
+        )
+
+    def _needs_attention(self, invocation: Invocation) -> bool:
+        """Returns whether an invocation is paused, fails again and again, or waits for long."""
+        match invocation.status:
+            case "paused":
+                return True
+            case "backing-off":
+                # A step with retries of its own doesn't count in ``retry_count``.
+                failures = max(invocation.retry_count or 0, invocation.failures_in_a_row or 0)
+                return failures >= _FAILURES_MIN
+            case "ready" | "pending":
+                return parse_time(invocation.modified_at) < (self.attention_before_ms or 0)
+            case _:
+                return False
+
+    def admits_document(self, document: Mapping[str, object]) -> bool:
+        """Returns whether the filter admits a row of another node's list.
+
+        A row that can't be decoded comes from a later release, which knows all filters but not the
+        viewer.
+        """
+        try:
+            return self.admits_shown(msgspec.convert(document, Invocation))
+        except msgspec.ValidationError:
+            return self.viewer is None
+
+
+def _may_have_failed(row: invocations.Invocation) -> bool:
+    """Returns whether an invocation can have the message of a failure."""
+    match row:
+        case Scheduled() | Inboxed():
+            return False
+        case Completed():
+            return not row.is_success
+        case Invoked():
+            return True
+        case _:
+            return row.progress.event_count > 0
+
+
+def _contains(message: str, needle: str) -> bool:
+    """Returns whether a message contains a text, in which `#` may stand for a number or an id."""
+    if needle in message.lower():
+        return True
+    return "#" in needle and needle in mask_numbers(" ".join(message.split())).lower()
+
+
+def _completed_at_ms(invocation: Invocation) -> int | None:
+    return parse_time(invocation.completed_at) if isinstance(invocation.completed_at, str) else None
+
+
+def _outcome(invocation: Invocation) -> str | None:
+    if not isinstance(invocation.result, Outcome):
+        return None
+    if invocation.result.kind == "success":
+        return "succeeded"
+    return outcome_of(invocation.result.code or 0, invocation.result.message or "")
+
+
+def _error_text(invocation: Invocation) -> str:
+    """Returns the message of the last failure, or of the one that an invocation ended with."""
+    if isinstance(invocation.result, Outcome):
+        return invocation.result.message or ""
+    return (
+        invocation.last_failure.message
+        if isinstance(invocation.last_failure, FailedAttempt)
+        else ""
+    )
+
+
+def _parse_statuses(text: str) -> frozenset[str]:
+    names = _parse_names(text.lower())
+    statuses = frozenset(shown for name in names for shown in ALIASES.get(name, (name,)))
+    if unknown := statuses - set(STATUSES):
+        raise ValueError(f"{min(unknown)!r}: expected {', '.join((*STATUSES, *ALIASES))}")
+    return statuses
+
+
+def _parse_outcomes(text: str) -> frozenset[str]:
+    outcomes = _parse_names(text.lower())
+    if unknown := outcomes - set(OUTCOMES):
+        raise ValueError(f"{min(unknown)!r}: expected {', '.join(OUTCOMES)}")
+    return outcomes
+
+
+def _parse_labels(text: str) -> frozenset[tuple[str, str]]:
+    # Pairs are parsed separately, so that a second value for a name doesn't replace the first.
+    pairs = [parse_labels(pair) for pair in text.split(",")]
+    if not all(pairs) or len(pairs) > LABELS_MAX:
+        raise ValueError(f"expected 1 to {LABELS_MAX} pairs of the form name=value")
+    return frozenset(label for (label,) in pairs)
+
+
+def _parse_names(text: str) -> frozenset[str]:
+    return frozenset(name.strip() for name in text.split(","))
+
+
+def _names(name: str, meaning: str) -> Parameter[frozenset[str]]:
+    schema = {"type": "string", "description": meaning}
+    return Parameter(name, schema, _parse_names, frozenset())
+
+
+STATUS: Parameter[frozenset[str] | None] = Parameter(
+    "status",
+    {
+        "type": "string",
+        "description": f"Comma-separated statuses: {', '.join((*STATUSES, *ALIASES))}.",
+    },
+    _parse_statuses,
+    None,
+)
+RESULT: Parameter[frozenset[str] | None] = Parameter(
+    "result",
+    {
+        "type": "string",
+        "description": "One or more outcomes of completed invocations, separated by commas: "
+        f"{', '.join(OUTCOMES)}.",
+    },
+    _parse_outcomes,
+    None,
+)
+CALLER: Parameter[InvocationId | None] = Parameter(
+    "caller",
+    {"type": "string", "description": "The ID of the calling invocation."},
+    parse_invocation_id,
+    None,
+)
+LABEL: Parameter[frozenset[tuple[str, str]]] = Parameter(
+    "label",
+    {
+        "type": "string",
+        "description": "Comma-separated `name=value` labels, all of which must match. Within a "
+        "value, write `%2C` for a comma and `%25` for a percent sign.",
+    },
+    _parse_labels,
+    frozenset(),
+)
+SERVICE = parameters.text(
+    "service",
+    "The service name. Timers of `perdure.Subscriptions` and finished calls to `perdure.Streams` "
+    "are listed only if you specify that service.",
+)
+HANDLER = parameters.text("handler", "The handler name.")
+KEY = parameters.text("key", "The object or workflow key.")
+NOT_SERVICE = _names("not_service", "Services to exclude, separated by commas.")
+NOT_HANDLER = _names("not_handler", "Handlers to exclude, separated by commas.")
+DEPLOYMENT = parameters.text("deployment", "The deployment that an invocation is pinned to.")
+ERROR = parameters.text("error", "Text to find in the last failure's message, ignoring case.")
+CREATED_AFTER = parameters.time("created_after", "Created at this time or later.")
+CREATED_BEFORE = parameters.time("created_before", "Created before this time.")
+COMPLETED_AFTER = parameters.time("completed_after", "Completed at this time or later.")
+COMPLETED_BEFORE = parameters.time("completed_before", "Completed before this time.")
+
+ATTENTION = parameters.flag(
+    "attention",
+    "Return only invocations that are paused, have failed three times, or have waited ten minutes "
+    "to start.",
+)
+
+FILTERS = (
+    *(STATUS, RESULT, SERVICE, HANDLER, KEY, NOT_SERVICE, NOT_HANDLER, DEPLOYMENT, CALLER, ERROR),
+    *(CREATED_AFTER, CREATED_BEFORE, COMPLETED_AFTER, COMPLETED_BEFORE, ATTENTION, LABEL),
+)
+
+
+def filter_of(request: Request, now_ms: int) -> Filter:
+    """Returns the filter in the query of a request.
+
+    Raises:
+        BadRequest: a filter can't be parsed.
+    """
+    error, statuses = request.get(ERROR), request.get(STATUS)
+    needs_attention = request.get(ATTENTION)
+    if needs_attention:
+        statuses = (statuses or _ATTENTION_STATUSES) & _ATTENTION_STATUSES
+    return Filter(
+        statuses=statuses,
+        outcomes=request.get(RESULT),
+        service=request.get(SERVICE),
+        handler=request.get(HANDLER),
+        key=request.get(KEY),
+        labels=request.get(LABEL),
+        not_services=request.get(NOT_SERVICE),
+        not_handlers=request.get(NOT_HANDLER),
+        deployment=request.get(DEPLOYMENT),
+        caller=request.get(CALLER),
+        error=error.lower() if error is not None else None,
+        created_after_ms=request.get(CREATED_AFTER),
+        created_before_ms=request.get(CREATED_BEFORE),
+        completed_after_ms=request.get(COMPLETED_AFTER),
+        completed_before_ms=request.get(COMPLETED_BEFORE),
+        attention_before_ms=now_ms - _WAIT_MS if needs_attention else None,
+        viewer=limited_viewer(request.caller),
+    )
+
+
+def is_timer(row: invocations.Invocation) -> bool:
+    """Returns whether an invocation is a timer of a stream's subscription. Each one has its own."""
+    return isinstance(row, Scheduled) and row.spec.target.service == SUBSCRIPTIONS
+
+
+def has_published(row: invocations.Invocation) -> bool:
+    """Returns whether a handler has published by this call, as ``perdure.stream`` does."""
+    return isinstance(row, Completed) and row.is_success and row.spec.target.service == STREAMS
+
+
+def is_visible(viewer: Caller | None, target: invocations.Target) -> bool:
+    """Returns whether a caller may see an invocation with this target. None: it may see all."""
+    return _may_see(viewer, target.service, target.handler, target.key)
+
+
+def _may_see(viewer: Caller | None, service: str, handler: str, key: str | None) -> bool:
+    return viewer is None or viewer.may(Permission.LOOK, service, handler, key)

@@ -1,0 +1,162 @@
+"""Invocations from the newest to the oldest, merged from several partitions.
+
+A place in this order is the time of creation and the id, as at the end of the keys in ``statuses``.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from heapq import merge
+from typing import NamedTuple
+
+from perdure.admin.api.http.parameters import parse_time
+from perdure.core.ids import InvocationId, parse_invocation_id
+from perdure.engine.tables.invocations import TIME_AND_ID_BYTES, Status
+from perdure.engine.tables.labels import label_prefix
+from perdure.engine.tables.partition_store import PartitionStore
+
+START_SORT_KEY = b"\xff" * TIME_AND_ID_BYTES
+"""The place before the newest invocation."""
+
+_TIME_BYTES = 8
+_TIME_MS_MAX = (1 << 63) - 1
+# Invocations are spread unevenly, so a partition has more of a page than its share.
+_EXTRA_ROWS = 16
+
+
+class SortedPage(NamedTuple):
+    """Rows with their places, newest first. ``reached``: the last place read; None: the end."""
+
+    rows: list[tuple[bytes, object]]
+    reached: bytes | None
+
+
+Index = Callable[[bytes], Iterator[bytes]]
+"""Yields the places of an index that follow a place."""
+
+ReadRun = Callable[[int, bytes, int], Awaitable[SortedPage | None]]
+"""Reads up to a number of rows of a partition that follow a place. None: they have no order."""
+
+
+async def read_newest(
+    read: ReadRun, partitions: Sequence[int], before: bytes, limit: int
+) -> SortedPage | None:
+    """Reads up to ``limit`` rows of several partitions, or returns None if one has no order.
+
+    There are fewer rows if a partition had to be read for long, or if they are large.
+    """
+    count = limit if len(partitions) == 1 else limit // len(partitions) + _EXTRA_ROWS
+    merged: list[tuple[bytes, object]] = []
+    while True:
+        started = [read(partition, before, count) for partition in partitions]
+        runs = [run for run in await asyncio.gather(*started) if run is not None]
+        if len(runs) < len(partitions):
+            return None
+        rows, reached = _merge_runs(runs)
+        merged += rows
+        if len(merged) > limit:
+            return SortedPage(merged[:limit], merged[limit - 1][0])
+        is_cut = any(run.reached is not None and len(run.rows) < count for run in runs)
+        if reached is None or len(merged) == limit or is_cut:
+            return SortedPage(merged, reached)
+        before = reached
+        count *= 2
+
+
+def sort_keys_after(
+    store: PartitionStore, statuses: Iterable[Status], before: bytes, oldest: bytes
+) -> Iterator[bytes]:
+    """Yields the places of invocations between two places, for some statuses."""
+    runs = [
+        store.statuses.keys_back(bytes((status,)) + oldest, bytes((status,)) + before)
+        for status in statuses
+    ]
+    return (key[1:] for key in merge(*runs, key=_without_status, reverse=True))
+
+
+def sort_keys_of_target(
+    store: PartitionStore, group: bytes, before: bytes, oldest: bytes
+) -> Iterator[bytes]:
+    """Yields the places of invocations between two places, for an object or a plain service."""
+    return (
+        key[-TIME_AND_ID_BYTES:] for key in store.targets.keys_back(group + oldest, group + before)
+    )
+
+
+def sort_keys_of_label(
+    store: PartitionStore, label: tuple[str, str], before: bytes, oldest: bytes
+) -> Iterator[bytes]:
+    """Yields the places of invocations between two places, for a label."""
+    prefix = label_prefix(*label)
+    return (
+        key[-TIME_AND_ID_BYTES:] for key in store.labels.keys_back(prefix + oldest, prefix + before)
+    )
+
+
+def sort_keys_in_all(indexes: Sequence[Index], before: bytes) -> Iterator[bytes]:
+    """Yields a superset of the places that are in every index, no larger than the smallest index.
+
+    Each place costs one seek per index. Yielding the misses too lets the caller limit its work,
+    even if two large indexes have nothing in common.
+    """
+    if len(indexes) == 1:
+        yield from indexes[0](before)
+        return
+    while True:
+        for index in indexes:
+            sort_key = next(index(before), None)
+            if sort_key is None:
+                return
+            before = sort_key + b"\x00"
+        before = before[:-1]
+        yield before
+
+
+def invocation_at(sort_key: bytes) -> InvocationId:
+    """Returns the id of the invocation at a place."""
+    return InvocationId(sort_key[_TIME_BYTES:])
+
+
+def time_of_sort_key(sort_key: bytes) -> int:
+    """Returns the time of creation at a place, in milliseconds."""
+    return int.from_bytes(sort_key[:_TIME_BYTES])
+
+
+def sort_key_of_time(created_at_ms: int) -> bytes:
+    """Returns the place between the invocations created before a time, and the others."""
+    return min(max(created_at_ms, 0), _TIME_MS_MAX).to_bytes(_TIME_BYTES)
+
+
+def sort_key_of(created_at: str, invocation: str) -> bytes:
+    """Returns the place of an invocation, from the fields of its row in the admin API."""
+    return sort_key_of_time(parse_time(created_at)) + parse_invocation_id(invocation)
+
+
+def parse_sort_key(text: str) -> bytes:
+    """Parses a place in hexadecimal form.
+
+    Raises:
+        ValueError: the text is not a place.
+    """
+    sort_key = bytes.fromhex(text)
+    if len(sort_key) != TIME_AND_ID_BYTES:
+        raise ValueError(f"{text!r} is not a valid position in the list")
+    return sort_key
+
+
+def _merge_runs(runs: Sequence[SortedPage]) -> SortedPage:
+    """Merges the runs of several partitions.
+
+    A run that wasn't read to its end lacks the rows after its last place. So the result ends at the
+    newest one of these places.
+    """
+    reached = max((run.reached for run in runs if run.reached is not None), default=None)
+    rows = [row for run in runs for row in run.rows if reached is None or row[0] >= reached]
+    return SortedPage(sorted(rows, key=_sort_key, reverse=True), reached)
+
+
+def _without_status(key: bytes) -> bytes:
+    return key[1:]
+
+
+def _sort_key(row: tuple[bytes, object]) -> bytes:
+    return row[0]

@@ -1,0 +1,65 @@
+"""/perdure/call: calls a handler through the node's own ingress.
+
+A page may only send requests to its own origin. So the admin port passes such calls on, with their
+headers, and returns the response as data that a browser doesn't run.
+"""
+
+from functools import partial
+from urllib.parse import quote
+
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.requests import Request, Response
+from perdure.admin.api.http.routes import Success
+from perdure.core.errors import Unreachable
+from perdure.node.access.permissions import Permission
+from perdure.web.buffered_response import fetch
+from perdure.web.in_process import InProcessServer
+from perdure.web.request_stream import StreamFailure
+
+_CALLED_AT = "/perdure/call"
+# Cookies and the page's origin are for the admin port alone.
+_KEPT_BACK = (b"cookie", b"origin", b"referer")
+_SANDBOX = [
+    (b"content-security-policy", b"sandbox; default-src 'none'"),
+    (b"x-content-type-options", b"nosniff"),
+]
+ROUTES = Routes("invocations")
+
+
+async def call_handler(context: Context, request: Request) -> Response:
+    """Call a handler through the node's ingress, forwarding this request's headers and query.
+
+    The rest of the path is the same as on the ingress, and can include a key and `/send`.
+    """
+    path, _, query = request.target.partition(_CALLED_AT)[2].partition("?")
+    if "key" in request.parameters:
+        before, _, *after = path.removeprefix("/").split("/")
+        path = "/".join(("", before, quote(request.parameters["key"], safe=""), *after))
+    target = f"{path}?{query}" if query else path
+    headers = [field for field in request.headers if field[0] not in _KEPT_BACK]
+    ingress = InProcessServer(context.ingress, caller=request.caller)
+    open_stream = partial(ingress.open, request.method, target, headers)
+    response = await fetch(open_stream, request.body)
+    if isinstance(response, StreamFailure):
+        raise Unreachable(f"the ingress did not respond: {response.message}")
+    return Response(response.status, [*response.headers, *_SANDBOX], response.body)
+
+
+for _path, _id in (
+    ("{service}/{handler}", "call_handler"),
+    ("{service}/{key}/{handler}", "call_object_handler"),
+    ("{service}/{key}/{handler}/{mode}", "send_to_object_handler"),
+):
+    ROUTES.add(
+        "POST",
+        f"{_CALLED_AT}/{_path}",
+        permission=Permission.CALL,
+        is_filtered=True,
+        has_raw_body=True,
+        has_raw_query=True,
+        returns=(
+            Success(200, meaning="The handler's result or, for a send, the new invocation."),
+            Success(202, meaning="The invocation was sent."),
+        ),
+        id=_id,
+    )(call_handler)

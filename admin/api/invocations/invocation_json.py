@@ -1,0 +1,400 @@
+"""Invocations and their journals as the admin API returns them. Pure."""
+
+from typing import Any, Literal
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
+from perdure.admin.api.invocations.running_steps import (
+    ReportedProgress,
+    RunningStep,
+    progress_of,
+    report_of,
+    running_step,
+)
+from perdure.admin.api.invocations.status_reason import Reason
+from perdure.admin.invocation_status import PublicStatus, status_of
+from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.engine.tables import futures, invocations
+from perdure.engine.tables.invocations import (
+    SOURCE_NAMES,
+    Completed,
+    Inboxed,
+    Invoked,
+    Queued,
+    Scheduled,
+    SourceName,
+    Suspended,
+)
+from perdure.engine.tables.journal import AttemptFailure, Entry, Event, EventKind
+from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import is_command
+from perdure.proto.journal_commands import COMMANDS, decode_entry, type_name
+
+_Event = Literal["transient_error", "paused", "suspended"]
+_EVENTS: dict[int, _Event] = {
+    EventKind.TRANSIENT_ERROR: "transient_error",
+    EventKind.PAUSED: "paused",
+    EventKind.SUSPENDED: "suspended",
+}
+
+
+class FailedAttempt(msgspec.Struct, kw_only=True):
+    """Why an attempt failed, and the related command."""
+
+    code: Count
+    message: str
+    error_code: Given[str] = UNSET
+    stacktrace: Given[str] = UNSET
+    command_index: Given[Count] = UNSET
+    command_name: Given[str] = UNSET
+    command_type: Given[str] = UNSET
+
+
+class AwaitedResult(msgspec.Struct, kw_only=True):
+    """Completions and signals that an invocation waits for, and combinations of them."""
+
+    combinator: Count
+    completions: Given[list[Count]] = UNSET
+    signals: Given[list[Count]] = UNSET
+    signal_names: Given[list[str]] = UNSET
+    nested: Given[list["AwaitedResult"]] = UNSET
+
+
+class TerminalFailure(msgspec.Struct):
+    """The terminal error of a handler or step."""
+
+    code: Count
+    message: str
+
+
+class Outcome(msgspec.Struct, kw_only=True):
+    """The outcome of a completed invocation."""
+
+    kind: Literal["success", "failure"]
+    code: Given[Count] = UNSET
+    message: Given[str] = UNSET
+
+
+class Invocation(msgspec.Struct, kw_only=True):
+    """An invocation in list format.
+
+    `deadlocked_with` is the invocation that holds the object this invocation needs, while also
+    waiting for this invocation. `failures_in_a_row` counts the failed attempts since the last
+    recorded step. `sticky_host` is the host that runs all attempts of a sticky handler.
+    """
+
+    id: str
+    target: str
+    service: str
+    handler: str
+    status: PublicStatus
+    created_at: Time
+    modified_at: Time
+    invoked_by: SourceName
+    key: Given[str] = UNSET
+    invoked_by_id: Given[str] = UNSET
+    invoked_by_target: Given[str] = UNSET
+    idempotency_key: Given[str] = UNSET
+    scope: Given[str] = UNSET
+    limit_key: Given[str] = UNSET
+    scheduled_at: Given[Time] = UNSET
+    started_at: Given[Time] = UNSET
+    journal_length: Given[Count] = UNSET
+    command_count: Given[Count] = UNSET
+    deployment: Given[str] = UNSET
+    protocol_version: Given[Count] = UNSET
+    retry_count: Given[Count] = UNSET
+    failures_in_a_row: Given[Count] = UNSET
+    last_failure: Given[FailedAttempt] = UNSET
+    next_retry_at: Given[Time] = UNSET
+    completed_at: Given[Time] = UNSET
+    expires_at: Given[Time] = UNSET
+    result: Given[Outcome] = UNSET
+    is_cancelling: Given[bool] = UNSET
+    deadlocked_with: Given[str] = UNSET
+    sticky_host: Given[str] = UNSET
+    labels: Given[dict[str, str]] = UNSET
+    deadline_at: Given[Time] = UNSET
+    reason: Given[Reason] = UNSET
+
+
+class Invocations(msgspec.Struct, kw_only=True):
+    """A page of invocations. If `cursor` is set, pass it to get the next page.
+
+    `looked_until` is set if the page is short because older invocations were not searched.
+    `missing` lists partitions that were omitted because they have no leader.
+    """
+
+    invocations: list[Invocation]
+    cursor: Given[str] = UNSET
+    looked_until: Given[Time] = UNSET
+    missing: Given[list[Count]] = UNSET
+
+
+class JournalEntry(msgspec.Struct, kw_only=True):
+    """A journal entry without its payload."""
+
+    index: Count
+    type: str
+    is_command: bool
+    size: Count
+    appended_at: Time
+    name: Given[str] = UNSET
+    completion_ids: Given[list[Count]] = UNSET
+    signal_index: Given[Count] = UNSET
+    signal_name: Given[str] = UNSET
+    target: Given[str] = UNSET
+    key: Given[str] = UNSET
+    wake_up_at: Given[Time] = UNSET
+    invocation_id: Given[str] = UNSET
+    failure: Given[TerminalFailure] = UNSET
+
+
+class InvocationEvent(msgspec.Struct, kw_only=True):
+    """A failed attempt, pause or suspension that followed a given journal entry."""
+
+    event: _Event
+    after_index: Count
+    at: Time
+    failure: Given[FailedAttempt] = UNSET
+    awaiting: Given[AwaitedResult] = UNSET
+
+
+class InvocationDetail(Invocation, kw_only=True):
+    """An invocation with a page of its journal. The next page starts at `next_from`.
+
+    `step_progress` requires the `read` permission. `run_number` is 2 or more if the invocation has
+    continued as new or is a rerun, in which case the journal belongs to the latest run. `rerun_as`
+    is its latest rerun or retry.
+    """
+
+    completion_retention_ms: Count
+    journal_retention_ms: Count
+    journal: list[JournalEntry]
+    events: list[InvocationEvent]
+    next_from: Given[Count] = UNSET
+    is_pausing: Given[bool] = UNSET
+    awaiting: Given[AwaitedResult] = UNSET
+    attempt_count: Given[Count] = UNSET
+    failures_since_last_command: Given[Count] = UNSET
+    last_attempt_at: Given[Time] = UNSET
+    last_attempt_deployment: Given[str] = UNSET
+    last_attempt_server: Given[str] = UNSET
+    running_step: Given[RunningStep] = UNSET
+    step_progress: Given[list[ReportedProgress]] = UNSET
+    run_number: Given[Count] = UNSET
+    rerun_as: Given[str] = UNSET
+
+
+def summary(
+    id: InvocationId,
+    row: invocations.Invocation,
+    session: SessionStatistics | None,
+    result: invocations.Result | None,
+    last_event: Event | None,
+) -> Invocation:
+    """Returns an invocation as lists show it."""
+    spec = row.spec
+    caller, scheduled_at_ms = spec.source.invocation, spec.execute_at_ms
+    invocation = Invocation(
+        id=format_invocation_id(id),
+        target=spec.target.text(),
+        service=spec.target.service,
+        handler=spec.target.handler,
+        status=status_of(row, session),
+        created_at=format_time(spec.created_at_ms),
+        modified_at=format_time(invocations.modified_at_ms(row)),
+        invoked_by=SOURCE_NAMES[spec.source.kind],
+        key=given(spec.target.key),
+        invoked_by_id=format_invocation_id(caller) if caller is not None else UNSET,
+        invoked_by_target=given(spec.source.target),
+        idempotency_key=given(spec.idempotency_key),
+        scheduled_at=format_time(scheduled_at_ms) if scheduled_at_ms else UNSET,
+        labels=dict(spec.labels) or UNSET,
+        deadline_at=format_time(spec.deadline_ms) if spec.deadline_ms else UNSET,
+    )
+    if not isinstance(row, Scheduled | Inboxed):
+        _add_progress(invocation, row.progress)
+    if isinstance(row, Invoked) and session is not None:
+        _add_session(invocation, session)
+    elif last_event is not None and last_event.failure is not None:
+        invocation.last_failure = failure_json(last_event.failure)
+    if isinstance(row, Queued) and row.retry_at_ms:
+        invocation.next_retry_at = format_time(row.retry_at_ms)
+        invocation.retry_count = row.retries
+    if spec.flow is not None:
+        invocation.scope, invocation.limit_key = (
+            spec.flow.scope or UNSET,
+            spec.flow.limit_key or UNSET,
+        )
+    if isinstance(row, Completed):
+        invocation.completed_at = format_time(row.completed_at_ms)
+        invocation.result = _outcome(row, result)
+        invocation.expires_at = format_time(row.completed_at_ms + spec.completion_retention_ms)
+    return invocation
+
+
+def detail(
+    listed: Invocation,
+    row: invocations.Invocation,
+    session: SessionStatistics | None,
+    *,
+    shows_progress: bool = False,
+) -> InvocationDetail:
+    """Returns an invocation as its own page shows it, still without journal and events."""
+    invocation = InvocationDetail(
+        **msgspec.structs.asdict(listed),
+        completion_retention_ms=row.spec.completion_retention_ms,
+        journal_retention_ms=row.spec.journal_retention_ms,
+        journal=[],
+        events=[],
+    )
+    if row.spec.run is not None:
+        invocation.run_number = row.spec.run.number + 1
+    if isinstance(row, Completed) and row.rerun_as is not None:
+        invocation.rerun_as = format_invocation_id(row.rerun_as)
+    if isinstance(row, Suspended):
+        invocation.awaiting = _awaited(row.awaiting)
+    if isinstance(row, Invoked) and row.is_pausing:
+        invocation.is_pausing = True
+    if session is not None:
+        invocation.attempt_count = session.attempts
+        invocation.failures_since_last_command = session.failures_since_command
+        if session.last_start_at_ms:
+            invocation.last_attempt_at = format_time(session.last_start_at_ms)
+        invocation.last_attempt_deployment = given(session.deployment_id)
+        invocation.last_attempt_server = given(session.server)
+        if session.awaiting_on is not None:
+            invocation.awaiting = _awaited(session.awaiting_on)
+        is_responsive = not session.is_worker_unresponsive
+        invocation.running_step = running_step(session.steps, is_responsive=is_responsive)
+    if shows_progress and not isinstance(row, Scheduled | Inboxed | Completed):
+        steps = session.steps if session is not None else row.progress.steps
+        invocation.step_progress = progress_of(report_of(steps)) or UNSET
+    return invocation
+
+
+def entry_json(index: int, entry: Entry) -> JournalEntry:
+    """Returns a journal entry without its payload."""
+    child = entry.call.own_child if entry.call is not None else None
+    document = JournalEntry(
+        index=index,
+        type=type_name(entry.type),
+        is_command=is_command(entry.type),
+        size=len(entry.payload),
+        appended_at=format_time(entry.appended_at_ms),
+        invocation_id=format_invocation_id(child) if child is not None else UNSET,
+    )
+    _add_content(document, entry)
+    return document
+
+
+def event_json(event: Event) -> InvocationEvent:
+    """Returns an event of an invocation."""
+    return InvocationEvent(
+        event=_EVENTS[event.kind],
+        after_index=event.after_index,
+        at=format_time(event.appended_at_ms),
+        failure=failure_json(event.failure) if event.failure is not None else UNSET,
+        awaiting=_awaited(event.awaiting) if event.awaiting is not None else UNSET,
+    )
+
+
+def failure_json(failure: AttemptFailure) -> FailedAttempt:
+    """Returns the failure of an attempt."""
+    kind = failure.command_type
+    return FailedAttempt(
+        code=failure.code,
+        message=failure.message,
+        error_code=failure.error_code or UNSET,
+        stacktrace=failure.stacktrace or UNSET,
+        command_index=given(failure.command_index),
+        command_name=failure.command_name or UNSET,
+        command_type=type_name(kind) if kind is not None else UNSET,
+    )
+
+
+def _add_progress(invocation: Invocation, progress: invocations.Progress) -> None:
+    invocation.started_at = format_time(progress.started_at_ms)
+    invocation.journal_length = progress.journal_length
+    invocation.command_count = progress.command_count
+    invocation.sticky_host = progress.host or UNSET
+    if progress.pin is not None:
+        invocation.deployment = progress.pin.deployment_id
+        invocation.protocol_version = progress.pin.protocol_version
+
+
+def _add_session(invocation: Invocation, session: SessionStatistics) -> None:
+    invocation.retry_count = session.retries
+    invocation.failures_in_a_row = session.failures_since_command
+    if session.failure is not None:
+        invocation.last_failure = failure_json(session.failure)
+    if session.is_backing_off:
+        invocation.next_retry_at = format_time(session.next_retry_at_ms)
+
+
+def _outcome(row: Completed, result: invocations.Result | None) -> Outcome:
+    if row.is_success:
+        return Outcome(kind="success")
+    if isinstance(result, invocations.Failure):
+        return Outcome(kind="failure", code=result.code, message=result.message)
+    return Outcome(kind="failure")
+
+
+def _awaited(future: futures.Future) -> AwaitedResult:
+    return AwaitedResult(
+        combinator=future.combinator,
+        completions=list(future.completions) or UNSET,
+        signals=list(future.signals) or UNSET,
+        signal_names=list(future.names) or UNSET,
+        nested=[_awaited(nested) for nested in future.nested] or UNSET,
+    )
+
+
+def _add_content(document: JournalEntry, entry: Entry) -> None:
+    message: Any = decode_entry(entry.type, entry.payload)
+    if isinstance(message, pb.NotificationMessage):
+        _add_notification(document, message)
+    elif message is not None:
+        command = COMMANDS[entry.type]
+        document.name = getattr(message, command.name_field) or UNSET
+        ids = [getattr(message, name) for name in command.completion_fields]
+        document.completion_ids = [id for id in ids if id] or UNSET
+        _add_subject(document, message)
+
+
+def _add_notification(document: JournalEntry, message: pb.NotificationMessage) -> None:
+    match message.WhichOneof("id"):
+        case "completion_id":
+            document.completion_ids = [message.completion_id]
+        case "signal_idx":
+            document.signal_index = message.signal_idx
+        case "signal_name":
+            document.signal_name = message.signal_name
+        case _:
+            pass
+    if message.WhichOneof("result") == "failure":
+        document.failure = TerminalFailure(message.failure.code, message.failure.message)
+
+
+def _add_subject(document: JournalEntry, message: Any) -> None:
+    """Adds what a command is about: a handler, a time, a key or a failure."""
+    fields = message.DESCRIPTOR.fields_by_name
+    if "service_name" in fields:
+        key = f"/{message.key}" if message.key else ""
+        document.target = f"{message.service_name}{key}/{message.handler_name}"
+    elif "key" in fields:
+        key = message.key
+        document.key = key.decode(errors="replace") if isinstance(key, bytes) else key
+    elif "wake_up_time" in fields:
+        document.wake_up_at = format_time(message.wake_up_time)
+    elif isinstance(message, pb.SendSignalCommandMessage):
+        document.signal_name = message.name or UNSET
+        document.signal_index = message.idx or UNSET
+    for name in ("failure", "completion_failure"):
+        if name in fields and message.HasField(name):
+            failure = getattr(message, name)
+            document.failure = TerminalFailure(failure.code, failure.message)

@@ -1,0 +1,396 @@
+"""/perdure/jobs: one verb for all invocations that match a filter, in the background."""
+
+import asyncio
+import re
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Annotated, cast
+
+import msgspec
+
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import (
+    ONE_PARTITION,
+    ForwardRequest,
+    by_partition_parameter,
+)
+from perdure.admin.api.http.job_registry import FITTING, Job, JobStatus, Matches, Verb
+from perdure.admin.api.http.json_types import Count, format_time
+from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
+from perdure.admin.api.http.routes import Routing, Success
+from perdure.admin.api.http.scatter import query_other_nodes
+from perdure.admin.api.invocations.batches import (
+    acting_viewer,
+    apply_verb,
+    send_signal,
+    warn_about_deployment,
+)
+from perdure.admin.api.invocations.filters import (
+    CREATED_BEFORE,
+    FILTERS,
+    RESULT,
+    SERVICE,
+    STATUS,
+    filter_of,
+)
+from perdure.admin.api.invocations.invocation_json import Invocation
+from perdure.admin.api.invocations.listing import (
+    BRIEF,
+    CURSOR,
+    LIMIT,
+    ORDER,
+    list_invocations,
+    read_by_id,
+)
+from perdure.admin.invocation_status import STATUSES
+from perdure.core.entropy import ulid
+from perdure.core.errors import BadRequest, NotFound
+from perdure.core.ids import PartitionId
+from perdure.core.limits import JOB_IDS_MAX
+from perdure.engine.commands.apply_version import RUNS
+from perdure.node.access.authenticator import require_any_target
+from perdure.node.access.caller import ANONYMOUS, Caller
+from perdure.node.access.caller_message import to_message
+from perdure.node.access.permissions import Permission
+from perdure.node.partition.change_feed import Topic
+
+# Number of invocations that a job reads at a time.
+JOB_PAGE_ROWS = 1_000
+# A preview of a job counts matches for this time. Rows that don't fit are counted up to a number.
+JOB_PREVIEW_MS_MAX = 2_000
+JOB_PREVIEW_ROWS_MAX = 1_000
+
+
+_JOBS_AT = "/perdure/jobs"
+_SAMPLE_COUNT = 10
+_JOB_ID = re.compile(r"job_([0-9]{1,5})_[0-9a-f]+", re.ASCII)
+ROUTES = Routes("invocations")
+
+
+class JobSignal(msgspec.Struct):
+    """The name of a signal, and its value in base64."""
+
+    name: Annotated[str, msgspec.Meta(min_length=1)]
+    value: bytes = b""
+
+
+class JobRequest(msgspec.Struct, kw_only=True):
+    """An operation to apply to all invocations that match `filter` or are listed in `ids`.
+
+    `filter` accepts the query parameters of `GET /perdure/invocations`. `deployment` (`keep`,
+    `latest` or an ID) applies to resume, retry and restart-as-new. Set `dry_run` for a preview.
+    Retry selects failed invocations unless the filter includes `result`. `signal` is for the signal
+    verb, which requires a `filter` and the `complete` permission.
+    """
+
+    verb: Verb
+    filter: dict[str, str] = {}
+    ids: Annotated[list[str], msgspec.Meta(max_length=JOB_IDS_MAX)] = []
+    deployment: Annotated[str, msgspec.Meta(max_length=64)] | None = None
+    dry_run: bool = False
+    signal: JobSignal | None = None
+
+
+class ServiceCount(msgspec.Struct):
+    """A service, and how many of its invocations match."""
+
+    service: str
+    count: Count
+
+
+class JobPreview(msgspec.Struct, kw_only=True):
+    """The number of invocations that a job would affect, their services, and the newest ones.
+
+    `has_more` is true if the count was capped. `left_out` counts, by status, the newest matches to
+    which the operation doesn't apply.
+    """
+
+    count: Count
+    has_more: bool
+    services: list[ServiceCount]
+    sample: list[Invocation]
+    left_out: dict[str, Count]
+
+
+class Jobs(msgspec.Struct):
+    """The jobs that the nodes still retain, newest first."""
+
+    jobs: list[JobStatus]
+
+
+class _Row(msgspec.Struct):
+    """The fields of a listed invocation that a preview counts."""
+
+    id: str
+    service: str
+    status: str
+
+
+class _Page(msgspec.Struct):
+    """A page of a list, as far as jobs need it."""
+
+    invocations: list[msgspec.Raw]
+    cursor: str | None = None
+
+
+_decode_row = msgspec.json.Decoder(_Row).decode
+
+
+def _job_partition(path: Mapping[str, str], _: Mapping[str, str], count: int) -> PartitionId:
+    """Returns the partition in a job's ID. Its leader runs the job."""
+    match = _JOB_ID.fullmatch(path["job"])
+    if match is None or int(match[1]) >= count:
+        raise BadRequest(f"{path['job']!r} is not a valid job ID")
+    return PartitionId(int(match[1]))
+
+
+_by_job = Routing(_job_partition)
+
+
+@ROUTES.add(
+    "POST",
+    _JOBS_AT,
+    permission=Permission.ACT,
+    is_filtered=True,
+    body=JobRequest,
+    returns=(
+        Success(200, JobPreview, "With `dry_run`, the invocations that would be affected."),
+        Success(201, JobStatus),
+    ),
+    errors=(400, 415, 422, 501),
+)
+async def create_job(context: Context, request: Request) -> Response:
+    """Start a job, or preview its effect with `dry_run`."""
+    body = request.json(JobRequest)
+    partition = _own_partition(context)
+    if partition is None:  # jobs are found by a partition, so its leader runs them
+        caller = to_message(request.caller)
+        return await context.forwarder.forward(
+            ForwardRequest(0, "POST", _JOBS_AT, request.content_type, None, request.body, caller)
+        )
+    if body.verb == "retry":
+        context.gateway.check_version(RUNS, "reruns and retries")
+    warn_about_deployment(request, body.verb, body.deployment)
+    query, viewer = _query(context, body), acting_viewer(request.caller)
+    if body.signal is not None:
+        require_any_target(request.caller, Permission.COMPLETE)
+        viewer = acting_viewer(request.caller, Permission.COMPLETE)
+    preview = await _preview(context, body, query, viewer)
+    if body.dry_run:
+        return json_response(200, preview)
+    now_ms = context.clock.now_ms()
+    status = JobStatus(
+        id=f"job_{partition}_{ulid(now_ms, context.entropy):x}",
+        verb=body.verb,
+        filter=body.filter,
+        state="running",
+        started_at=format_time(now_ms),
+        total=preview.count,
+        has_more=preview.has_more,
+        failures=[],
+        failed_ids=[],
+        started_by=request.caller.name,
+    )
+    by_filter = partial(_read_matches, context, query, viewer)
+    job = Job(
+        status,
+        partial(_read_ids, body.ids) if body.ids else by_filter,
+        partial(_apply, context, body, viewer),
+        lambda: format_time(context.clock.now_ms()),
+        partial(context.activity.change_feed.add, Topic("job", status.id)),
+    )
+    context.jobs.add(job)
+    return json_response(201, status)
+
+
+@ROUTES.add(
+    "GET", _JOBS_AT, permission=Permission.LOOK, is_filtered=True, routing=by_partition_parameter
+)
+async def list_jobs(context: Context, request: Request) -> Jobs:
+    """List running and recently finished jobs.
+
+    Callers restricted to certain services see their own jobs and the jobs for those services.
+    """
+    statuses = {id: job.status for id, job in context.jobs.jobs.items()}
+    if request.get(ONE_PARTITION) is None:
+        remote = await query_other_nodes(context, _JOBS_AT, Jobs, {})
+        statuses.update(
+            (job.id, job) for listing in remote.results.values() for job in listing.jobs
+        )
+    visible = [
+        each for each in statuses.values() if _is_visible(request.caller, Permission.LOOK, each)
+    ]
+    newest = sorted(visible, key=lambda each: each.started_at, reverse=True)
+    return Jobs(newest)
+
+
+@ROUTES.add(
+    "GET",
+    f"{_JOBS_AT}/{{job}}",
+    permission=Permission.LOOK,
+    is_filtered=True,
+    routing=_by_job,
+    errors=(404,),
+)
+async def get_job(context: Context, request: Request) -> JobStatus:
+    """Get a job and its progress."""
+    return _find(context, request, Permission.LOOK).status
+
+
+@ROUTES.add(
+    "DELETE",
+    f"{_JOBS_AT}/{{job}}",
+    permission=Permission.ACT,
+    is_filtered=True,
+    routing=_by_job,
+    errors=(404,),
+)
+async def stop_job(context: Context, request: Request) -> JobStatus:
+    """Stop a job. Changes that it has already made are not reverted."""
+    job = _find(context, request, Permission.ACT)
+    job.stop()
+    return job.status
+
+
+def _is_visible(caller: Caller, permission: Permission, job: JobStatus) -> bool:
+    """Returns whether a caller has a right for a job: it is its own, or for one of its services."""
+    service = job.filter.get(SERVICE.name)
+    return caller.may(permission, service) or job.started_by == caller.name
+
+
+def _find(context: Context, request: Request, permission: Permission) -> Job:
+    id = request.parameters["job"]
+    job = context.jobs.jobs.get(id)
+    if job is None or not _is_visible(request.caller, permission, job.status):
+        raise NotFound(
+            f"there is no job {id}: its node has stopped, or no longer leads the job's partition. "
+            "You can start the job again, because invocations that it already changed no longer "
+            "match"
+        )
+    return job
+
+
+def _own_partition(context: Context) -> PartitionId | None:
+    """Returns a partition that this node leads."""
+    partitions = map(PartitionId, range(context.gateway.partition_count))
+    return next((each for each in partitions if context.forwarder.is_local(each)), None)
+
+
+def _query(context: Context, body: JobRequest) -> dict[str, str] | None:
+    """Returns the list's query for a job's invocations, or None if none can match.
+
+    Only invocations match that exist now.
+
+    Raises:
+        BadRequest: the filter can't be read, or there is none.
+    """
+    if bool(body.filter) == bool(body.ids):
+        raise BadRequest("select invocations by `filter` or by `ids`")
+    if (body.verb == "signal") != (body.signal is not None) or (body.signal and body.ids):
+        raise BadRequest(
+            "the verb signal requires `signal` and `filter`, and no other verb accepts `signal`"
+        )
+    known = {parameter.name for parameter in FILTERS}
+    if unknown := body.filter.keys() - known:
+        raise BadRequest(f"filter: {min(unknown)!r} is not one of {', '.join(sorted(known))}")
+    criteria = filter_of(_list_request(body.filter), context.clock.now_ms())
+    statuses = set(FITTING[body.verb]) & (criteria.statuses or set(STATUSES))
+    if body.ids or not statuses:
+        return None
+    now_ms = context.clock.now_ms() + 1
+    before_ms = min(now_ms, criteria.created_before_ms or now_ms)
+    return {
+        **({RESULT.name: "failed"} if body.verb == "retry" else {}),
+        **body.filter,
+        STATUS.name: ",".join(sorted(statuses)),
+        CREATED_BEFORE.name: format_time(before_ms),
+    }
+
+
+async def _preview(
+    context: Context, body: JobRequest, query: dict[str, str] | None, viewer: Caller | None
+) -> JobPreview:
+    """Counts what a job would change, for a limited time."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + JOB_PREVIEW_MS_MAX / 1000
+    invocations: list[msgspec.Raw] = []
+    left_out: Counter[str] = Counter()
+    cursor: str | None = None
+    if body.ids:
+        rows, _ = await read_by_id(context, [parse_invocation(id) for id in body.ids], viewer)
+        for row in rows.values():
+            status = _decode_row(encoded := msgspec.Raw(msgspec.json.encode(row))).status
+            if status in FITTING[body.verb]:
+                invocations.append(encoded)
+            else:
+                left_out[status] += 1
+    elif body.filter.get(STATUS.name):
+        shown = {**body.filter, LIMIT.name: str(JOB_PREVIEW_ROWS_MAX)}
+        page = await _read_page(context, shown, viewer)
+        others = (_decode_row(row).status for row in page.invocations)
+        left_out.update(status for status in others if status not in FITTING[body.verb])
+    while query is not None:
+        page = await _read_page(context, query, viewer, cursor)
+        invocations += page.invocations
+        cursor = page.cursor
+        if cursor is None or loop.time() >= deadline:
+            break
+    services = Counter(_decode_row(row).service for row in invocations)
+    return JobPreview(
+        count=len(invocations),
+        has_more=cursor is not None,
+        services=[ServiceCount(*each) for each in services.most_common()],
+        sample=cast("list[Invocation]", invocations[:_SAMPLE_COUNT]),
+        left_out=dict(left_out),
+    )
+
+
+async def _apply(
+    context: Context, body: JobRequest, viewer: Caller | None, ids: Sequence[str]
+) -> Sequence[tuple[str, str | None]]:
+    """Applies a job's verb to some invocations; returns the refused ones with the reason."""
+    context.check_accepting()
+    targets = [parse_invocation(id) for id in ids]
+    if body.signal is not None:  # the ids come from a list that only shows the viewer's own
+        outcome = await send_signal(context, body.signal.name, body.signal.value, targets)
+    else:
+        outcome = await apply_verb(context, body.verb, body.deployment, targets, viewer)
+    skipped = [(each.invocation_id, None) for each in getattr(outcome, "skipped", ())]
+    return [*skipped, *((each.invocation_id, each.error) for each in outcome.failed)]
+
+
+async def _read_matches(
+    context: Context, query: dict[str, str] | None, viewer: Caller | None, cursor: str | None
+) -> Matches:
+    """Reads the ids of the next page of matching invocations."""
+    if query is None:
+        return Matches([], None)
+    page = await _read_page(context, query, viewer, cursor)
+    return Matches([_decode_row(row).id for row in page.invocations], page.cursor)
+
+
+async def _read_ids(ids: Sequence[str], cursor: str | None) -> Matches:
+    return Matches(ids, None)
+
+
+async def _read_page(
+    context: Context, query: dict[str, str], viewer: Caller | None, cursor: str | None = None
+) -> _Page:
+    parameters = {LIMIT.name: str(JOB_PAGE_ROWS), **query, ORDER.name: "newest", BRIEF.name: "true"}
+    if cursor is not None:
+        parameters[CURSOR.name] = cursor
+    response = await list_invocations(context, _list_request(parameters, viewer or ANONYMOUS))
+    return msgspec.json.decode(response.body, type=_Page)
+
+
+def _list_request(query: dict[str, str], caller: Caller = ANONYMOUS) -> Request:
+    return Request(
+        method="GET",
+        version=0,
+        parameters={},
+        query=query,
+        content_type=None,
+        body=b"",
+        caller=caller,
+    )

@@ -1,0 +1,243 @@
+"""Reads invocations from the tables of this node, as lists and pages show them."""
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http.context import Context
+from perdure.admin.api.invocations import invocation_json
+from perdure.admin.api.invocations.awaited import Journal, Waiting, last_steps, waiting_for
+from perdure.admin.api.invocations.pool_wait import PoolWait, pool_wait_of
+from perdure.admin.api.invocations.queue_position import find_pool_wait
+from perdure.admin.api.invocations.redaction import visible_reason
+from perdure.admin.api.invocations.status_reason import Queue, ReasonInputs, reason_of
+from perdure.admin.api.invocations.wait_graph import Link, objects_of, search_locally
+from perdure.core.ids import InvocationId, parse_invocation_id, partition_key_of, partition_of
+from perdure.core.limits import INSPECTION_BYTES_MAX
+from perdure.engine.tables.invocations import (
+    Completed,
+    Inboxed,
+    Invocation,
+    Invoked,
+    Queued,
+    Scheduled,
+    Suspended,
+    object_of,
+)
+from perdure.engine.tables.journal import Entry, completion_suffix
+from perdure.engine.tables.keys import index_suffix, sequence_suffix
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.pools import home_key
+from perdure.node.access.caller import Caller
+from perdure.node.access.permissions import Permission
+from perdure.node.invoker.cancellation import cancelled_at
+from perdure.node.invoker.session_statistics import SessionStatistics
+
+# Entries that are searched for what an invocation waits for: in a list, and on its own page.
+ENTRIES_LISTED, ENTRIES_SHOWN = 16, 1_000
+# Positions of a queue that are looked at to say how many are before an invocation.
+_QUEUE_POSITIONS_MAX = 64
+_ENCODE = msgspec.json.Encoder().encode
+
+
+class EncodedRows:
+    """Encoded rows of a response, or of one of its parts: up to a limit of rows and of bytes."""
+
+    def __init__(self, limit: int, part_count: int = 1) -> None:
+        self.rows: list[msgspec.Raw] = []
+        self._limit = limit
+        self._left = INSPECTION_BYTES_MAX // part_count
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.rows) >= self._limit or self._left <= 0
+
+    def add(self, document: msgspec.Struct) -> None:
+        row = msgspec.Raw(_ENCODE(document))
+        self.rows.append(row)
+        self._left -= len(row)
+
+
+class InvocationReader:
+    """Reads the invocations of one response.
+
+    ``entries_max``: journal entries that are searched for what an invocation waits for. ``viewer``:
+    a caller that may see only some services. ``caller``: if given, reasons include the progress of
+    steps where it may read payloads.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        entries_max: int = ENTRIES_LISTED,
+        viewer: Caller | None = None,
+        *,
+        caller: Caller | None = None,
+    ) -> None:
+        self._context = context
+        self._entries_max = entries_max
+        self._viewer = viewer
+        self._caller = caller
+        self._links: dict[str, Link | None] = {}
+        self._pool_waits: dict[InvocationId, PoolWait | None] = {}
+
+    async def query_pool(self, id: InvocationId) -> None:
+        """Asks another node for the queue in which an invocation waits, if a shared pool is there.
+
+        Lists don't: they only name the pool and its rule.
+        """
+        store = self._context.gateway.store(partition_key_of(id))
+        ticket, row = store.pool_tickets.get(id), store.invocations.get(id)
+        if ticket is None or row is None or row.spec.flow is None:
+            return
+        pool = ticket.current_pool(row.spec.flow)
+        if pool is not None and self._home_of(pool) is None:
+            self._pool_waits[id] = await find_pool_wait(self._context, id, pool)
+
+    def summary(self, id: InvocationId, row: Invocation) -> invocation_json.Invocation:
+        """Returns an invocation as lists show it."""
+        invocation = self._read(id, row)
+        circle = (
+            self.circle_of(link_of(invocation))
+            if invocation.reason and invocation.reason.waits_for
+            else []
+        )
+        if circle and invocation.reason:
+            invocation.reason.deadlock = objects_of(circle)
+            invocation.reason.name_deadlock()
+            if isinstance(row, Inboxed):
+                invocation.deadlocked_with = circle[1 % len(circle)].id
+        if invocation.reason and self._viewer is not None:
+            invocation.reason = visible_reason(invocation.reason, self._viewer)
+        return invocation
+
+    def brief(self, id: InvocationId, row: Invocation) -> invocation_json.Invocation:
+        """Returns an invocation without its reason and failure, which takes a third of the time."""
+        return invocation_json.summary(id, row, self.session(id, row), None, None)
+
+    def circle_of(self, start: Link) -> list[Link]:
+        """Returns the invocations that wait for each other, from this one on.
+
+        Returns an empty list if there are none, or if some are led by other nodes.
+        """
+        chain = search_locally(start, self.link)
+        if start.id not in chain.circle:
+            return []
+        links = {link.id: link for link in chain.links}
+        index = chain.circle.index(start.id)
+        return [links[id] for id in (*chain.circle[index:], *chain.circle[:index])]
+
+    def link(self, text: str) -> Link | None:
+        """Returns an invocation for a chain, or None if this node can't read it."""
+        if text not in self._links:
+            id = parse_invocation_id(text)
+            key = partition_key_of(id)
+            partition = partition_of(key, self._context.gateway.partition_count)
+            row = None
+            if self._context.forwarder.is_local(partition):
+                row = self._context.gateway.store(key).invocations.get(id)
+            self._links[text] = None if row is None else link_of(self._read(id, row))
+        return self._links[text]
+
+    def session(self, id: InvocationId, row: Invocation) -> SessionStatistics | None:
+        """Returns what the invoker does with an invocation."""
+        run = self._context.gateway.session_of(id) if isinstance(row, Invoked) else None
+        return run.statistics() if run is not None else None
+
+    def shows_progress(self, row: Invocation) -> bool:
+        """Returns whether the caller may see progress values, which are payloads."""
+        target = row.spec.target
+        return self._caller is not None and self._caller.may(
+            Permission.READ, target.service, target.handler, target.key
+        )
+
+    def _read(self, id: InvocationId, row: Invocation) -> invocation_json.Invocation:
+        store = self._context.gateway.store(partition_key_of(id))
+        session = self.session(id, row)
+        result = store.results.get(id) if isinstance(row, Completed) else None
+        event = None
+        if not isinstance(row, Scheduled | Inboxed | Completed) and row.progress.event_count:
+            event = store.events.get(id, index_suffix(row.progress.event_count - 1))
+        invocation = invocation_json.summary(id, row, session, result, event)
+        if not isinstance(row, Scheduled | Inboxed | Completed):
+            invocation.is_cancelling = cancelled_at(store, id) is not None or UNSET
+        now_ms = self._context.clock.now_ms()
+        invocation.reason = reason_of(
+            ReasonInputs(
+                row=row,
+                now_ms=now_ms,
+                session=session,
+                result=result,
+                last_event=event,
+                queue=_queue_of(store, row) if isinstance(row, Inboxed) else None,
+                pool_wait=pool_wait_of(
+                    store, id, row, now_ms, self._home_of, self._pool_waits.get(id)
+                )
+                if isinstance(row, Inboxed | Queued)
+                else None,
+                waiting=_waiting_of(store, id, row, session, self._entries_max),
+                shows_progress=self.shows_progress(row),
+                is_read_only=self._context.config.read_only,
+                lacks_worker=isinstance(row, Invoked)
+                and self._context.gateway.lacks_worker(id, row.spec.target.handler_name()),
+                lacks_handler=isinstance(row, Invoked)
+                and self._context.registry.catalogue.is_handler_missing(
+                    row.spec.target.service, row.spec.target.handler
+                ),
+            )
+        )
+        return invocation
+
+    def _home_of(self, pool: str) -> PartitionStore | None:
+        """Returns the tables of a shared pool, or None if another node leads its partition."""
+        key = home_key(pool)
+        partition = partition_of(key, self._context.gateway.partition_count)
+        is_local = self._context.forwarder.is_local(partition)
+        return self._context.gateway.store(key) if is_local else None
+
+
+def link_of(invocation: invocation_json.Invocation) -> Link:
+    """Returns an invocation as a link of a chain."""
+    return Link(
+        id=invocation.id,
+        target=invocation.target,
+        status=invocation.status,
+        reason=invocation.reason,
+    )
+
+
+def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:
+    """Returns the queue of a pending invocation. Places behind many others are upper bounds."""
+    group = object_of(row.spec)
+    lock, flow = store.locks.get(group), row.spec.flow
+    if lock is None or (flow is not None and flow.scope):
+        return None if lock is None else Queue(lock.holder, lock.acquired_at_ms, 1, 1)
+    near = range(lock.head, min(row.sequence, lock.head + _QUEUE_POSITIONS_MAX))
+    gone = sum(store.inbox.get(group, sequence_suffix(position)) is None for position in near)
+    index = row.sequence - lock.head + 1 - gone
+    return Queue(lock.holder, lock.acquired_at_ms, index, lock.tail - lock.head - gone)
+
+
+def _waiting_of(
+    store: PartitionStore,
+    id: InvocationId,
+    row: Invocation,
+    session: SessionStatistics | None,
+    entries_max: int,
+) -> Waiting:
+    if not isinstance(row, Suspended | Invoked):
+        return Waiting()
+
+    def read(index: int) -> Entry | None:
+        return store.journal.get(id, index_suffix(index))
+
+    def is_complete(completion: int) -> bool:
+        return store.notifications.get(id, completion_suffix(completion)) is not None
+
+    journal = Journal(id, row.spec.target, row.progress.journal_length, read, is_complete)
+    if isinstance(row, Suspended):
+        return waiting_for(journal, row.awaiting, entries_max)
+    if session is None or not session.is_running:
+        return Waiting()
+    if session.awaiting_on is not None:
+        return waiting_for(journal, session.awaiting_on, entries_max)
+    return last_steps(journal, entries_max)

@@ -1,0 +1,92 @@
+"""Removes the names of services that a caller may not see from the reasons for states. Pure.
+
+The caller learns why its own invocations wait, and how they will go on. It learns neither the names
+of other services, nor what their invocations have recorded.
+"""
+
+from collections.abc import Iterable
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.invocations.awaited import AwaitedStep, Waiting
+from perdure.admin.api.invocations.status_reason import Reason, ReasonCode, waits
+from perdure.admin.api.invocations.wait_graph import OTHER_SERVICE, Link
+from perdure.node.access.caller import Caller
+from perdure.node.access.permissions import Permission
+
+# The reasons whose texts have names or messages, and what is left of them.
+_WITHOUT_NAMES: dict[ReasonCode, str] = {
+    "key_held": "waiting for its key",
+    "working": "an attempt is running",
+    "silent": "an attempt is running, but has recorded no progress for a long time",
+    "worker_disconnected": "waiting for its worker to reconnect",
+    "host_missing": "waiting for a worker on its host",
+    "worker_unresponsive": "its worker isn't answering pings",
+    "crash_suspect": "waiting to run in isolation, because workers died while running it",
+    "step_stopping": "waiting for a step that is being stopped",
+    "failing": "its attempts are failing",
+    "code_changed": "its code is incompatible with the journal",
+    "call": "waiting for another invocation",
+    "awakeable": "waiting for an awakeable",
+    "promise": "waiting for a promise",
+    "signal": "waiting for a signal",
+    "several": "waiting for several steps",
+    "gave_up": "paused after its last attempt failed",
+    "failed": "failed",
+}
+
+
+def visible_reason(reason: Reason, viewer: Caller) -> Reason:
+    """Returns the reason of an invocation that the caller may see."""
+    shown = reason
+    waits_for = reason.waits_for or []
+    awaited = [_visible_awaited(each, viewer) for each in waits_for]
+    if awaited != waits_for:
+        waiting = Waiting(tuple(awaited), reason.waits_for_count or 0, bool(reason.waits_for_all))
+        shown = waits(waiting, reason.since)
+    if reason.deadlock is not UNSET:
+        shown = msgspec.structs.replace(shown, deadlock=visible_objects(reason.deadlock, viewer))
+        shown.name_deadlock()
+    return shown
+
+
+def visible_link(link: Link, viewer: Caller) -> Link:
+    """Returns a link of a chain. Other services have no name, and a reason without names."""
+    reason = link.reason
+    if link.target and _may_see(viewer, link.target):
+        return msgspec.structs.replace(link, reason=reason and visible_reason(reason, viewer))
+    if reason:
+        text = _WITHOUT_NAMES.get(reason.code, reason.sentence)
+        reason = Reason(
+            code=reason.code, short=text, sentence=text, since=reason.since, next_at=reason.next_at
+        )
+    return msgspec.structs.replace(link, target=UNSET, reason=reason)
+
+
+def visible_objects(objects: Iterable[str], viewer: Caller) -> list[str]:
+    """Returns objects, such as ``Service/key``, with one name for all that are hidden."""
+    shown = dict.fromkeys(
+        each if viewer.may(Permission.LOOK, *_split_object(each)) else OTHER_SERVICE
+        for each in objects
+    )
+    return sorted(shown, key=lambda each: each == OTHER_SERVICE)
+
+
+def _visible_awaited(awaited: AwaitedStep, viewer: Caller) -> AwaitedStep:
+    if awaited.kind != "call" or not awaited.target or _may_see(viewer, awaited.target):
+        return awaited
+    return AwaitedStep(kind="call", index=awaited.index)
+
+
+def _may_see(viewer: Caller, target: str) -> bool:
+    """Returns whether a caller may see a target, such as ``Service/key/handler``."""
+    place, _, handler = target.rpartition("/")
+    service, _, key = _split_object(place)
+    return viewer.may(Permission.LOOK, service, handler, key)
+
+
+def _split_object(name: str) -> tuple[str, None, str | None]:
+    """Returns the service, no handler, and the key of an object."""
+    service, slash, key = name.partition("/")
+    return service, None, key if slash else None

@@ -1,0 +1,83 @@
+"""Finds the journal entry from which an invocation is rerun, by a step's name. Pure."""
+
+from collections.abc import Sequence
+
+from perdure.core.errors import BadRequest, Unprocessable
+from perdure.engine.invocations.notifications import output_ending
+from perdure.engine.tables.journal import Entry
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType as T
+from perdure.proto.frames import is_command
+
+_NAMES_SHOWN_MAX = 20
+
+
+def find_step(journal: Sequence[Entry], selector: str) -> int:
+    """Returns the index of a step or call. ``name#2`` and ``name#last`` choose among several.
+
+    Raises:
+        BadRequest: there is no such step, or the name is ambiguous.
+    """
+    names = [_names_of(entry) for entry in journal]
+    name, occurrence = selector, ""
+    if "#" in selector and not any(selector in each for each in names):
+        name, _, occurrence = selector.rpartition("#")
+    indexes = [index for index, each in enumerate(names) if name in each]
+    if not indexes:
+        known = [*dict.fromkeys(each[0] for each in names if each and each[0])]
+        shown = ", ".join(known[:_NAMES_SHOWN_MAX]) or "none"
+        raise BadRequest(f"the journal has no step or call named {name!r}. It contains: {shown}")
+    if occurrence == "last" or (not occurrence and len(indexes) == 1):
+        return indexes[-1]
+    if occurrence in map(str, range(1, len(indexes) + 1)):
+        return indexes[int(occurrence) - 1]
+    raise BadRequest(
+        f"the journal has {len(indexes)} steps or calls named {name!r}: choose one, from "
+        f"'{name}#1' to '{name}#last'"
+    )
+
+
+def find_cut(journal: Sequence[Entry], index: int) -> int:
+    """Returns how many entries are retained if the command at ``index`` is the first to run again.
+
+    Raises:
+        BadRequest: that entry is not a command.
+        Unprocessable: the retained entries include steps that a saga has undone.
+    """
+    if index == 0:
+        return 1
+    if index >= len(journal) or not is_command(journal[index].type):
+        raise BadRequest(f"entry {index} of the journal is not a command")
+    commands = [at for at, entry in enumerate(journal) if is_command(entry.type)]
+    number = commands.index(index)
+    name = next(iter(_names_of(journal[index])), None)
+    if _names_of(journal[commands[number - 1]]) == (f"{name} begins",):
+        number -= 1  # a `once` step begins with its announcement
+    last = journal[commands[-1]]
+    outcome = output_ending(last.payload) if last.type == T.OUTPUT_COMMAND else None
+    for first, compensation in outcome.undone if outcome is not None else ():
+        undone = next((at for at in commands[first:number] if _names_of(journal[at])), None)
+        if undone is not None and number < compensation:
+            raise Unprocessable(
+                "a saga has compensated the steps before this one, so their results are no longer "
+                f"valid: rerun from {_select(journal, undone)!r}, where the saga starts"
+            )
+    return commands[number]
+
+
+def _select(journal: Sequence[Entry], index: int) -> str:
+    """Returns the text with which ``find_step`` finds the step or call that begins at an index."""
+    name = _names_of(journal[index])[0].removesuffix(" begins")
+    indexes = [at for at, entry in enumerate(journal) if name in _names_of(entry)]
+    return f"{name}#{sum(at < index for at in indexes) + 1}" if len(indexes) > 1 else name
+
+
+def _names_of(entry: Entry) -> tuple[str, ...]:
+    """Returns the names by which a step or call is known, the fullest first."""
+    if entry.type == T.RUN_COMMAND:
+        return (pb.RunCommandMessage.FromString(entry.payload).name,)
+    if entry.type not in (T.CALL_COMMAND, T.ONE_WAY_CALL_COMMAND):
+        return ()
+    kind = pb.CallCommandMessage if entry.type == T.CALL_COMMAND else pb.OneWayCallCommandMessage
+    call = kind.FromString(entry.payload)
+    return f"{call.service_name}/{call.handler_name}", call.handler_name

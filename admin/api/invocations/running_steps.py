@@ -1,0 +1,78 @@
+"""An invocation's running step, its worker and its progress, as the admin API shows them. Pure."""
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time
+from perdure.engine.tables.invocations import RunningSteps, Worker
+from perdure.proto.step_reports import NO_STEPS, StepReport, decode_report
+
+
+class StepWorker(msgspec.Struct, kw_only=True):
+    """The worker that is running a step. `is_responsive` is true if it answers pings."""
+
+    id: str
+    machine: Given[str] = UNSET
+    pid: Given[Count] = UNSET
+    is_responsive: bool
+
+
+class RunningStep(msgspec.Struct, kw_only=True):
+    """The oldest step that an invocation is running.
+
+    `started_at` uses the worker's clock. `is_stopping` is true while a cancelled step of the
+    invocation is still running. `worker` is absent if the step runs in the server's own process.
+    `is_waiting_for_slot` is true if the step hasn't started because the worker is at a concurrency
+    limit.
+    """
+
+    name: str
+    started_at: Time
+    is_stopping: bool
+    is_waiting_for_slot: Given[bool] = UNSET
+    worker: Given[StepWorker] = UNSET
+
+
+class ReportedProgress(msgspec.Struct, kw_only=True):
+    """The last progress that an unfinished step reported. `value` is JSON text."""
+
+    step: str
+    value: str
+
+
+def report_of(steps: RunningSteps | None) -> StepReport:
+    """Returns the worker's last report, which is empty if it hasn't sent one."""
+    return decode_report(steps.report) if steps is not None and steps.report else NO_STEPS
+
+
+def running_step(steps: RunningSteps | None, *, is_responsive: bool) -> Given[RunningStep]:
+    """Returns the oldest running step, if there is one."""
+    report = report_of(steps)
+    if steps is None or steps.worker is None or not report.step:
+        return UNSET
+    step = RunningStep(
+        name=report.step, started_at=format_time(report.since_ms), is_stopping=report.is_stopping
+    )
+    step.is_waiting_for_slot = bool(report.awaited_limit) or UNSET
+    if (worker := steps.worker).id:
+        step.worker = StepWorker(
+            id=worker.id,
+            machine=worker.machine or UNSET,
+            pid=worker.pid or UNSET,
+            is_responsive=is_responsive,
+        )
+    return step
+
+
+def progress_of(report: StepReport) -> list[ReportedProgress]:
+    """Returns the progress of each unfinished step that has reported any."""
+    return [
+        ReportedProgress(step=progress.name, value=progress.value.decode(errors="replace"))
+        for progress in report.progress
+    ]
+
+
+def worker_name(worker: Worker) -> str:
+    """Returns a name such as ``worker web-1 (pid 4711)``."""
+    pid = f" (pid {worker.pid})" if worker.pid else ""
+    return f"worker {worker.machine or worker.id}{pid}"

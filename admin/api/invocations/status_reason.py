@@ -1,0 +1,594 @@
+"""The reason for an invocation's state: a code, a sentence, since when, and the next step. Pure.
+
+The reason follows from the rows of the tables and from what the invoker does with the invocation.
+Lists, pages and the command line show the same one. Times in sentences are RFC 3339, so that
+a page can convert them.
+"""
+
+from typing import Literal
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time
+from perdure.admin.api.invocations.awaited import AwaitedStep, Waiting
+from perdure.admin.api.invocations.pool_wait import PoolWait
+from perdure.admin.api.invocations.running_steps import progress_of, report_of, worker_name
+from perdure.core.errors import JournalMismatch
+from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.engine.tables.invocations import (
+    Completed,
+    Failure,
+    HandlerKind,
+    Inboxed,
+    Invocation,
+    Invoked,
+    Paused,
+    Queued,
+    Result,
+    Scheduled,
+    Suspended,
+    Worker,
+)
+from perdure.engine.tables.journal import AttemptFailure, Event, EventKind
+from perdure.node.invoker.cancellation import outcome_of
+from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.proto.step_reports import StepReport
+
+OUTCOMES = ("succeeded", "failed", "cancelled", "killed")
+
+ReasonCode = Literal[
+    "later",
+    "key_held",
+    "limited",
+    "service_busy",
+    "no_process",
+    "host_missing",
+    "node_busy",
+    "working",
+    "silent",
+    "worker_disconnected",
+    "worker_unresponsive",
+    "step_stopping",
+    "crash_suspect",
+    "failing",
+    "code_changed",
+    "timer",
+    "call",
+    "awakeable",
+    "promise",
+    "signal",
+    "several",
+    "by_operator",
+    "gave_up",
+    "succeeded",
+    "failed",
+    "cancelled",
+    "killed",
+]
+Action = Literal[
+    "start",
+    "retry",
+    "move",
+    "resume",
+    "pause",
+    "cancel",
+    "kill",
+    "restart-as-new",
+    "purge",
+    "purge-journal",
+]
+
+SILENT_MS = 300_000
+"""An attempt that records nothing for so long is called silent, unless a worker reports a step."""
+
+_SHORT_CHARACTERS = 200
+_MESSAGE_CHARACTERS = 1_000
+_NAMED_MAX = 3
+_UNITS = (("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000))
+_WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
+
+
+class Reason(msgspec.Struct, kw_only=True):
+    """The reason for an invocation's status. Times within the texts use RFC 3339.
+
+    `short` is a brief version for lists. `next_at` is when something will next happen
+    automatically. `waits_for` lists up to 16 of the `waits_for_count` things that must finish
+    first. `place` is the position in the key's queue, starting at 1. `rule` is the pattern of the
+    limiting rule, and `deadlock` lists the deadlocked objects, including this one.
+    """
+
+    code: ReasonCode
+    short: str
+    sentence: str
+    since: Time
+    next_at: Given[Time] = UNSET
+    waits_for: Given[list[AwaitedStep]] = UNSET
+    waits_for_count: Given[Count] = UNSET
+    waits_for_all: Given[bool] = UNSET
+    place: Given[Count] = UNSET
+    rule: Given[str] = UNSET
+    deadlock: Given[list[str]] = UNSET
+
+    def name_deadlock(self) -> None:
+        """Makes the deadlock the short text."""
+        self.short = f"deadlock: {', '.join(self.deadlock or ()) or 'with itself'}"
+
+
+class Queue(msgspec.Struct, frozen=True):
+    """The queue of a key as a pending invocation sees it. ``place``: its own, from 1."""
+
+    holder: InvocationId
+    held_since_ms: int
+    place: int
+    length: int
+
+
+class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
+    """An invocation as tables and invoker know it.
+
+    ``last_event``: the last failure, pause or suspension. ``shows_progress``: the caller may read
+    the values that steps report. ``lacks_worker``: no worker is connected for its handler.
+    ``lacks_handler``: workers of its program are connected, but their code lacks the handler.
+    """
+
+    row: Invocation
+    now_ms: int
+    session: SessionStatistics | None = None
+    result: Result | None = None
+    last_event: Event | None = None
+    queue: Queue | None = None
+    waiting: Waiting = Waiting()
+    pool_wait: PoolWait | None = None
+    shows_progress: bool = False
+    lacks_worker: bool = False
+    lacks_handler: bool = False
+    is_read_only: bool = False
+
+
+def reason_of(facts: ReasonInputs) -> Reason:
+    """Returns the reason for the state of an invocation."""
+    match facts.row:
+        case Scheduled() as row:
+            at = format_time(row.spec.execute_at_ms)
+            since = format_time(row.spec.created_at_ms)
+            text = f"starts at {at}"
+            if row.spec.unique:
+                text += ", or once the previous run with its unique key has finished"
+            return Reason(code="later", short=text, sentence=text, since=since, next_at=at)
+        case Inboxed() as row:
+            wait = facts.pool_wait
+            if wait is not None and wait.pool:
+                return _limited(wait, row.inboxed_at_ms)
+            return _key_held(row, facts.queue)
+        case Invoked() as row:
+            return _invoked(row, facts)
+        case Suspended() as row:
+            return waits(facts.waiting, format_time(row.progress.modified_at_ms))
+        case Paused() as row:
+            return _paused(row, facts)
+        case Completed() as row:
+            return _completed(row, facts.result)
+        case Queued() as row:
+            return _queued(row, facts)
+
+
+def actions_on(row: Invocation, session: SessionStatistics | None) -> list[Action]:
+    """Returns what an operator can do with an invocation."""
+    match row:
+        case Scheduled():
+            return ["start", "cancel", "kill"]
+        case Inboxed():
+            return ["cancel", "kill"]
+        case Invoked():
+            if session is not None and (session.is_backing_off or session.is_incompatible):
+                return ["retry", "pause", "cancel", "kill"]
+            if session is not None and session.missing_host:
+                return ["move", "pause", "cancel", "kill"]
+            return ["pause", "cancel", "kill"]
+        case Suspended():
+            return ["pause", "cancel", "kill"]
+        case Paused():
+            return ["resume", "cancel", "kill"]
+        case Queued():
+            return ["retry" if row.retry_at_ms else "pause", "cancel", "kill"]
+        case Completed():
+            if not row.progress.journal_length:
+                return ["purge"]
+            if row.spec.target.kind in _WORKFLOWS:  # they need `from_step` or `from_entry`
+                return ["purge", "purge-journal"]
+            return ["restart-as-new", "purge", "purge-journal"]
+
+
+# --- By state -----------------------------------------------------------------------------------
+
+
+def _key_held(row: Inboxed, queue: Queue | None) -> Reason:
+    key = row.spec.target.key or ""
+    since = format_time(row.inboxed_at_ms)
+    if queue is None:
+        text = f"waiting for its turn at key {key!r}"
+        return Reason(code="key_held", short="next in line", sentence=text, since=since)
+    holder = format_invocation_id(queue.holder)
+    held_since = format_time(queue.held_since_ms)
+    others = "1 other" if queue.place == 1 else f"{queue.place} others"
+    return Reason(
+        code="key_held",
+        short=f"behind {others}",
+        sentence=(
+            f"waiting for key {key!r}, which {holder} has held since {held_since}; position "
+            f"{queue.place} of {queue.length}"
+        ),
+        since=since,
+        waits_for=[AwaitedStep(kind="key", name=key, invocation=holder)],
+        waits_for_count=1,
+        place=queue.place,
+    )
+
+
+def _limited(wait: PoolWait, changed_at_ms: int) -> Reason:
+    """Returns the reason of an invocation that waits for a place in a pool, or for its rate."""
+    at = format_time(wait.next_at_ms) if wait.next_at_ms else UNSET
+    allowed = f"rule {wait.pattern} allows {wait.limit}" if wait.pattern else "it is next"
+    if wait.is_held:
+        short = f"hold on {wait.pool}"
+        text = f"waiting for {wait.pool}, which a step has held back with RetryLater until {at}"
+    elif at:
+        short = f"rate limit of {wait.pool}"
+        text = f"waiting for the rate limit of {wait.pool}, which allows the next start at {at}"
+        text += f": rule {wait.pattern}" if wait.pattern else ""
+    elif wait.place:
+        running = (
+            "1 invocation is running"
+            if wait.usage == 1
+            else (f"{wait.usage} invocations are running")
+        )
+        short = f"limit of {wait.limit} in {wait.pool}"
+        text = f"waiting for a slot in {wait.pool}, where {running}: {allowed}"
+    else:  # another node has the pool
+        short, text = f"limit of {wait.pool}", f"waiting for a slot in {wait.pool}: {allowed}"
+    if wait.place:
+        text += f"; position {wait.place} of {wait.length} in its queue"
+    return Reason(
+        code="limited",
+        short=short,
+        sentence=text,
+        since=format_time(wait.since_ms or changed_at_ms),
+        next_at=at,
+        waits_for=[AwaitedStep(kind="pool", name=wait.pool)],
+        waits_for_count=1,
+        place=wait.place or UNSET,
+        rule=wait.pattern or UNSET,
+    )
+
+
+def _queued(row: Queued, facts: ReasonInputs) -> Reason:
+    """Returns the reason of an invocation in a scope that has run before."""
+    since_ms = row.progress.modified_at_ms
+    if row.retry_at_ms:
+        event = facts.last_event
+        failure = event.failure if event is not None else None
+        at = format_time(row.retry_at_ms)
+        message = _one_line(failure.message) if failure is not None else "the last attempt failed"
+        return Reason(
+            code="failing",
+            short=_clip(message, _SHORT_CHARACTERS),
+            sentence=f"the last attempt failed: {_clip(message)}; it can be retried at {at}",
+            since=format_time(event.appended_at_ms if event is not None else since_ms),
+            next_at=at,
+        )
+    if facts.pool_wait is not None and facts.pool_wait.pool:
+        return _limited(facts.pool_wait, since_ms)
+    text = "ready to resume, and waiting for its turn"
+    return Reason(code="limited", short="next in line", sentence=text, since=format_time(since_ms))
+
+
+def _invoked(row: Invoked, facts: ReasonInputs) -> Reason:
+    session = facts.session
+    changed_at_ms = row.progress.modified_at_ms
+    if session is not None and session.is_backing_off:
+        return _failing(session, changed_at_ms)
+    if session is None or not session.is_running:
+        since = format_time(changed_at_ms)
+        if facts.lacks_handler and (session is None or session.lacks_process):
+            return _handler_missing(row.spec.target.handler_name(), since)
+        if facts.is_read_only:
+            text = "waiting until the node is restarted without `read-only`"
+            return Reason(code="node_busy", short="node is read-only", sentence=text, since=since)
+        if session is None and facts.lacks_worker:
+            return _no_worker(since)
+        if session is not None and session.lacks_process:
+            return _without_worker(session, since)
+        if session is not None and session.is_held_back:
+            return _held_back(session, since)
+        text = "waiting for a free slot: the node is at its concurrency limit"
+        return Reason(code="node_busy", short="node is busy", sentence=text, since=since)
+    if facts.waiting.awaited and facts.waiting.awaited[0].kind != "step":
+        return waits(facts.waiting, format_time(max(changed_at_ms, session.last_start_at_ms)))
+    worker = session.steps.worker if session.steps is not None else None
+    if worker is not None and (report := report_of(session.steps)).step:
+        return _running_step(session, worker, report, facts)
+    return _working(session, changed_at_ms, facts)
+
+
+def _held_back(session: SessionStatistics, since: str) -> Reason:
+    """Returns the reason of an invocation whose next attempt can't start yet."""
+    if session.is_behind_stopping_step:
+        text = "waiting for a step that is being stopped: it belongs to an earlier call of this key"
+        return Reason(code="step_stopping", short="a step is stopping", sentence=text, since=since)
+    if session.is_suspect:
+        text = "waiting to run in isolation, because workers died while running it"
+        return Reason(
+            code="crash_suspect", short="suspected of a crash", sentence=text, since=since
+        )
+    worker = session.steps.worker if session.steps is not None else None
+    if worker is not None and session.is_worker_unresponsive:
+        name = report_of(session.steps).step
+        step = f"step {_clip(name, _SHORT_CHARACTERS)!r}" if name else "its last attempt"
+        return Reason(
+            code="worker_disconnected",
+            short="waiting for its worker",
+            sentence=f"waiting for {worker_name(worker)}, which was running {step}, to reconnect",
+            since=since,
+        )
+    if session.lacks_worker_slot:
+        text = "waiting for a free slot: all workers of its service are at their concurrency limit"
+        return Reason(code="service_busy", short="waiting for a slot", sentence=text, since=since)
+    text = "waiting to start: its service is busy with other attempts"
+    return Reason(code="service_busy", short="service is busy", sentence=text, since=since)
+
+
+def _running_step(
+    session: SessionStatistics, worker: Worker, report: StepReport, facts: ReasonInputs
+) -> Reason:
+    """Returns the reason of an invocation whose worker reports a running step."""
+    since = format_time(report.since_ms)
+    position = f" on {worker_name(worker)}" if worker.id else ""
+    step = f"step {_clip(report.step, _SHORT_CHARACTERS)!r}"
+    elapsed = _elapsed(facts.now_ms - report.since_ms)
+    text = f"{step} has been running{position} for {elapsed}"
+    if limit := _clip(report.awaited_limit, _SHORT_CHARACTERS):
+        text = f"{step} has been waiting{position} for {elapsed}: all slots of {limit} are in use"
+    if (failure := report.failure) is not None:
+        name, message = (_clip(each, _SHORT_CHARACTERS) for each in (failure.name, failure.message))
+        text += f" ({name!r} has failed at least {failure.count} times: {message})"
+    if session.is_worker_unresponsive:
+        return Reason(
+            code="worker_unresponsive",
+            short="worker isn't responding",
+            sentence=f"{text}, but the worker isn't answering pings",
+            since=since,
+        )
+    if report.is_stopping:
+        text = f"waiting for a step that is being stopped{position}"
+        return Reason(code="step_stopping", short="a step is stopping", sentence=text, since=since)
+    if limit:
+        return Reason(code="service_busy", short="waiting for a slot", sentence=text, since=since)
+    values = [each.value for each in progress_of(report) if each.step == report.step]
+    if values and facts.shows_progress:
+        text += f"; progress: {_clip(values[0], _SHORT_CHARACTERS)}"
+    short = _clip(f"attempt {session.attempts}, {step}", _SHORT_CHARACTERS)
+    return Reason(code="working", short=short, sentence=text, since=since)
+
+
+def _without_worker(session: SessionStatistics, since: str) -> Reason:
+    """Returns the reason of an invocation whose program has no process that could continue it."""
+    if host := session.missing_host:
+        return Reason(
+            code="host_missing",
+            short=_clip(f"waiting for host {host}", _SHORT_CHARACTERS),
+            sentence=f"waiting for a worker on host {host}, because its handler is sticky; if that "
+            "host will not return, move the invocation",
+            since=since,
+        )
+    failure = session.failure
+    if failure is not None and session.is_incompatible:
+        message = _one_line(failure.message)
+        return Reason(
+            code="code_changed",
+            short=_clip(f"journal mismatch: {message}", _SHORT_CHARACTERS),
+            sentence=f"waiting for code that is compatible with its journal: {_clip(message)}",
+            since=since,
+        )
+    return _no_worker(since)
+
+
+def _handler_missing(handler: str, since: str) -> Reason:
+    return Reason(
+        code="code_changed",
+        short="handler no longer exists",
+        sentence=f"waiting for a version of its program that has {handler}: workers are connected, "
+        "but their code has no such handler. If it was renamed or removed, restore it under its "
+        "old name, or kill the invocation",
+        since=since,
+    )
+
+
+def _no_worker(since: str) -> Reason:
+    text = "waiting for a worker: none is connected for its program"
+    return Reason(code="no_process", short="no worker is connected", sentence=text, since=since)
+
+
+def _working(session: SessionStatistics, changed_at_ms: int, facts: ReasonInputs) -> Reason:
+    started = format_time(session.last_start_at_ms)
+    step = next((f", step {each.name!r}" for each in facts.waiting.awaited), "")
+    attempt = f"attempt {session.attempts} has been running since {started}{step}"
+    active_at_ms = max(changed_at_ms, session.last_start_at_ms)
+    if facts.now_ms - active_at_ms < SILENT_MS:
+        short = f"attempt {session.attempts}{step}"
+        return Reason(code="working", short=short, sentence=attempt, since=started)
+    since = format_time(active_at_ms)
+    return Reason(
+        code="silent",
+        short="no recent progress",
+        sentence=f"{attempt}; nothing has been recorded since {since}",
+        since=since,
+    )
+
+
+def _failing(session: SessionStatistics, changed_at_ms: int) -> Reason:
+    at = format_time(session.next_retry_at_ms)
+    failure = session.failure or AttemptFailure(500, "")
+    message = _one_line(failure.message)
+    since = format_time(session.last_start_at_ms or changed_at_ms)
+    if failure.error_code == JournalMismatch.code:
+        return Reason(
+            code="code_changed",
+            short=_clip(f"journal mismatch: {message}", _SHORT_CHARACTERS),
+            sentence=(
+                f"the code is incompatible with the journal: {_clip(message)}; the next attempt "
+                f"starts at {at}"
+            ),
+            since=since,
+            next_at=at,
+        )
+    return Reason(
+        code="failing",
+        short=_clip(f"attempt {session.attempts}: {message}", _SHORT_CHARACTERS),
+        sentence=(
+            f"attempt {session.attempts} failed{_where(failure)}: {_clip(message)}; the next "
+            f"attempt starts at {at}"
+        ),
+        since=since,
+        next_at=at,
+    )
+
+
+def _paused(row: Paused, facts: ReasonInputs) -> Reason:
+    since = format_time(row.progress.modified_at_ms)
+    event = facts.last_event
+    if event is None or event.kind != EventKind.PAUSED or event.failure is None:
+        text = "paused by an operator until it is resumed"
+        return Reason(code="by_operator", short="by an operator", sentence=text, since=since)
+    message = _one_line(event.failure.message)
+    return Reason(
+        code="gave_up",
+        short=_clip(f"gave up: {message}", _SHORT_CHARACTERS),
+        sentence=f"paused after its last attempt failed{_where(event.failure)}: {_clip(message)}",
+        since=since,
+    )
+
+
+def _completed(row: Completed, result: Result | None) -> Reason:
+    expires_at_ms = row.completed_at_ms + row.spec.completion_retention_ms
+    reason = Reason(
+        code="succeeded",
+        short="succeeded",
+        sentence="succeeded",
+        since=format_time(row.completed_at_ms),
+        next_at=format_time(expires_at_ms),
+    )
+    if row.is_success:
+        return reason
+    failure = result if isinstance(result, Failure) else Failure(500, "")
+    reason.code = outcome_of(failure.code, failure.message)
+    reason.short = reason.sentence = reason.code
+    if reason.code == "failed":
+        message = _one_line(failure.message)
+        reason.short = _clip(f"failed: [{failure.code}] {message}", _SHORT_CHARACTERS)
+        reason.sentence = f"failed with code {failure.code}: {_clip(message)}"
+    return reason
+
+
+# --- Waiting ------------------------------------------------------------------------------------
+
+
+def waits(waiting: Waiting, since: Time) -> Reason:
+    """Returns the reason of an invocation that waits for steps, signals or other invocations."""
+    awaited = waiting.awaited
+    if not awaited:
+        count = f"{waiting.count} earlier steps" if waiting.count > 1 else "an earlier step"
+        text = f"waiting for {count}"
+        return Reason(
+            code="several", short=text, sentence=text, since=since, waits_for_count=waiting.count
+        )
+    if waiting.count == 1:
+        (only,) = awaited
+        short, sentence = _alone(only)
+        code = only.kind
+        return Reason(
+            code="signal" if code in ("key", "pool", "step") else code,
+            short=short,
+            sentence=sentence,
+            since=since,
+            next_at=only.until,
+            waits_for=[only],
+            waits_for_count=1,
+        )
+    named = ", ".join(_name(each) for each in awaited[:_NAMED_MAX])
+    rest = waiting.count - min(len(awaited), _NAMED_MAX)
+    more = f" and {rest} more" if rest else ""
+    which = "all of" if waiting.is_all else "one of"
+    times = [each.until for each in awaited if each.until is not UNSET]
+    return Reason(
+        code="several",
+        short=f"waiting for {which} {waiting.count}",
+        sentence=f"waiting for {which} {waiting.count}: {named}{more}",
+        since=since,
+        next_at=min(times) if times else UNSET,
+        waits_for=list(awaited),
+        waits_for_count=waiting.count,
+        waits_for_all=waiting.is_all,
+    )
+
+
+def _alone(awaited: AwaitedStep) -> tuple[str, str]:
+    """Returns the short and the long text for the only thing that is awaited."""
+    name = _name(awaited)
+    match awaited.kind:
+        case "timer":
+            return f"sleeping until {awaited.until}", f"sleeping until {awaited.until}"
+        case "call":
+            return f"waiting for {_callee(awaited)}", f"waiting for {name}"
+        case "awakeable":
+            return "waiting for an awakeable", f"waiting for {name}, which has not been resolved"
+        case "promise":
+            return f"waiting for {name}", f"waiting for {name}, which has not been resolved"
+        case "signal":
+            return f"waiting for {name}", f"waiting for {name}, which has not been sent"
+        case _:
+            return f"waiting for {name}", f"waiting for {name}"
+
+
+def _name(awaited: AwaitedStep) -> str:
+    match awaited.kind:
+        case "timer":
+            return f"a timer until {awaited.until}"
+        case "call":
+            id = f" ({awaited.invocation})" if awaited.target and awaited.invocation else ""
+            return f"the result of {_callee(awaited)}{id}"
+        case "awakeable":
+            return f"awakeable {awaited.id}"
+        case kind:
+            return f"{kind} {awaited.name!r}"
+
+
+def _callee(awaited: AwaitedStep) -> str:
+    return str(awaited.target or awaited.invocation or "another invocation")
+
+
+# --- Text ---------------------------------------------------------------------------------------
+
+
+def _where(failure: AttemptFailure) -> str:
+    """Returns the step at which an attempt failed."""
+    if failure.command_name:
+        return f" at step {failure.command_name!r}"
+    return "" if failure.command_index is None else f" at step {failure.command_index}"
+
+
+def _elapsed(duration_ms: int) -> str:
+    """Returns a rounded-down duration, such as ``90 seconds`` or ``12 minutes``."""
+    for unit, size_ms in _UNITS:
+        if duration_ms >= 2 * size_ms:
+            return f"{duration_ms // size_ms} {unit}s"
+    seconds = max(duration_ms, 0) // 1000  # the worker's clock may be ahead
+    return "1 second" if seconds == 1 else f"{seconds} seconds"
+
+
+def _one_line(text: str) -> str:
+    return " ".join(text[:_MESSAGE_CHARACTERS].split()) or "no message"
+
+
+def _clip(text: str, characters: int = _MESSAGE_CHARACTERS) -> str:
+    return text if len(text) <= characters else f"{text[: characters - 1]}…"

@@ -1,0 +1,94 @@
+"""/perdure/invocations/{id}/times: when an invocation worked, failed and waited."""
+
+import msgspec
+
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import by_invocation
+from perdure.admin.api.http.json_types import Count, Time, format_time
+from perdure.admin.api.http.requests import Request, parse_invocation
+from perdure.core.errors import NotFound
+from perdure.core.ids import partition_key_of
+from perdure.core.limits import INSPECTION_PAGE_MAX
+from perdure.engine.tables.invocations import Completed, Invoked
+from perdure.node.access.permissions import Permission
+from perdure.node.partition.activity import read_course
+from perdure.node.partition.invocation_phases import (
+    PhaseKind,
+    phases_of,
+    steps_of,
+    time_spent,
+    with_waits,
+)
+
+# So many waits within attempts are phases of their own, the longest ones.
+_WAITS_MAX = 100
+ROUTES = Routes("reading")
+
+
+class TimeSpent(msgspec.Struct, kw_only=True):
+    """A breakdown of the time that invocations took.
+
+    `turn_ms` is time spent waiting for their key, `work_ms` running attempts, and `waiting_ms`
+    waiting for calls, timers, signals, promises and operators. `back_off_ms` is the time from a
+    failed attempt to the next success.
+    """
+
+    turn_ms: Count = 0
+    work_ms: Count = 0
+    waiting_ms: Count = 0
+    back_off_ms: Count = 0
+
+
+class TimePhase(msgspec.Struct):
+    """One phase of an invocation's lifetime."""
+
+    kind: PhaseKind
+    began_at: Time
+    ended_at: Time
+
+
+class InvocationTimes(TimeSpent, kw_only=True):
+    """An invocation's phases so far, in chronological order.
+
+    Identical consecutive failures are recorded only once, so repeats appear as part of a `back_off`
+    phase unless they belong to the current session. `is_complete` is true if the whole journal was
+    read.
+    """
+
+    phases: list[TimePhase]
+    is_complete: bool
+
+
+@ROUTES.add(
+    "GET",
+    "/perdure/invocations/{id}/times",
+    permission=Permission.LOOK,
+    routing=by_invocation,
+    errors=(400, 404),
+)
+async def get_times(context: Context, request: Request) -> InvocationTimes:
+    """Get the periods in which an invocation ran, failed and waited, with their totals."""
+    id = parse_invocation(request.parameters["id"])
+    store = context.gateway.store(partition_key_of(id))
+    row = store.invocations.get(id)
+    if row is None:
+        raise NotFound(f"there is no invocation {request.parameters['id']}")
+    course = read_course(store, id, row, context.clock.now_ms(), INSPECTION_PAGE_MAX)
+    session = context.gateway.session_of(id) if isinstance(row, Invoked) else None
+    if session is not None:
+        course = msgspec.structs.replace(
+            course,
+            failed_attempts=tuple(session.failed_attempts),
+            attempt_began_at_ms=0 if session.is_backing_off else session.last_start_at_ms,
+        )
+    attempts = phases_of(course)
+    until_ms = row.completed_at_ms if isinstance(row, Completed) else course.now_ms
+    steps = steps_of(course.entries, until_ms)
+    return InvocationTimes(
+        **time_spent(with_waits(attempts, steps))._asdict(),
+        phases=[
+            TimePhase(phase.kind, format_time(phase.began_at_ms), format_time(phase.ended_at_ms))
+            for phase in with_waits(attempts, steps, _WAITS_MAX)
+        ],
+        is_complete=course.first == 0,
+    )

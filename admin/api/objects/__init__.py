@@ -1,0 +1,1 @@
+"""Endpoints for the state, locks and promises of objects and workflows."""

@@ -1,0 +1,55 @@
+"""The place of an object among partitions and tables. Each scope has objects of its own. Pure."""
+
+import msgspec
+
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.requests import Request
+from perdure.core.errors import BadRequest
+from perdure.core.hashing import key_partition_key
+from perdure.engine.pools.scopes import ScopeError, check_scope
+from perdure.engine.tables.invocations import FlowControl, Spec, filed_service
+from perdure.engine.tables.keys import object_group
+
+SCOPE = parameters.text("scope", "The object's scope, if it was called in one.")
+
+
+class ObjectLocation(msgspec.Struct, frozen=True):
+    """The place of an object. ``filed_as``: the name of its service among stored rows."""
+
+    scope: str
+    partition_key: int
+    filed_as: str
+    group: bytes
+
+    def has(self, spec: Spec) -> bool:
+        """Returns whether an invocation of this service and key is one of this object."""
+        return (spec.flow.scope if spec.flow is not None else "") == self.scope
+
+
+def location_of(request: Request) -> ObjectLocation:
+    """Returns the place of the object that a request names.
+
+    Raises:
+        BadRequest: the scope is not valid.
+    """
+    service, key = request.parameters["service"], request.parameters["key"]
+    scope = scope_of(request)
+    if scope is None:
+        return ObjectLocation("", key_partition_key(key), service, object_group(service, key))
+    filed_as = filed_service(service, FlowControl(scope))
+    return ObjectLocation(scope, key_partition_key(scope), filed_as, object_group(filed_as, key))
+
+
+def scope_of(request: Request) -> str | None:
+    """Returns the scope that a request names.
+
+    Raises:
+        BadRequest: the scope is not valid.
+    """
+    scope = request.get(SCOPE)
+    if scope is not None:
+        try:
+            check_scope(scope)
+        except ScopeError as error:
+            raise BadRequest(str(error)) from error
+    return scope

@@ -1,0 +1,69 @@
+"""/perdure/promises: completes a workflow's promise in place of the handler that should."""
+
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import by_object
+from perdure.admin.api.http.requests import Request, Response, empty_response
+from perdure.admin.api.objects.location import SCOPE, location_of
+from perdure.core.errors import Conflict, NotFound
+from perdure.core.structured_logging import logger
+from perdure.engine.commands.actions import OperatorResult
+from perdure.engine.commands.apply_version import OPERATORS_COMPLETE_PROMISES
+from perdure.engine.commands.commands import CompletePromise
+from perdure.engine.tables.invocations import Failure, Result
+from perdure.engine.tables.invocations import Success as Value
+from perdure.node.access.permissions import Permission
+
+log = logger("admin")
+
+_PROMISE_AT = "/perdure/promises/{service}/{key}/{name}"
+_REJECTED = 500
+ROUTES = Routes("invocations")
+_MEANING = "Handlers that are waiting for the promise will resume."
+_ERRORS = (400, 404, 409, 503)
+
+
+@ROUTES.add(
+    "POST",
+    f"{_PROMISE_AT}/resolve",
+    permission=Permission.COMPLETE,
+    routing=by_object,
+    has_raw_body=True,
+    query=(SCOPE,),
+    meaning=_MEANING,
+    errors=_ERRORS,
+)
+async def resolve_promise(context: Context, request: Request) -> Response:
+    """Resolve a pending promise. The body is the serialized value, usually JSON."""
+    return await _complete(context, request, Value(request.body))
+
+
+@ROUTES.add(
+    "POST",
+    f"{_PROMISE_AT}/reject",
+    permission=Permission.COMPLETE,
+    routing=by_object,
+    has_raw_body=True,
+    query=(SCOPE,),
+    meaning=_MEANING,
+    errors=_ERRORS,
+)
+async def reject_promise(context: Context, request: Request) -> Response:
+    """Reject a pending promise. The body is the failure message."""
+    message = request.body.decode(errors="replace") or "rejected by an operator"
+    return await _complete(context, request, Failure(_REJECTED, message))
+
+
+async def _complete(context: Context, request: Request, result: Result) -> Response:
+    service, key = request.parameters["service"], request.parameters["key"]
+    name, location = request.parameters["name"], location_of(request)
+    if context.gateway.store(location.partition_key).apply_version < OPERATORS_COMPLETE_PROMISES:
+        raise Conflict("some nodes are running an older release: retry when all are upgraded")
+    command = CompletePromise(location.filed_as, key, name, result)
+    match await context.propose(command, location.partition_key):
+        case OperatorResult.DONE:
+            log.info("admin.promise.completed", service=service, key=key, name=name)
+            return empty_response(200)
+        case OperatorResult.COMPLETED:
+            raise Conflict(f"promise {name!r} of {service}/{key} is already completed")
+        case _:
+            raise NotFound(f"no handler of {service}/{key} is waiting for a promise {name!r}")

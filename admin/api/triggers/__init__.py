@@ -1,0 +1,1 @@
+"""Endpoints for schedules, hooks, webhooks, subscriptions and streams."""

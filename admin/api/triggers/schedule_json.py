@@ -1,0 +1,122 @@
+"""Schedules and their runs as JSON."""
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time
+from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.schedules import Schedule, ScheduleRun, schedule_key
+from perdure.node.schedules.description import (
+    CAUSES,
+    RUN_STATUSES,
+    CauseName,
+    RunStatusName,
+    Status,
+    next_time,
+    plan_text,
+    status_of,
+)
+from perdure.node.schedules.fields import ScheduleFields, fields_of
+
+
+class Run(msgspec.Struct, kw_only=True):
+    """A run of a schedule. `reason` explains why it was skipped or couldn't start."""
+
+    planned_at: Time
+    status: RunStatusName
+    cause: CauseName
+    invocation_id: Given[str] = UNSET
+    started_at: Given[Time] = UNSET
+    ended_at: Given[Time] = UNSET
+    reason: Given[str] = UNSET
+
+
+class ScheduleSummary(msgspec.Struct, kw_only=True):
+    """A schedule and its progress. A schedule is done when it has no upcoming runs.
+
+    `plan` summarizes its timing, and `runs` lists its recent runs, newest first.
+    """
+
+    name: str
+    call: str
+    plan: str
+    status: Status
+    is_from_code: bool
+    running: Count
+    queued: Count
+    next_at: Given[Time] = UNSET
+    paused_at: Given[Time] = UNSET
+    pause_reason: Given[str] = UNSET
+    runs: list[Run]
+
+
+class ScheduleDetail(ScheduleSummary, kw_only=True):
+    """A schedule with all its fields.
+
+    The input is omitted for callers without the `read` permission. `failures` counts consecutive
+    failed runs.
+    """
+
+    definition: ScheduleFields
+    created_at: Time
+    changed_at: Time
+    failures: Count
+
+
+def summary(store: PartitionStore, name: str, row: Schedule, run_count: int) -> ScheduleSummary:
+    """Returns a schedule with its latest runs."""
+    return ScheduleSummary(
+        name=name,
+        call=row.definition.call,
+        plan=plan_text(row),
+        status=status_of(row),
+        is_from_code=row.definition.is_from_code,
+        running=len(row.running),
+        queued=len(row.queued),
+        next_at=_time(next_time(row)),
+        paused_at=_time(row.paused_at_ms),
+        pause_reason=row.pause_reason or UNSET,
+        runs=latest_runs(store, name, run_count),
+    )
+
+
+def detail(
+    store: PartitionStore, name: str, row: Schedule, run_count: int, *, has_input: bool
+) -> ScheduleDetail:
+    """Returns all of a schedule."""
+    fields = fields_of(row.definition)
+    if not has_input:
+        fields = msgspec.structs.replace(fields, input=UNSET)
+    return ScheduleDetail(
+        **msgspec.structs.asdict(summary(store, name, row, run_count)),
+        definition=fields,
+        created_at=format_time(row.created_at_ms),
+        changed_at=format_time(row.changed_at_ms),
+        failures=row.failures,
+    )
+
+
+def latest_runs(store: PartitionStore, name: str, count: int) -> list[Run]:
+    """Returns the latest runs, newest first."""
+    if not count:
+        return []
+    rows = store.schedule_runs.scan(schedule_key(name))[-count:]
+    return [run_json(int.from_bytes(suffix), run) for suffix, run in reversed(rows)]
+
+
+def run_json(planned_ms: int, run: ScheduleRun) -> Run:
+    """Returns a run as JSON."""
+    return Run(
+        planned_at=format_time(planned_ms),
+        status=RUN_STATUSES[run.status],
+        cause=CAUSES[run.cause],
+        invocation_id=format_invocation_id(InvocationId(run.id)) if run.id else UNSET,
+        started_at=_time(run.started_at_ms),
+        ended_at=_time(run.ended_at_ms),
+        reason=run.reason or UNSET,
+    )
+
+
+def _time(ms: int) -> Given[Time]:
+    return format_time(ms) if ms else UNSET

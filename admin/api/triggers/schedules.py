@@ -1,0 +1,441 @@
+"""/perdure/schedules: creates, shows and changes schedules."""
+
+import asyncio
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, Literal, cast
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import ONE_PARTITION, by_key, by_partition_parameter
+from perdure.admin.api.http.json_types import Count, Given, Json, Time, format_time
+from perdure.admin.api.http.permissions import limited_viewer
+from perdure.admin.api.http.requests import Request
+from perdure.admin.api.http.scatter import query_partitions
+from perdure.admin.api.http.table_scan import store_of
+from perdure.admin.api.triggers.schedule_json import (
+    Run,
+    ScheduleDetail,
+    ScheduleSummary,
+    detail,
+    run_json,
+    summary,
+)
+from perdure.core.errors import BadRequest
+from perdure.core.hashing import key_partition_key
+from perdure.core.limits import SCHEDULE_BACKFILL_MAX, SCHEDULE_BYTES_PER_RECORD, SCHEDULE_RUNS_KEPT
+from perdure.core.structured_logging import logger
+from perdure.engine.commands.commands import (
+    PauseSchedule,
+    PlannedRun,
+    PutSchedule,
+    RemoveSchedule,
+    ScheduleCommand,
+    StartRuns,
+)
+from perdure.engine.tables.schedules import (
+    Definition,
+    Overlap,
+    RunCause,
+    Schedule,
+    Times,
+    run_suffix,
+    schedule_key,
+    split_schedule_key,
+)
+from perdure.node.access.authenticator import check_permission
+from perdure.node.access.permissions import Permission
+from perdure.node.ingress.content_types import check_input
+from perdure.node.schedules.changes import ScheduleChanges, next_times
+from perdure.node.schedules.description import PAUSED_BY
+from perdure.node.schedules.fields import (
+    OVERLAPS,
+    OverlapName,
+    ScheduleFields,
+    check_name,
+    read_definition,
+)
+from perdure.node.schedules.intervals import read_time
+from perdure.node.schedules.occurrences import read_times
+from perdure.node.schedules.zones import find_zone
+
+log = logger("admin")
+
+# Next times that a preview shows at most.
+SCHEDULE_PREVIEW_MAX = 100
+
+
+_AT = "/perdure/schedules"
+_PAGE_MAX = 200
+_NEXT_SHOWN = 5
+PREFIX = parameters.text("prefix", "Return only names that start with this prefix.")
+AFTER = parameters.text("after", "The `next_after` value from the previous page.")
+LIMIT = parameters.number("limit", "The maximum number of schedules to return.", 1, _PAGE_MAX, 100)
+RUNS = parameters.number(
+    "runs", "The number of recent runs to return for each schedule.", 0, SCHEDULE_RUNS_KEPT, 1
+)
+COUNT = parameters.number(
+    "count", "The number of run times to return.", 1, SCHEDULE_PREVIEW_MAX, 10
+)
+DRY_RUN = parameters.flag(
+    "dry_run", "Validate the request and report what would change, without applying it."
+)
+ROUTES = Routes("schedules")
+_VERB_ERRORS = (400, 404, 415, 422, 501, 503)
+
+
+class Schedules(msgspec.Struct, kw_only=True):
+    """A page of schedules, sorted by name. If `next_after` is set, more follow it.
+
+    `missing` lists partitions that were omitted because they have no leader.
+    """
+
+    schedules: list[ScheduleSummary]
+    next_after: Given[str] = UNSET
+    missing: Given[list[Count]] = UNSET
+
+
+class ScheduleChange(msgspec.Struct, kw_only=True):
+    """The change that was made, and the schedule's upcoming run times."""
+
+    name: str
+    change: Literal["created", "changed", "unchanged"]
+    next: list[Time]
+
+
+class NextTimes(msgspec.Struct):
+    """The upcoming run times, without jitter."""
+
+    next: list[Time]
+
+
+class TriggerRequest(msgspec.Struct):
+    """A manual run. `overlap` overrides the schedule's overlap policy for this run."""
+
+    overlap: OverlapName | None = None
+
+
+class BackfillRequest(msgspec.Struct, rename={"start": "from"}):
+    """The time range to backfill. Runs are sequential, or concurrent with `allow`."""
+
+    start: str
+    to: str
+    overlap: Literal["queue-all", "allow"] | None = None
+
+
+class Runs(msgspec.Struct):
+    """The requested runs."""
+
+    runs: list[Run]
+
+
+# --- Reading -------------------------------------------------------------------------------------
+
+
+@ROUTES.add(
+    "GET",
+    _AT,
+    permission=Permission.LOOK,
+    is_filtered=True,
+    routing=by_partition_parameter,
+    query=(PREFIX, AFTER, LIMIT, RUNS),
+    errors=(400,),
+)
+async def list_schedules(context: Context, request: Request) -> Schedules:
+    """List schedules by name, one page at a time."""
+    limit, viewer = request.get(LIMIT), limited_viewer(request.caller)
+    parts = await query_partitions(context, _AT, Json, request.query, viewer)
+    remote = [part["schedules"] for part in parts.results.values()]
+    schedules: list[dict[str, Any] | ScheduleSummary] = [row for part in remote for row in part]
+    has_more = any(len(part) == limit for part in remote)
+    for partition in parts.local:
+        rows = list(islice(_read(context, partition, request), limit + 1))
+        has_more |= len(rows) > limit
+        schedules += rows[:limit]
+        await asyncio.sleep(0)  # reading runs takes a while
+    schedules.sort(key=_name_of)
+    shown = schedules[:limit]
+    return Schedules(
+        schedules=cast("list[ScheduleSummary]", shown),
+        next_after=_name_of(shown[-1]) if has_more or len(schedules) > limit else UNSET,
+        missing=parts.missing if request.get(ONE_PARTITION) is None else UNSET,
+    )
+
+
+def _name_of(row: dict[str, Any] | ScheduleSummary) -> str:
+    return row.name if isinstance(row, ScheduleSummary) else str(row["name"])
+
+
+def _read(context: Context, partition: int, request: Request) -> Iterator[ScheduleSummary]:
+    """Yields the schedules of a partition that the caller may see, by name."""
+    store, prefix = store_of(context, partition), request.get(PREFIX) or ""
+    after, run_count = request.get(AFTER), request.get(RUNS)
+    lower = max(prefix.encode(), schedule_key(after) + b"\0" if after is not None else b"")
+    while rows := store.schedules.scan(lower, _PAGE_MAX):
+        for key, row in rows:
+            name = split_schedule_key(key)
+            if not name.startswith(prefix):
+                return
+            if _may(request, Permission.LOOK, row.definition):
+                yield summary(store, name, row, run_count)
+        lower = store.schedules.after(rows[-1][0])
+
+
+@ROUTES.add(
+    "GET",
+    f"{_AT}/{{schedule}}",
+    permission=Permission.LOOK,
+    is_filtered=True,
+    routing=by_key("schedule"),
+    query=(RUNS,),
+    errors=(400, 404),
+)
+async def get_schedule(context: Context, request: Request) -> ScheduleDetail:
+    """Get a schedule with its next run time and recent runs."""
+    name, row = _find(context, request, Permission.LOOK)
+    store = context.gateway.store(key_partition_key(name))
+    has_input = _may(request, Permission.READ, row.definition)
+    return detail(store, name, row, request.get(RUNS), has_input=has_input)
+
+
+@ROUTES.add(
+    "GET",
+    f"{_AT}/{{schedule}}/next",
+    permission=Permission.LOOK,
+    is_filtered=True,
+    routing=by_key("schedule"),
+    query=(COUNT,),
+    errors=(400, 404),
+)
+async def get_next_times(context: Context, request: Request) -> NextTimes:
+    """List a schedule's upcoming run times."""
+    _, row = _find(context, request, Permission.LOOK)
+    now_ms = context.clock.now_ms()
+    return NextTimes(_next(row.definition.times, now_ms, request.get(COUNT)))
+
+
+@ROUTES.add(
+    "POST",
+    "/perdure/schedule-preview",
+    permission=Permission.LOOK,
+    is_filtered=True,
+    body=ScheduleFields,
+    query=(COUNT,),
+    errors=(400, 415, 422),
+)
+async def preview_schedule(context: Context, request: Request) -> NextTimes:
+    """Validate a schedule and return its upcoming run times, without storing it."""
+    definition = read_definition(request.json(ScheduleFields))
+    now_ms = context.clock.now_ms()
+    return NextTimes(_next(definition.times, now_ms, request.get(COUNT)))
+
+
+def _next(times: Times, now_ms: int, count: int) -> list[Time]:
+    return [format_time(each) for each in next_times(times, now_ms, count)]
+
+
+# --- Changing ------------------------------------------------------------------------------------
+
+
+@ROUTES.add(
+    "PUT",
+    f"{_AT}/{{schedule}}",
+    permission=Permission.ACT,
+    is_filtered=True,
+    routing=by_key("schedule"),
+    body=ScheduleFields,
+    query=(DRY_RUN,),
+    errors=(400, 404, 409, 415, 422, 501, 503),
+)
+async def put_schedule(context: Context, request: Request) -> ScheduleChange:
+    """Create or replace a schedule. Its runs and paused status are preserved."""
+    name = check_name(request.parameters["schedule"])
+    definition = read_definition(request.json(ScheduleFields))
+    _check_callable(context, request, definition)
+    row = context.gateway.store(key_partition_key(name)).schedules.get(schedule_key(name))
+    if row is not None:
+        _check(request, Permission.ACT, row.definition)
+    change: Literal["created", "changed", "unchanged"] = "created"
+    if row is not None:
+        change = "unchanged" if row.definition == definition else "changed"
+    next_times = _next(definition.times, context.clock.now_ms(), _NEXT_SHOWN)
+    if change != "unchanged" and not request.get(DRY_RUN):
+        await _propose(context, name, PutSchedule(name, definition))
+        log.info("admin.schedule.changed", schedule=name, verb=change)
+    return ScheduleChange(name=name, change=change, next=next_times)
+
+
+@ROUTES.add(
+    "DELETE",
+    f"{_AT}/{{schedule}}",
+    permission=Permission.ACT,
+    is_filtered=True,
+    routing=by_key("schedule"),
+    status=200,
+    errors=(404, 501, 503),
+)
+async def remove_schedule(context: Context, request: Request) -> None:
+    """Remove a schedule and its history. Runs that have started continue."""
+    name, _ = _find(context, request, Permission.ACT)
+    await _propose(context, name, RemoveSchedule(name, False))
+    log.info("admin.schedule.changed", schedule=name, verb="removed")
+
+
+@ROUTES.add(
+    "POST",
+    f"{_AT}/{{schedule}}/pause",
+    permission=Permission.ACT,
+    is_filtered=True,
+    routing=by_key("schedule"),
+    status=200,
+    errors=_VERB_ERRORS,
+)
+async def pause_schedule(context: Context, request: Request) -> None:
+    """Pause a schedule. Runs that have started continue."""
+    await _set_pause(context, request, is_paused=True)
+
+
+@ROUTES.add(
+    "POST",
+    f"{_AT}/{{schedule}}/resume",
+    permission=Permission.ACT,
+    is_filtered=True,
+    routing=by_key("schedule"),
+    status=200,
+    errors=_VERB_ERRORS,
+)
+async def resume_schedule(context: Context, request: Request) -> None:
+    """Resume a paused schedule. Runs missed while it was paused are not backfilled."""
+    await _set_pause(context, request, is_paused=False)
+
+
+async def _set_pause(context: Context, request: Request, *, is_paused: bool) -> None:
+    name, _ = _find(context, request, Permission.ACT)
+    reason = f"{PAUSED_BY}an operator" if is_paused else ""
+    await _propose(context, name, PauseSchedule(name, is_paused, reason))
+    verb = "paused" if is_paused else "resumed"
+    log.info("admin.schedule.changed", schedule=name, verb=verb)
+
+
+@ROUTES.add(
+    "POST",
+    f"{_AT}/{{schedule}}/trigger",
+    body=TriggerRequest,
+    permission=Permission.ACT,
+    is_filtered=True,
+    routing=by_key("schedule"),
+    errors=_VERB_ERRORS,
+)
+async def trigger_schedule(context: Context, request: Request) -> Runs:
+    """Run a schedule immediately, regardless of its timing."""
+    name, row = _find(context, request, Permission.ACT)
+    _check(request, Permission.CALL, row.definition)
+    body = request.json(TriggerRequest) if request.body else TriggerRequest()
+    overlap = OVERLAPS[body.overlap] if body.overlap else row.definition.overlap
+    runs = context.gateway.store(key_partition_key(name)).schedule_runs
+    planned_ms = context.clock.now_ms()
+    while runs.get(schedule_key(name), run_suffix(planned_ms)) is not None:
+        planned_ms += 1
+    return await _start(context, name, row, [planned_ms], (RunCause.TRIGGER, overlap))
+
+
+@ROUTES.add(
+    "POST",
+    f"{_AT}/{{schedule}}/backfill",
+    body=BackfillRequest,
+    permission=Permission.ACT,
+    is_filtered=True,
+    routing=by_key("schedule"),
+    errors=_VERB_ERRORS,
+)
+async def backfill_schedule(context: Context, request: Request) -> Runs:
+    """Backfill past runs that didn't take place, up to 1,000 per request."""
+    name, row = _find(context, request, Permission.ACT)
+    _check(request, Permission.CALL, row.definition)
+    body, times = request.json(BackfillRequest), row.definition.times
+    planned: list[int] = []
+    try:
+        zone, timetable = find_zone(times.zone), read_times(times)
+        first, last = read_time(body.start, zone), read_time(body.to, zone)
+        due_ms = timetable.after(first - 1)
+        while due_ms is not None and due_ms <= min(last, context.clock.now_ms()):
+            planned.append(due_ms)
+            due_ms = timetable.after(due_ms)
+            if len(planned) > SCHEDULE_BACKFILL_MAX:
+                raise BadRequest(
+                    f"{name} has more than {SCHEDULE_BACKFILL_MAX} scheduled times from "
+                    f"{body.start} to {body.to}: request a shorter range"
+                )
+    except ValueError as error:
+        raise BadRequest(str(error)) from error
+    own = Overlap(row.definition.overlap)
+    overlap = Overlap.ALLOW if own is Overlap.ALLOW else Overlap.QUEUE_ALL
+    overlap = OVERLAPS[body.overlap] if body.overlap else overlap
+    return await _start(context, name, row, planned, (RunCause.BACKFILL, overlap))
+
+
+async def _start(
+    context: Context, name: str, row: Schedule, planned: list[int], how: tuple[RunCause, int]
+) -> Runs:
+    """Starts runs, in records of bounded size, and returns what has become of them."""
+    store = context.gateway.store(key_partition_key(name))
+    calls = _changes(context).calls
+    size = len(row.definition.input) + 1024
+    step = max(SCHEDULE_BYTES_PER_RECORD // size, 1)
+    for start in range(0, len(planned), step):
+        runs = tuple(
+            PlannedRun(each, calls.make(name, row, each)) for each in planned[start : start + step]
+        )
+        await _propose(context, name, StartRuns(name, row.created_lsn, runs, *how))
+    key = schedule_key(name)
+    stored_runs = ((each, store.schedule_runs.get(key, run_suffix(each))) for each in planned)
+    shown = [run_json(each, run) for each, run in stored_runs if run is not None]
+    log.info("admin.schedule.changed", schedule=name, verb=how[0].name.lower())
+    return Runs(shown)
+
+
+async def _propose(context: Context, name: str, command: ScheduleCommand) -> None:
+    await _changes(context).propose(name, command)
+
+
+def _changes(context: Context) -> ScheduleChanges:
+    catalogue = context.registry.catalogue
+    process = context.clock, context.entropy
+    return ScheduleChanges(context.gateway, lambda: catalogue, *process, check_input)
+
+
+def _find(context: Context, request: Request, permission: Permission) -> tuple[str, Schedule]:
+    """Returns the name and the row of the schedule in the path.
+
+    Raises:
+        NotFound, RightMissing: there is none; the caller lacks the right for its target.
+    """
+    name = request.parameters["schedule"]
+    row = _changes(context).find(name)
+    _check(request, permission, row.definition)
+    return name, row
+
+
+def _check_callable(context: Context, request: Request, definition: Definition) -> None:
+    """Checks that the handler exists, takes the input, and may be called by the caller."""
+    _changes(context).check_callable(definition)
+    _check(request, Permission.ACT, definition)
+    _check(request, Permission.CALL, definition)
+
+
+def _check(request: Request, permission: Permission, definition: Definition) -> None:
+    """Checks a right for the target of a schedule."""
+    check_permission(request.caller, permission, *_target(definition))
+
+
+def _may(request: Request, permission: Permission, definition: Definition) -> bool:
+    return request.caller.may(permission, *_target(definition))
+
+
+def _target(definition: Definition) -> tuple[str, str, str | None]:
+    """Returns service, handler and key of a schedule's calls."""
+    service, *key, handler = definition.call.split("/")
+    return service, handler, key[0] if key else None

@@ -1,0 +1,140 @@
+"""/perdure/sources: how far all subscriptions to other systems are, in one answer."""
+
+import asyncio
+
+import msgspec
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import by_partition_parameter
+from perdure.admin.api.http.json_types import Count, Given
+from perdure.admin.api.http.permissions import limited_viewer
+from perdure.admin.api.http.requests import Request
+from perdure.admin.api.http.scatter import query_partitions
+from perdure.admin.api.http.table_scan import store_of
+from perdure.admin.api.triggers.subscriptions import (
+    SourcePartitionDetail,
+    rule_problem,
+    source_partition_json,
+)
+from perdure.engine.tables.sources import split_source_partition_key
+from perdure.node.access.permissions import Permission
+from perdure.node.sources.settings import split_sink
+
+_AT = "/perdure/sources"
+_ROWS_PER_ITERATION = 500
+_WAITING_SHOWN = 20
+ROUTES = Routes("subscriptions")
+
+
+class WaitingSourcePartition(msgspec.Struct):
+    """A source partition that isn't being read, and why."""
+
+    part: str
+    waits_for: str
+
+
+class SourceProgress(msgspec.Struct, kw_only=True):
+    """A subscription, with totals over its source partitions.
+
+    `records` counts the delivered records, `lag` the unread records, and `parked` the records that
+    can't be turned into invocations. `problem` explains why nothing is being read. `waiting` lists
+    up to 20 blocked partitions, and `parked_part` is a partition that has parked records.
+    """
+
+    id: str
+    source: str
+    sink: str
+    is_paused: bool
+    problem: str
+    records: Count = 0
+    parked: Count = 0
+    lag: Given[Count] = UNSET
+    waiting: list[WaitingSourcePartition] = []
+    parked_part: Given[str] = UNSET
+
+    def add(self, other: "SourceProgress") -> None:
+        """Adds the parts of another partition."""
+        self.problem = self.problem or other.problem
+        self.records += other.records
+        self.parked += other.parked
+        if other.lag is not UNSET:
+            self.lag = other.lag + (0 if self.lag is UNSET else self.lag)
+        self.waiting = [*self.waiting, *other.waiting][:_WAITING_SHOWN]
+        self.parked_part = other.parked_part if self.parked_part is UNSET else self.parked_part
+
+
+class Sources(msgspec.Struct, kw_only=True):
+    """All Kafka and outbox subscriptions. `missing` lists partitions without a leader."""
+
+    subscriptions: list[SourceProgress]
+    missing: list[Count]
+
+
+@ROUTES.add(
+    "GET",
+    _AT,
+    permission=Permission.LOOK,
+    is_filtered=True,
+    routing=by_partition_parameter,
+    id="list_event_sources",
+)
+async def list_sources(context: Context, request: Request) -> Sources:
+    """List Kafka and outbox subscriptions with their progress and lag."""
+    progress = {
+        id: SourceProgress(
+            id=id,
+            source=row.source,
+            sink=row.sink,
+            is_paused=row.is_paused,
+            problem=rule_problem(context, row),
+        )
+        for id, row in sorted(context.rule_store.ruleset.subscriptions.items())
+        if request.caller.may(Permission.LOOK, *split_sink(row.sink))
+    }
+
+    viewer = limited_viewer(request.caller)
+    parts = await query_partitions(context, _AT, Sources, request.query, viewer)
+    rows = [row for page in parts.results.values() for row in page.subscriptions]
+    for partition in parts.local:
+        rows += await _read(context, partition, progress)
+    for row in rows:
+        if row.id in progress:
+            progress[row.id].add(row)
+    return Sources(subscriptions=[*progress.values()], missing=parts.missing)
+
+
+async def _read(
+    context: Context, partition: int, known: dict[str, SourceProgress]
+) -> list[SourceProgress]:
+    """Returns what this node knows of the parts in a partition, read in short turns."""
+    table, lower = store_of(context, partition).sources, b""
+    rows = context.rule_store.ruleset.subscriptions
+    read_here = context.runtime.statistics().sources.parts
+    statuses = {(each.subscription, each.part): each for each in read_here}
+    progress = [
+        replace(known[id], problem=status.waits_for)  # without a part: nothing is read
+        for (id, part), status in statuses.items()
+        if id in known and not part
+    ]
+    while parts := table.scan(lower, _ROWS_PER_ITERATION):
+        for key, part in parts:
+            id, name = split_source_partition_key(key)
+            if id in known and id in rows:
+                shown = source_partition_json(name, part, rows[id], statuses.get((id, name)))
+                progress.append(_progress(known[id], shown))
+        lower = table.after(parts[-1][0])
+        await asyncio.sleep(0)
+    return progress
+
+
+def _progress(known: SourceProgress, part: SourcePartitionDetail) -> SourceProgress:
+    return replace(
+        known,
+        records=part.records,
+        parked=part.parked,
+        lag=part.lag,
+        waiting=[WaitingSourcePartition(part.part, part.waits_for)] if part.waits_for else [],
+        parked_part=part.part if part.parked else UNSET,
+    )

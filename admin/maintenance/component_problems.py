@@ -1,0 +1,347 @@
+"""Finds what doesn't work in the parts of a node: sources, hooks, webhooks, schedules, streams …
+
+``PARTS`` is the list of them. A part that can fail by itself has a row there, and its problems are
+then in `perdure cluster status`, `perdure doctor`, the overview of the web UI, and the metric that
+alerts use.
+"""
+
+import socket
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
+
+from perdure.admin.maintenance.node_components import NodeComponents
+from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
+from perdure.admin.maintenance.scrub_progress import find_stuck_scrubs
+from perdure.core.durations import format_duration
+from perdure.core.limits import LONG_JOURNAL_ENTRIES
+from perdure.node.registry.calls import HANDLER_PREFIX
+from perdure.node.runtime.base import RuntimeStatistics
+from perdure.node.sources.edits import address_of, kind_of, name_of
+from perdure.node.streams.subscription_names import id_of, without_path
+from perdure.node.webhooks.inbound import AWAKEABLE, split_handler
+from perdure.node.workers.connections import WorkerInfo
+
+# The status reports a handler once one of its invocations has queued for a slot for this long.
+# Ordinary bursts drain sooner.
+SLOW_QUEUE_MS = 60_000
+
+
+Failing = Mapping[str, str]
+"""What doesn't work, by name, and why."""
+
+_WORKER_LABELS = {
+    "workers": "frozen",
+    "crash loops": "crash_loop",
+    "abandoned steps": "abandoned_steps",
+    "blocked slots": "blocked_slots",
+}
+
+
+class Component(NamedTuple):
+    """A part of a node.
+
+    ``find`` returns what doesn't work now. It gets the statistics of the node's runtime, too.
+    ``what`` names it, and has a place for the names. ``advice`` is the next step.
+    """
+
+    find: Callable[[NodeComponents, RuntimeStatistics], Failing]
+    what: str
+    advice: str
+    severity: Severity = Severity.WARNING
+
+
+def find_failing(node: NodeComponents) -> dict[str, Failing]:
+    """Returns what doesn't work in each part that has a problem."""
+    running = node.runtime.statistics()  # they read a row for each part of a source
+    by_part = {name: part.find(node, running) for name, part in PARTS.items()}
+    return {name: failing for name, failing in by_part.items() if failing}
+
+
+def part_problems(by_part: Mapping[str, Failing]) -> Iterator[Problem]:
+    """Yields a problem for each part and cause."""
+    for name, failing in by_part.items():
+        part, by_reason = PARTS[name], defaultdict[str, list[str]](list)
+        for subject, reason in failing.items():
+            by_reason[reason].append(subject)
+        for reason, names in by_reason.items():
+            what = f"{part.what.format(list_names(sorted(names)))}: {reason}"
+            yield Problem(part.severity, what, part.advice)
+
+
+def count_worker_problems(by_part: Mapping[str, Failing]) -> dict[str, int]:
+    """Returns the number of workers with each kind of problem, by its label in the metrics."""
+    return {label: len(by_part.get(part, ())) for part, label in _WORKER_LABELS.items()}
+
+
+def _sources(node: NodeComponents, running: RuntimeStatistics) -> Failing:
+    parts = running.sources.parts
+    failing = {
+        _name(each.source, each.subscription): each.waits_for for each in parts if each.is_failing
+    }
+    ruleset = node.rule_store.ruleset
+    for id, row in ruleset.subscriptions.items():
+        address = address_of(row.source)
+        if address not in ruleset.connections:
+            reason = f"there is no {kind_of(address)} {name_of(address)!r}"
+            failing[_name(row.source, id)] = reason
+    return failing
+
+
+def _parked(_: NodeComponents, running: RuntimeStatistics) -> Failing:
+    counts = Counter[str]()
+    for part in running.sources.parts:
+        counts[_name(part.source, part.subscription)] += part.parked_count
+    return {name: f"{count} so far" for name, count in counts.items() if count}
+
+
+def _name(source: str, subscription: str) -> str:
+    return f"{source} ({subscription})"
+
+
+def _hooks(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    failing, hooks = node.webhooks.delivery.failing(), node.rule_store.ruleset.hooks
+    for name, reason in failing.items():
+        url = hooks[name].to  # its path often is a secret
+        failing[name] = reason.replace(url, without_path(url))
+    for name, hook in hooks.items():
+        if hook.to.startswith(HANDLER_PREFIX) and not hook.disabled:
+            _check_handler(node, failing, name, hook.target.service, hook.target.handler)
+    return failing
+
+
+def _webhooks(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    failing = node.webhooks.receiver.failing()
+    for name, webhook in node.rule_store.ruleset.webhooks.items():
+        if not webhook.to.startswith(AWAKEABLE) and not webhook.disabled:
+            _check_handler(node, failing, name, *split_handler(webhook.to))
+    return failing
+
+
+def _check_handler(
+    node: NodeComponents, failing: dict[str, str], name: str, service: str, handler: str
+) -> None:
+    if node.registry.catalogue.latest(service, handler) is None:
+        failing[name] = f"the handler {service}/{handler} isn't registered"
+
+
+def _schedules(_: NodeComponents, running: RuntimeStatistics) -> Failing:
+    return running.schedules.failing
+
+
+def _stream_workers(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    streams = node.ingress.statistics().streams
+    failing = streams.backlog.failing if streams is not None else {}
+    return {id_of(key): problem for key, problem in failing.items()}
+
+
+def _workers(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    # An idle worker that freezes loses its connection, so only its supervisor still knows it.
+    own = group.workers if (group := node.worker_group()) is not None else []
+    frozen = [(socket.gethostname(), each.child.pid) for each in own if each.is_unresponsive]
+    frozen += [(each.machine, each.pid) for each in node.unresponsive_processes()]
+    return {f"{machine} (pid {pid})": "it isn't answering pings" for machine, pid in frozen}
+
+
+def _crash_loops(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    return node.crash_loops()
+
+
+def _abandoned_steps(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    return {
+        _worker_name(worker): f"{list_names(steps)} didn't stop after a cancellation or timeout"
+        for worker, status in node.workers.statuses()
+        if (steps := status.abandoned_steps)
+    }
+
+
+def _blocked_slots(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    return {
+        _worker_name(worker): f"all slots of {list_names(status.blocked_limits)} are held by steps "
+        f"that are waiting for other invocations ({list_names(status.blocking_steps)})"
+        for worker, status in node.workers.statuses()
+        if status.blocked_limits
+    }
+
+
+def _long_journals(_: NodeComponents, running: RuntimeStatistics) -> Failing:
+    return {
+        handler: f"{id} has {LONG_JOURNAL_ENTRIES:,} entries or more"
+        for partition in running.partitions
+        for handler, id in partition.leader.invoker.long_journals.items()
+    }
+
+
+def _slow_queues(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    return {
+        handler: f"some have waited for more than {format_duration(SLOW_QUEUE_MS)}"
+        for local in node.runtime.partitions
+        for handler, waited_ms in local.leader.invoker.longest_waits()
+        if waited_ms >= SLOW_QUEUE_MS
+    }
+
+
+def _worker_name(worker: WorkerInfo) -> str:
+    return f"{worker.machine} (pid {worker.pid})"
+
+
+def _issuers(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    issuers = node.authenticators.issuers
+    statuses = issuers.status() if issuers is not None else []
+    return {each.name: each.failure for each in statuses if each.failure is not None}
+
+
+def _access_file(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    problem = node.authenticators.store.file_problem
+    return {str(node.config.auth.access_file): problem} if problem else {}
+
+
+def _audit_log(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    audit = node.audit
+    return {str(audit.folder): audit.problem} if audit is not None and audit.problem else {}
+
+
+def _audit_head(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    audit = node.audit
+    if audit is None or not audit.publish_problem:
+        return {}
+    return {str(audit.folder): audit.publish_problem}
+
+
+def _traces(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    problem = node.tracing.problem if node.tracing is not None else ""
+    return {without_path(node.config.tracing_endpoint or ""): problem} if problem else {}
+
+
+def _compaction(node: NodeComponents, running: RuntimeStatistics) -> Failing:
+    failing = running.disk.compactor.failing
+    return {f"{each} on {node.config.node_name}": reason for each, reason in failing.items()}
+
+
+def _scrubs(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    stuck = find_stuck_scrubs(node)
+    return {f"the {place} of {node.config.node_name}": reason for place, reason in stuck.items()}
+
+
+def _read_only(node: NodeComponents, running: RuntimeStatistics) -> Failing:
+    reason = "its partitions reject calls and run nothing"
+    return {node.config.node_name: reason} if node.config.read_only else {}
+
+
+PARTS = {
+    "read-only": Component(
+        _read_only,
+        "{} is in read-only mode",
+        "once you have inspected the data or taken the final snapshot, restart the node without "
+        "the `read-only` setting",
+    ),
+    "sources": Component(
+        _sources,
+        "{} can't be read",
+        "reading resumes automatically once the cause is fixed. `perdure subscriptions describe "
+        "ID` shows the progress",
+    ),
+    "parked": Component(
+        _parked,
+        "records of {} can't be turned into invocations and have been parked",
+        "run `perdure subscriptions parked ID` to see why, then use --retry or --drop",
+    ),
+    "hooks": Component(
+        _hooks,
+        "the hook {} can't reach its receiver",
+        "fix the receiver or the hook; deliveries are retried automatically. See `perdure hooks "
+        "describe NAME`",
+    ),
+    "webhooks": Component(
+        _webhooks,
+        "the webhook {} rejected its last request",
+        "compare its settings (`perdure webhooks describe NAME`) with the sender's, then resend "
+        "the event. This clears when a request is accepted, or after a day",
+    ),
+    "schedules": Component(
+        _schedules,
+        "the schedule {} is failing",
+        "`perdure schedules describe NAME` shows its runs and why they failed",
+    ),
+    "stream workers": Component(
+        _stream_workers,
+        "the consumer of the stream subscription {} can't be called",
+        "fix the consumer. Calls are retried automatically; to retry now, run `perdure streams "
+        "subscriptions retry NAME`",
+    ),
+    "workers": Component(
+        _workers,
+        "worker {} is frozen",
+        "look for blocking code in an async handler or step, for example with `py-spy dump --pid "
+        "PID`. If the worker doesn't recover, kill it: its invocations continue on another worker",
+    ),
+    "crash loops": Component(
+        _crash_loops,
+        "worker {} keeps crashing",
+        "check its output for a traceback, and the system log for out-of-memory kills. This clears "
+        "two minutes after the last crash",
+    ),
+    "abandoned steps": Component(
+        _abandoned_steps,
+        "worker {} is still running abandoned steps",
+        "make the step check `current_step().is_cancelled`, or give it process=True. A supervised "
+        "worker is replaced once its other steps have finished. Restart any other worker",
+    ),
+    "blocked slots": Component(
+        _blocked_slots,
+        "worker {} may be deadlocked",
+        "make those calls from the handler, which holds no slot while it waits. To break a "
+        "deadlock now, cancel the invocations of those steps",
+    ),
+    "long journals": Component(
+        _long_journals,
+        "an invocation of {} has a very long journal",
+        "every attempt replays the whole journal. Call continue_as_new() in the handler instead "
+        "of looping forever, or split a large batch into several invocations",
+    ),
+    "slow queues": Component(
+        _slow_queues,
+        "invocations of {} are queuing for a slot",
+        "`perdure invocations list --status ready` shows what they are waiting for. Add workers, "
+        "raise their concurrency or invoker.concurrent-invocations-max, or fix the invocations "
+        "that are stuck or failing ahead of them",
+    ),
+    "issuers": Component(
+        _issuers,
+        "the keys of the issuer {} can't be fetched, so its users may be unable to authenticate",
+        "check the issuer, and see `perdure auth status`",
+    ),
+    "access file": Component(
+        _access_file,
+        "the access file {} can't be used",
+        "fix the file: it is reloaded within ten seconds",
+    ),
+    "traces": Component(
+        _traces,
+        "traces can't be exported to {}",
+        "start the collector, or correct tracing-endpoint. Spans are dropped in the meantime",
+    ),
+    "compaction": Component(
+        _compaction,
+        "partition {} can't be compacted",
+        "purge completed invocations, free some space, or check the disk. The node retries "
+        "automatically; see `perdure disk status`",
+    ),
+    "scrubs": Component(
+        _scrubs,
+        "erased data is still in {}",
+        "check the free space, the snapshots and worker.durability-mode, and that all nodes are "
+        "up. The node retries automatically; see `perdure erase --status`",
+    ),
+    "audit head": Component(
+        _audit_head,
+        "the end of the audit log in {} can't be recorded in the metadata",
+        "fix the cause, for example by raising the limit on open files. No lines are lost, and the "
+        "node retries every minute",
+    ),
+    "audit log": Component(
+        _audit_log,
+        "the audit log in {} can't be written, so the admin API rejects all changes",
+        "free some space, or check the directory and the disk. The node retries within a minute",
+    ),
+}

@@ -1,0 +1,80 @@
+"""Limits the rows of tables to those that a caller with limited grants may see. Imported lazily.
+
+The limits are a part of each scan's filter, so they also hold on other nodes.
+"""
+
+import importlib
+from collections.abc import Sequence
+from functools import reduce
+from operator import and_, or_
+from typing import Any, NamedTuple
+
+from perdure.core.errors import RightMissing
+from perdure.node.access.permissions import Grant
+
+_compute: Any = importlib.import_module("pyarrow.compute")
+
+
+class _Target(NamedTuple):
+    """The columns of a table that name a service, a handler and an object's key."""
+
+    service: str
+    handler: str | None = None
+    key: str | None = None
+
+
+_INVOCATION = _Target("target_service_name", "target_handler_name", "target_service_key")
+_OBJECT = _Target("service_name", key="service_key")
+_TARGETS = {
+    "sys_invocation": _INVOCATION,
+    "sys_invocation_status": _INVOCATION,
+    "perdure_invocations": _INVOCATION,
+    "sys_inbox": _OBJECT,
+    "sys_keyed_service_status": _OBJECT,
+    "sys_promise": _OBJECT,
+    "sys_service": _Target("name"),
+    "state": _OBJECT,
+    "perdure_schedules": _INVOCATION,
+}
+
+
+def limited_columns(table: str) -> frozenset[str]:
+    """Returns the columns that ``limit_rows`` uses.
+
+    Raises:
+        RightMissing: the rows of the table don't name a service.
+    """
+    if table not in _TARGETS:
+        raise RightMissing(
+            f"a caller that is restricted to certain services can't read {table}: it can read "
+            f"{', '.join(sorted(_TARGETS))}"
+        )
+    return frozenset(name for name in _TARGETS[table] if name is not None)
+
+
+def limit_rows(table: str, grants: Sequence[Grant]) -> Any:
+    """Returns the Arrow expression for rows that at least one of the grants reaches."""
+    target = _TARGETS[table]
+    return reduce(or_, (_reached(target, grant) for grant in grants), _compute.scalar(False))
+
+
+def _reached(target: _Target, grant: Grant) -> Any:
+    """Returns the expression for what ``Grant.reaches`` says."""
+    keys = [f"{prefix}*" for prefix in grant.keys]
+    limits = zip(target, (grant.services, grant.handlers, keys), strict=True)
+    return reduce(and_, (_fits(name, patterns) for name, patterns in limits if patterns))
+
+
+def _fits(name: str | None, patterns: Sequence[str]) -> Any:
+    if name is None:
+        return _compute.scalar(False)
+    column = _compute.field(name)
+    return reduce(
+        or_,
+        (
+            _compute.starts_with(column, pattern[:-1])
+            if pattern.endswith("*")
+            else column == _compute.scalar(pattern)
+            for pattern in patterns
+        ),
+    )

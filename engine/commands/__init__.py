@@ -1,0 +1,1 @@
+"""The state machine's input and output: commands, effects, actions and apply versions."""

@@ -1,0 +1,91 @@
+"""The apply version that a partition needs before a command may be in its log.
+
+Nodes of older releases can't decode a later command, or would ignore its later fields.
+"""
+
+from collections.abc import Iterable
+from typing import get_args
+
+from perdure.engine.commands.apply_version import (
+    COALESCING,
+    COMPARES_TABLES,
+    ERASURE,
+    FLOW_CONTROL,
+    LABELS,
+    OPERATORS_COMPLETE_PROMISES,
+    POOL_HOLDS,
+    RULE_SET,
+    RUNS,
+    SCHEDULES,
+    SHARED_POOLS,
+    SOURCES,
+    STICKY_HOSTS,
+    STREAM_WRITERS,
+    STREAMS,
+    UNIQUE_KEYS,
+)
+from perdure.engine.commands.commands import (
+    AdoptRules,
+    Command,
+    CompareTables,
+    CompletePromise,
+    Ingest,
+    Invoke,
+    LeaveRun,
+    Move,
+    PatchState,
+    ReleaseParked,
+    Rerun,
+    ScheduleCommand,
+    SourceCommand,
+    StartRuns,
+)
+from perdure.engine.commands.erasure_commands import ErasureCommand
+from perdure.engine.commands.pool_commands import HoldPool, PoolMessage, RefreshPools
+from perdure.engine.commands.stream_commands import Publish, StreamCommand
+
+_SINCE: dict[type[Command], int] = {
+    CompareTables: COMPARES_TABLES,
+    CompletePromise: OPERATORS_COMPLETE_PROMISES,
+    AdoptRules: RULE_SET,
+    RefreshPools: FLOW_CONTROL,
+    LeaveRun: COALESCING,
+    Move: STICKY_HOSTS,
+    Rerun: RUNS,
+    **dict.fromkeys(get_args(PoolMessage), SHARED_POOLS),
+    HoldPool: POOL_HOLDS,
+    **dict.fromkeys(get_args(ErasureCommand), ERASURE),
+    **dict.fromkeys(get_args(StreamCommand), STREAMS),
+    **dict.fromkeys(get_args(ScheduleCommand), SCHEDULES),
+    **dict.fromkeys(get_args(SourceCommand), SOURCES),
+}
+
+
+def needed_version(command: Command) -> int:
+    """Returns the first apply version that knows the command with all its fields."""
+    for call in _calls_in(command):
+        if call.labels or call.deadline_ms:
+            return LABELS
+        if call.coalescing is not None and call.coalescing.on_conflict:
+            return UNIQUE_KEYS
+    if isinstance(command, Invoke) and command.coalescing is not None:
+        return COALESCING
+    if isinstance(command, Publish) and command.extensions:
+        return STREAM_WRITERS
+    if isinstance(command, Invoke | PatchState) and command.flow is not None:
+        return SHARED_POOLS if command.flow.pools or command.flow.lateness else FLOW_CONTROL
+    return _SINCE.get(type(command), 1)
+
+
+def _calls_in(command: Command) -> Iterable[Invoke]:
+    match command:
+        case Invoke():
+            return (command,)
+        case Ingest():
+            return command.calls
+        case ReleaseParked():
+            return (call for _, call in command.records if call is not None)
+        case StartRuns():
+            return (run.call for run in command.runs if run.call is not None)
+        case _:
+            return ()

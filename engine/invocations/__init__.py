@@ -1,0 +1,1 @@
+"""The lifecycle of an invocation, from the accepted call to the stored result."""

@@ -1,0 +1,36 @@
+"""The entry point of every call, and of every delayed call once it is due.
+
+Most calls become an invocation of their own. A call with a unique key, or to a handler that
+debounces or batches, may share an invocation with other calls instead.
+"""
+
+from perdure.core.ids import InvocationId
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import Accepted, Existing, Rejected
+from perdure.engine.commands.apply_version import UNIQUE_KEYS
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.admission import accept, start_or_queue
+from perdure.engine.invocations.coalescing import coalesce_call, start_coalesced
+from perdure.engine.invocations.unique_keys import accept_unique_call
+from perdure.engine.tables.invocations import Scheduled, Status
+
+
+def accept_call(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
+    """Creates an invocation for the call, or adds the call to an existing one."""
+    options = command.coalescing
+    if options is None:
+        return accept(context, command)
+    if options.on_conflict and context.store.apply_version >= UNIQUE_KEYS:
+        return accept_unique_call(context, command, options)
+    return coalesce_call(context, command, options)
+
+
+def start_scheduled(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:
+    """Starts a scheduled invocation when its timer has fired."""
+    row = context.store.invocations.get(target)
+    if not isinstance(row, Scheduled) or row.spec.accepted_lsn != accepted_lsn:
+        return
+    if row.group:
+        start_coalesced(context, target, row)
+    else:
+        start_or_queue(context, target, row.spec, row.has_attachers, Status.SCHEDULED)

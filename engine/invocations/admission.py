@@ -1,0 +1,278 @@
+"""Accepts new invocations, and then starts, schedules or queues each one."""
+
+import msgspec
+
+from perdure.core.hashing import random_seed_of_run
+from perdure.core.ids import InvocationId
+from perdure.core.invariant import invariant
+from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
+from perdure.engine.commands.actions import Accepted, CallRejected, Existing, Rejected
+from perdure.engine.commands.apply_version import LABELS, SEEDS_BY_TIME, UNIQUE_KEYS
+from perdure.engine.commands.commands import Complete, Invoke
+from perdure.engine.invocations import notifications
+from perdure.engine.invocations.invocation_streams import expect_end
+from perdure.engine.invocations.journal_writer import JournalWriter, run_session, update_indexes
+from perdure.engine.pools.shared_pools import request_first_slot
+from perdure.engine.tables.invocations import (
+    CallerSink,
+    Completed,
+    Failure,
+    HandlerKind,
+    Inboxed,
+    Invocation,
+    Invoked,
+    Prefix,
+    Progress,
+    Scheduled,
+    SourceKind,
+    Spec,
+    Status,
+    attacher_suffix,
+)
+from perdure.engine.tables.journal import Entry
+from perdure.engine.tables.keys import index_suffix, sequence_suffix
+from perdure.engine.tables.objects import Lock, WaitingInvocation
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.pools import line_of, pools_of, queue_of
+from perdure.engine.tables.timers import TimerKind
+from perdure.proto.frames import MessageType
+
+ALREADY_INVOKED = Failure(409, "the workflow method was already invoked")
+
+
+def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
+    """Creates the invocation, or returns the existing one with its id.
+
+    A call from a client is rejected if it would have to wait in a full queue.
+    """
+    known = context.store.invocations.get(command.id)
+    if known is not None:
+        return _handle_existing(context, command, known)
+    if command.flow is not None and (rejection := _find_rejection(context, command)) is not None:
+        return rejection
+    has_seed = context.store.apply_version >= SEEDS_BY_TIME
+    group = unique = b""
+    if (coalescing := command.coalescing) is not None:
+        is_unique = coalescing.on_conflict and context.store.apply_version >= UNIQUE_KEYS
+        group, unique = (b"", coalescing.group) if is_unique else (coalescing.group, b"")
+    spec = Spec(
+        context.lsn,
+        command.target,
+        command.source,
+        command.sink,
+        context.now_ms,
+        command.execute_at_ms,
+        command.idempotency_key,
+        command.completion_retention_ms,
+        command.journal_retention_ms,
+        random_seed=random_seed_of_run(command.id, context.now_ms) if has_seed else 0,
+        flow=command.flow,
+        unique=unique,
+    )
+    if (command.labels or command.deadline_ms) and context.store.apply_version >= LABELS:
+        spec = msgspec.structs.replace(spec, labels=command.labels, deadline_ms=command.deadline_ms)
+        if spec.deadline_ms:
+            context.set_timer(spec.deadline_ms, TimerKind.DEADLINE, command.id, context.lsn)
+    entry = Entry(MessageType.INPUT_COMMAND, command.input, context.now_ms)
+    context.store.journal.put(command.id, index_suffix(0), entry)
+    if command.execute_at_ms:
+        context.store.invocations.put(command.id, Scheduled(spec, False, group))
+        update_indexes(context.store, command.id, spec, None, Status.SCHEDULED)
+        context.set_timer(command.execute_at_ms, TimerKind.START, command.id, context.lsn)
+    elif command.flow is None and command.target.kind != HandlerKind.EXCLUSIVE:
+        # Fast path for ``start_or_queue``.
+        run_first_session(context, command.id, spec, False, None)
+    else:
+        start_or_queue(context, command.id, spec, has_attachers=False)
+    return Accepted(command.execute_at_ms)
+
+
+def _find_rejection(context: ApplyContext, command: Invoke) -> Rejected | None:
+    """Returns why a client's call must be rejected, or None if it can be accepted.
+
+    Calls from handlers are never rejected, because the caller can't undo the work that led to them.
+    """
+    flow = command.flow
+    if (
+        flow is None
+        or not flow.scope
+        or command.source.kind != SourceKind.INGRESS
+        or command.execute_at_ms
+    ):
+        return None
+    pools, queue = pools_of(flow), queue_of(flow, command.target)
+    full_queue = context.pool_tree().find_full_queue(pools, queue)
+    if full_queue is None:
+        return None
+    pool, pattern, retry_after_ms = full_queue
+    context.actions.append(CallRejected(pattern))
+    return Rejected(pool.decode(), pattern, retry_after_ms)
+
+
+def start_or_queue(
+    context: ApplyContext,
+    target: InvocationId,
+    spec: Spec,
+    has_attachers: bool,
+    before: Status | None = None,
+) -> None:
+    """Starts the invocation, or queues it if another one holds its key's lock.
+
+    ``before`` is its previous status, or None if it is new.
+    """
+    if spec.flow is not None and spec.flow.scope:
+        _start_or_queue_in_scope(context, target, spec, has_attachers, before)
+        return
+    if spec.target.kind == HandlerKind.EXCLUSIVE:
+        assert spec.target.key is not None
+        group = context.object(spec.target.service, spec.target.key)
+        lock = context.store.locks.get(group)
+        if lock is not None:
+            context.store.inbox.put(group, sequence_suffix(lock.tail), WaitingInvocation(target))
+            context.store.locks.put(
+                group, Lock(lock.holder, lock.acquired_at_ms, lock.head, lock.tail + 1)
+            )
+            context.store.invocations.put(
+                target, Inboxed(spec, has_attachers, lock.tail, context.now_ms)
+            )
+            update_indexes(context.store, target, spec, before, Status.INBOXED)
+            return
+        context.store.locks.put(group, Lock(target, context.now_ms, 0, 0))
+    start(context, target, spec, has_attachers, before)
+
+
+def _start_or_queue_in_scope(
+    context: ApplyContext,
+    target: InvocationId,
+    spec: Spec,
+    has_attachers: bool,
+    before: Status | None,
+) -> None:
+    """Like ``start_or_queue``, but acquires the key's lock and the scope's slots atomically."""
+    flow, store = spec.flow, context.store
+    assert flow is not None
+    tree, queue = context.pool_tree(), queue_of(flow, spec.target)
+    if tree.take_slot(pools_of(flow), queue, is_new=True):
+        if spec.target.kind == HandlerKind.EXCLUSIVE:
+            context.take_lock(spec, target)
+        start(context, target, spec, has_attachers, before)
+        return
+    position = tree.enqueue(queue, line_of(flow, is_new=True), target)
+    store.invocations.put(target, Inboxed(spec, has_attachers, position, context.now_ms))
+    update_indexes(store, target, spec, before, Status.INBOXED)
+
+
+def start(
+    context: ApplyContext,
+    target: InvocationId,
+    spec: Spec,
+    has_attachers: bool,
+    before: Status | None,
+) -> None:
+    """Starts an invocation that already holds its lock and its slots in its scope.
+
+    If it belongs to shared pools, it first requests slots from them.
+    """
+    if spec.flow is not None and spec.flow.pools:
+        context.store.invocations.put(target, Inboxed(spec, has_attachers, 0, context.now_ms))
+        update_indexes(context.store, target, spec, before, Status.INBOXED)
+        request_first_slot(context, target, spec, is_new=True)
+    else:
+        run_first_session(context, target, spec, has_attachers, before)
+
+
+def run_first_session(
+    context: ApplyContext,
+    target: InvocationId,
+    spec: Spec,
+    has_attachers: bool,
+    before: Status | None,
+) -> None:
+    """Starts an invocation that holds its lock and all of its slots.
+
+    Its journal already contains the input, or the entries of its prefix.
+    """
+    progress = first_progress(spec, has_attachers, context.now_ms)
+    run_session(context, target, Invoked(spec, progress, context.lsn), before)
+
+
+def add_early_notification(
+    context: ApplyContext,
+    target: InvocationId,
+    row: Scheduled | Inboxed,
+    entry: tuple[int, bytes],
+    key: tuple[bytes, bool],
+) -> None:
+    """Adds a signal or a result to the entries with which the invocation will start.
+
+    See ``JournalWriter.notify`` for ``entry`` and ``key``.
+    """
+    spec = row.spec
+    journal = JournalWriter(
+        context, target, first_progress(spec, row.has_attachers, context.now_ms)
+    )
+    journal.notify(entry, key)
+    progress = journal.progress()
+    seed_of = spec.prefix.seed_of if spec.prefix is not None else target
+    prefix = Prefix(
+        progress.journal_length, progress.command_count, progress.pin, seed_of, progress.host
+    )
+    changed = msgspec.structs.replace(row, spec=msgspec.structs.replace(spec, prefix=prefix))
+    context.store.invocations.put(target, changed)
+
+
+def first_progress(spec: Spec, has_attachers: bool, now_ms: int) -> Progress:
+    """Returns the progress of an invocation that starts now."""
+    prefix = spec.prefix
+    length, commands, pin = (
+        (1, 1, None)
+        if prefix is None
+        else (prefix.journal_length, prefix.command_count, prefix.pin)
+    )
+    host = "" if prefix is None else prefix.host
+    return Progress(length, commands, pin, now_ms, now_ms, 0, has_attachers, None, host)
+
+
+def add_attacher(
+    context: ApplyContext, target: InvocationId, row: Invocation, sink: CallerSink
+) -> None:
+    """Adds a caller that gets the result when the invocation ends."""
+    context.store.attachers.put(target, attacher_suffix(sink.caller, sink.completion_id), sink)
+    invariant(not isinstance(row, Completed), "completed invocations have no attachers", id=target)
+    expect_end(context, target, row)
+
+
+def expires_at_ms(row: Completed) -> int:
+    """Returns the time when the stored result is deleted."""
+    return min(row.completed_at_ms + row.spec.completion_retention_ms, TIME_MS_MAX)
+
+
+def describe_existing(store: PartitionStore, id: InvocationId, row: Invocation) -> Existing:
+    """Returns what callers are told about an invocation that already exists."""
+    if not isinstance(row, Completed):
+        return Existing(row.spec.execute_at_ms, None, 0)
+    return Existing(row.spec.execute_at_ms, store.results.get(id), expires_at_ms(row))
+
+
+def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) -> Existing:
+    existing = describe_existing(context.store, command.id, known)
+    result = existing.result
+    if command.sink is not None:
+        sink = command.sink
+        if known.spec.target.kind == HandlerKind.WORKFLOW_RUN:
+            payload = notifications.result_for(sink, ALREADY_INVOKED)
+            context.send(sink.caller, Complete(sink, payload, True))
+        elif result is not None:
+            payload = notifications.result_for(sink, result)
+            context.send(sink.caller, Complete(sink, payload, isinstance(result, Failure)))
+        else:
+            add_attacher(context, command.id, known, sink)
+    return msgspec.structs.replace(existing, is_repeat=_is_repeat(command, known.spec))
+
+
+def _is_repeat(command: Invoke, known: Spec) -> bool:
+    # Distinguishes a command that was appended twice from a second request with the same key.
+    source = command.source
+    if command.idempotency_key is None and command.target.kind != HandlerKind.WORKFLOW_RUN:
+        return True  # the id is random, so no other request can have it
+    return source.request != 0 and source.request == known.source.request

@@ -1,0 +1,161 @@
+"""Applies the effects of an attempt in order, within one record."""
+
+from perdure.core.labels import merge_labels
+from perdure.core.limits import WATCHED_RESULTS_MAX
+from perdure.engine import hooks
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import NoOutput, Recorded, Stale
+from perdure.engine.commands.apply_version import CONNECTED_HANDLERS, SAMPLED_AWAITS
+from perdure.engine.commands.commands import Effects
+from perdure.engine.commands.effects import (
+    Append,
+    Attempted,
+    AttemptFailed,
+    BackOff,
+    BindHost,
+    CompleteRun,
+    End,
+    Fail,
+    HoldBack,
+    PauseAttempt,
+    ReportSteps,
+    SetLabels,
+    Suspend,
+    Yield,
+)
+from perdure.engine.invocations.await_tree import evaluate, sample
+from perdure.engine.invocations.continuation import continue_as_new
+from perdure.engine.invocations.journal_commands import EFFECTS, CommandContext
+from perdure.engine.invocations.journal_writer import (
+    JournalWriter,
+    notification_lookup,
+    relabel,
+    start_session,
+    update_indexes,
+)
+from perdure.engine.invocations.lifecycle import end_with_output, finish, set_paused
+from perdure.engine.invocations.pools import back_off
+from perdure.engine.pools.shared_pools import request_hold
+from perdure.engine.tables.invocations import Invoked, Pin, Status, Suspended
+from perdure.engine.tables.journal import EventKind
+from perdure.proto.frames import MessageType
+
+_STORED = (Append, CompleteRun)
+_RUN_COMPLETION = int(MessageType.RUN_COMPLETION)
+
+
+def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale | NoOutput:
+    """Records the effects of an attempt if it belongs to the current session."""
+    row = context.store.invocations.get(command.id)
+    # Effects can still arrive after their session has ended, for example after a kill.
+    if not isinstance(row, Invoked) or row.session != command.session:
+        return Stale()
+    context.attempt = command
+    journal = JournalWriter(context, command.id, row.progress)
+    group = b"" if row.spec.target.key is None else context.object_of(row.spec)
+    indices: list[int] = []
+    completions: list[int] = []
+    for effect in command.effects:
+        if isinstance(effect, _STORED):
+            if journal.pin != command.pin and _may_pin(context, journal, command.pin):
+                journal.set_pin(command.pin)
+            if isinstance(effect, Append):
+                index = journal.append(effect.type_code, effect.payload, effect.call)
+                apply_command = EFFECTS.get(effect.type_code)
+                if apply_command is not None:
+                    invocation = CommandContext(context, command.id, row.spec, journal, group)
+                    apply_command(invocation, effect)
+            else:
+                index = journal.complete(
+                    _RUN_COMPLETION, effect.completion_id, effect.payload, effect.failed
+                )
+            indices.append(index)
+            completions.append(journal.length - index - 1)
+            continue
+        match effect:
+            case AttemptFailed():
+                journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
+            case ReportSteps():
+                journal.steps = effect.steps
+            case BindHost():
+                journal.host = journal.host or effect.host
+            case SetLabels():
+                labels = merge_labels(row.spec.labels, effect.changes)
+                spec = relabel(context.store, command.id, row.spec, labels)
+                row = Invoked(spec, row.progress, row.session, row.is_pausing)
+            case HoldBack():
+                request_hold(context, row.spec, effect)
+            case Attempted():
+                if effect.failure is not None:
+                    hooks.on_retrying(context, command.id, row.spec, effect.failure)
+            case Yield() if not row.is_pausing:
+                if effect.event is not None:
+                    journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
+            case _:
+                recorded = Recorded(tuple(indices), tuple(completions), journal.length, False)
+                return _terminate(context, command, row, journal, effect, recorded)
+    running = Invoked(row.spec, journal.progress(), row.session, row.is_pausing)
+    context.store.invocations.put(command.id, running)
+    return Recorded(tuple(indices), tuple(completions), journal.length, True)
+
+
+def _may_pin(context: ApplyContext, journal: JournalWriter, pin: Pin) -> bool:
+    """Returns whether an attempt may pin the invocation, or move it to another deployment."""
+    is_known = context.store.apply_version >= CONNECTED_HANDLERS
+    return journal.pin is None or (is_known and bool(pin.deployment_id))
+
+
+def _terminate(
+    context: ApplyContext,
+    command: Effects,
+    row: Invoked,
+    journal: JournalWriter,
+    effect: Suspend | End | Fail | PauseAttempt | Yield | BackOff,
+    recorded: Recorded,
+) -> Recorded | NoOutput:
+    target, spec = command.id, row.spec
+    if isinstance(effect, Suspend | End):  # a worker does neither while it has steps to finish
+        journal.steps = None
+    match effect:
+        case End():
+            progress = journal.progress()
+            ended = end_with_output(context, target, spec, progress, effect)
+            if ended is False:
+                running = Invoked(spec, progress, row.session, row.is_pausing)
+                context.store.invocations.put(target, running)
+                return NoOutput(recorded)
+            if ended is not True:
+                continue_as_new(context, target, row, progress, *ended)
+        case Fail():
+            if effect.event is not None:
+                journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
+            finish(context, target, spec, journal.progress(), effect.failure)
+        case PauseAttempt() | Yield():
+            if isinstance(effect, PauseAttempt) and context.store.ruleset.hooks:
+                hooks.on_paused(context, target, spec, effect.event)
+            set_paused(context, target, spec, journal, effect.event)
+        case Suspend() if row.is_pausing:
+            set_paused(context, target, spec, journal, None)
+        case Suspend():
+            journal.modified_at_ms = context.now_ms
+            lookup = notification_lookup(context.store, target, effect.delivered)
+            pending_tree = evaluate(effect.awaiting, lookup)
+            if pending_tree is None:
+                # The awaited results arrived while the attempt was suspending, so resume it now.
+                running = Invoked(spec, journal.progress(), context.lsn)
+                start_session(context, target, running, Status.INVOKED)
+            else:
+                journal.add_event(EventKind.SUSPENDED, None, pending_tree)
+                on_failure = False
+                if context.store.apply_version >= SAMPLED_AWAITS:
+                    pending_tree, on_failure = sample(pending_tree, WATCHED_RESULTS_MAX)
+                progress = journal.progress()
+                suspended = Suspended(spec, progress, pending_tree, effect.delivered, on_failure)
+                context.store.invocations.put(target, suspended)
+                update_indexes(context.store, target, spec, Status.INVOKED, Status.SUSPENDED)
+                if spec.flow is not None:
+                    context.leave_pools(target, spec.flow)
+        case BackOff():
+            retry = (effect.retry_at_ms, effect.retries, effect.failures)
+            back_off(context, target, spec, journal.progress(), retry)
+    return recorded

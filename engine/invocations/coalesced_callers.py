@@ -1,0 +1,97 @@
+"""Lets callers leave the run that has their inputs.
+
+A handler that is cancelled also cancels its calls: its SDK sends the cancel signal to the ids that
+it has. Gathered calls share the id of their run. So a caller only leaves the run, and the last one
+ends it.
+"""
+
+from perdure.core.ids import InvocationId, parse_invocation_id
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.apply_version import RUNS
+from perdure.engine.commands.commands import Complete, LeaveRun
+from perdure.engine.invocations.coalescing import take_out
+from perdure.engine.invocations.lifecycle import cancel, encode_completion, kill
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL
+from perdure.engine.outcomes import CANCELED
+from perdure.engine.tables.invocations import Scheduled
+from perdure.engine.tables.journal import (
+    CallInfo,
+    completion_suffix,
+    run_suffix,
+    signal_suffix,
+    unpack_notification,
+)
+from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType
+
+_CALL = MessageType.CALL_COMPLETION
+
+
+def note_run(context: ApplyContext, command: Complete) -> None:
+    """Notes in which run a call of the invocation is, so that a cancellation leaves it."""
+    message = pb.NotificationMessage.FromString(command.payload)
+    run = parse_invocation_id(message.invocation_id)
+    known, suffix = context.store.notifications, run_suffix(run)
+    if known.get(command.sink.caller, suffix) is None:
+        known.put(command.sink.caller, suffix, 0)
+
+
+def run_of_call(
+    store: PartitionStore, caller: InvocationId, info: CallInfo, id_completion: int
+) -> InvocationId | None:
+    """Returns the invocation that has the input of a call, as far as its caller knows it.
+
+    ``id_completion``: the completion with the id.
+    """
+    return info.child if info.coalescing is None else reported_callee(store, caller, id_completion)
+
+
+def reported_callee(
+    store: PartitionStore, caller: InvocationId, id_completion: int
+) -> InvocationId | None:
+    """Returns the invocation id in a completion, or None if that hasn't arrived."""
+    known = store.notifications.get(caller, completion_suffix(id_completion))
+    if known is None:
+        return None
+    entry = store.journal.get(caller, index_suffix(unpack_notification(known)[0]))
+    assert entry is not None
+    return parse_invocation_id(pb.NotificationMessage.FromString(entry.payload).invocation_id)
+
+
+def leave_run(context: ApplyContext, command: LeaveRun) -> None:
+    """Takes cancelled calls out of a run, or ends the run if it has no others.
+
+    A cancellation doesn't say which call it is for. So those of one caller leave together, when it
+    has cancelled as many as it has in the run. A handler that is cancelled does so with the calls
+    that it waits for, and leaves one-way calls alone.
+    """
+    store, run = context.store, command.id
+    calls = {
+        suffix: sink
+        for suffix, sink in store.attachers.scan(run)
+        if sink.type != MessageType.ATTACH_INVOCATION_COMPLETION
+    }
+    own = {suffix: sink for suffix, sink in calls.items() if sink.caller == command.caller}
+    is_killed = not command.cancel_count
+    if own and not is_killed and store.apply_version >= RUNS:  # earlier runs cancel nothing
+        latest = max(sink.accepted_lsn for sink in own.values())
+        own = {suffix: sink for suffix, sink in own.items() if sink.accepted_lsn == latest}
+    awaited = {suffix: sink for suffix, sink in own.items() if sink.type == _CALL}
+    leaving = own if is_killed else awaited or own
+    if not leaving or (not is_killed and command.cancel_count < len(leaving)):
+        return
+    if len(leaving) == len(calls):
+        if is_killed:
+            kill(context, run)
+        elif store.notifications.get(run, signal_suffix(CANCEL_SIGNAL)) is None:
+            cancel(context, run)
+        return
+    for suffix, sink in leaving.items():
+        store.attachers.delete(run, suffix)
+        if sink.type == _CALL and not is_killed:
+            context.send(sink.caller, encode_completion(sink, CANCELED))
+    row = store.invocations.get(run)
+    if isinstance(row, Scheduled) and row.group:
+        take_out(context, run, row.group, {*leaving})

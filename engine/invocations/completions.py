@@ -1,0 +1,164 @@
+"""Applies results that arrive later: completions, signals, timers, and requests for results."""
+
+from typing import TypeGuard
+
+from perdure.core.ids import InvocationId
+from perdure.engine.apply_context import ApplyContext, timers_of
+from perdure.engine.commands.apply_version import EARLY_SIGNALS
+from perdure.engine.commands.commands import Attach, Complete, Signal
+from perdure.engine.invocations import notifications
+from perdure.engine.invocations.accept import start_scheduled
+from perdure.engine.invocations.admission import add_attacher, add_early_notification
+from perdure.engine.invocations.coalesced_callers import note_run
+from perdure.engine.invocations.deadlines import on_deadline
+from perdure.engine.invocations.journal_writer import deliver_notification
+from perdure.engine.invocations.lifecycle import cancel, encode_completion, expire
+from perdure.engine.invocations.pools import end_retry_delay, wake_rate_limited
+from perdure.engine.pools.ticket_renewal import continue_renewal
+from perdure.engine.schedules import end_run
+from perdure.engine.sources import end_sample
+from perdure.engine.tables.invocations import (
+    Completed,
+    Failure,
+    Inboxed,
+    Invocation,
+    Scheduled,
+    SinkType,
+    Started,
+)
+from perdure.engine.tables.journal import (
+    completion_suffix,
+    named_signal_suffix,
+    signal_suffix,
+)
+from perdure.engine.tables.keys import split_timer_key
+from perdure.engine.tables.timers import TimerKind
+from perdure.proto.frames import MessageType
+
+NOT_FOUND = Failure(404, "not found")
+
+
+def complete(context: ApplyContext, command: Complete) -> None:
+    """Appends a completion to the caller's journal, unless the caller has ended."""
+    sink = command.sink
+    if sink.type == SinkType.SCHEDULE:
+        end_run(context, command)
+        return
+    if sink.type == SinkType.SUBSCRIPTION:
+        end_sample(context, sink)
+        return
+    row = _find_caller(context, sink.caller, sink.accepted_lsn)
+    if row is None:
+        return
+    entry = (sink.type, command.payload)
+    key = (completion_suffix(sink.completion_id), command.failed)
+    if (
+        context.store.may_repeat
+        and context.store.notifications.get(sink.caller, key[0]) is not None
+    ):
+        return  # after a loss, calls may run twice; only the first result counts
+    _notify(context, sink.caller, row, entry, key)
+    if sink.type == MessageType.CALL_INVOCATION_ID_COMPLETION:  # only gathered calls wait for it
+        note_run(context, command)
+
+
+def signal(context: ApplyContext, command: Signal) -> None:
+    """Appends a signal to the journal of an invocation, unless it has ended."""
+    if command.index == notifications.CANCEL_SIGNAL:
+        cancel(context, command.id)
+        return
+    row = context.store.invocations.get(command.id)
+    if row is None or isinstance(row, Completed):
+        return
+    suffix = (
+        signal_suffix(command.index)
+        if command.index is not None
+        else named_signal_suffix(command.name or notifications.signal_name(command.payload))
+    )
+    entry = (int(MessageType.SIGNAL_NOTIFICATION), command.payload)
+    key = (suffix, command.failed)
+    _notify(context, command.id, row, entry, key)
+
+
+def attach(context: ApplyContext, command: Attach) -> None:
+    """Sends the result of an invocation to a caller, now or when it ends."""
+    row = context.store.invocations.get(command.id)
+    sink = command.sink
+    match row:
+        case None:
+            message = encode_completion(sink, NOT_FOUND)
+        case Completed():
+            result = context.store.results.get(command.id)
+            message = encode_completion(sink, result if result is not None else NOT_FOUND)
+        case _:
+            if command.wait:
+                add_attacher(context, command.id, row, sink)
+                return
+            message = Complete(sink, notifications.void(sink.completion_id), False)
+    context.send(sink.caller, message)
+
+
+def fire_timers(context: ApplyContext, keys: list[bytes]) -> None:
+    """Applies timers that are due. Timers that no longer exist are ignored."""
+    for key in keys:
+        at_ms, number_of_kind, target, number = split_timer_key(key)
+        kind = TimerKind(number_of_kind)
+        timers = timers_of(context.store, kind)
+        accepted_lsn = timers.get(key)
+        if accepted_lsn is None:
+            continue
+        timers.delete(key)
+        match kind:
+            case TimerKind.SLEEP:
+                _wake(context, target, number, accepted_lsn)
+            case TimerKind.START:
+                start_scheduled(context, target, accepted_lsn)
+            case TimerKind.DEADLINE:
+                on_deadline(context, target)
+            case TimerKind.FORGET_CALL:
+                context.store.joined.delete(target)
+            case TimerKind.POOLS_DUE:
+                wake_rate_limited(context, at_ms)
+            case TimerKind.RETRY:
+                end_retry_delay(context, target, accepted_lsn)
+            case TimerKind.RENEW_TICKETS:
+                continue_renewal(context, target, number, accepted_lsn)
+            case _:
+                expire(context, target, kind, accepted_lsn)
+
+
+def awaits_results(row: Invocation | None) -> TypeGuard[Started | Inboxed]:
+    """Returns whether an invocation can be waiting for results.
+
+    A rerun waits for those of its retained commands even before it has its lock or its places.
+    """
+    return isinstance(row, Started) or (isinstance(row, Inboxed) and row.spec.run is not None)
+
+
+def _wake(
+    context: ApplyContext, target: InvocationId, completion_id: int, accepted_lsn: int
+) -> None:
+    if (row := _find_caller(context, target, accepted_lsn)) is not None:
+        entry = (int(MessageType.SLEEP_COMPLETION), notifications.void(completion_id))
+        _notify(context, target, row, entry, (completion_suffix(completion_id), False))
+
+
+def _find_caller(
+    context: ApplyContext, target: InvocationId, accepted_lsn: int
+) -> Started | Inboxed | None:
+    """Returns the run that a result is for, unless it has ended."""
+    row = context.store.invocations.get(target)
+    return row if awaits_results(row) and row.spec.accepted_lsn == accepted_lsn else None
+
+
+def _notify(
+    context: ApplyContext,
+    target: InvocationId,
+    row: Started | Scheduled | Inboxed,
+    entry: tuple[int, bytes],
+    key: tuple[bytes, bool],
+) -> None:
+    if not isinstance(row, Scheduled | Inboxed):
+        deliver_notification(context, target, row, entry, key)
+    elif context.store.apply_version >= EARLY_SIGNALS:
+        add_early_notification(context, target, row, entry, key)

@@ -1,0 +1,351 @@
+"""Applies the commands that an attempt has sent: effects, journal entries and completions.
+
+Each command is one atomic step: its effect on the tables, its entry at journal index N, and its
+synchronous completions from N+1 on. The leader has validated the commands. Entries keep the
+payloads that the service sent, and only fields that an effect needs are decoded.
+"""
+
+from collections.abc import Callable
+
+import msgspec
+
+from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
+from perdure.core.ids import (
+    IdError,
+    InvocationId,
+    format_invocation_id,
+    parse_awakeable_id,
+    parse_invocation_id,
+)
+from perdure.core.invariant import invariant
+from perdure.core.labels import merge_labels
+from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
+from perdure.engine import objects
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.commands import Attach, Invoke, LeaveRun, Signal
+from perdure.engine.commands.effects import Append
+from perdure.engine.invocations import notifications
+from perdure.engine.invocations.journal_writer import JournalWriter
+from perdure.engine.pools.scopes import parse_flow
+from perdure.engine.tables.coalescing import CoalescingOptions
+from perdure.engine.tables.invocations import (
+    FROM_HOOKS,
+    CallerSink,
+    Failure,
+    HandlerKind,
+    Result,
+    Source,
+    SourceKind,
+    Spec,
+    Success,
+    Target,
+)
+from perdure.engine.tables.journal import CallInfo, run_suffix
+from perdure.engine.tables.timers import TimerKind
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType as T
+
+PROMISE_COMPLETED = Failure(409, "promise was already completed")
+
+
+class CommandContext(msgspec.Struct):
+    """The invocation that sent the commands. ``object_group`` is empty for plain services."""
+
+    context: ApplyContext
+    id: InvocationId
+    spec: Spec
+    journal: JournalWriter
+    object_group: bytes
+
+    @property
+    def group(self) -> bytes:
+        """Group of the object's rows. An empty one would match the rows of all objects."""
+        invariant(bool(self.object_group), "only keyed handlers have state", id=self.id)
+        return self.object_group
+
+    def sink(self, completion_id: int, type_code: int) -> CallerSink:
+        """Returns the address for the result of an asynchronous command."""
+        return CallerSink(self.id, self.spec.accepted_lsn, completion_id, type_code)
+
+
+def attach_target(
+    message: pb.AttachInvocationCommandMessage | pb.GetInvocationOutputCommandMessage,
+) -> InvocationId:
+    """Returns the invocation that an Attach or GetInvocationOutput command refers to.
+
+    Raises:
+        IdError: the id is missing or invalid.
+    """
+    match message.WhichOneof("target"):
+        case "invocation_id":
+            return parse_invocation_id(message.invocation_id)
+        case "idempotent_request_target":
+            target = message.idempotent_request_target
+            key = target.service_key if target.HasField("service_key") else None
+            return idempotent_invocation_id(
+                target.service_name,
+                key,
+                target.handler_name,
+                target.idempotency_key,
+                target.scope or None,
+            )
+        case "workflow_target":
+            workflow = message.workflow_target
+            return workflow_invocation_id(
+                workflow.workflow_name, workflow.workflow_key, workflow.scope or None
+            )
+        case _:
+            raise IdError("no target")
+
+
+def make_child(
+    caller: InvocationId,
+    spec: Spec,
+    call: CallInfo,
+    message: pb.CallCommandMessage | pb.OneWayCallCommandMessage,
+    sink: CallerSink | None,
+    execute_at_ms: int,
+) -> Invoke:
+    """Returns the command that creates the invocation for a call.
+
+    It is the same each time, except that the child inherits the labels that ``spec`` has now.
+    """
+    headers = [(header.key, header.value) for header in message.headers]
+    if call.traceparent is not None and all(name != "traceparent" for name, _ in headers):
+        headers.append(("traceparent", call.traceparent))
+    # Workflow runs are identified by their key, so an idempotency key has no effect.
+    has_key = message.HasField("idempotency_key") and call.kind != HandlerKind.WORKFLOW_RUN
+    # This text is only shown to people. It is truncated, because with a long key the message could
+    # be too large for a log record.
+    called_by = spec.target.text()[:EVENT_TEXT_CHARACTERS_MAX]
+    is_of_hook = spec.source.kind in FROM_HOOKS
+    source_kind = SourceKind.SERVICE_OF_HOOK if is_of_hook else SourceKind.SERVICE
+    return Invoke(
+        call.child,
+        Target(message.service_name, message.handler_name, call.key, call.kind),
+        Source(source_kind, caller, called_by),
+        sink,
+        execute_at_ms,
+        message.idempotency_key if has_key else None,
+        call.completion_retention_ms,
+        call.journal_retention_ms,
+        notifications.input_entry(headers, message.parameter),
+        call.flow if call.flow is not None else parse_flow(message.scope, message.limit_key),
+        _coalesce(caller, spec, call, message),
+        labels=merge_labels(spec.labels, call.labels) if call.labels else spec.labels,
+        deadline_ms=call.deadline_ms,
+    )
+
+
+def _coalesce(
+    caller: InvocationId,
+    spec: Spec,
+    call: CallInfo,
+    message: pb.CallCommandMessage | pb.OneWayCallCommandMessage,
+) -> CoalescingOptions | None:
+    """Returns how the call joins others. The caller then learns the id of the run later."""
+    if call.coalescing is None:
+        return None
+    completion_id = message.invocation_id_notification_idx
+    sink = CallerSink(caller, spec.accepted_lsn, completion_id, T.CALL_INVOCATION_ID_COMPLETION)
+    return msgspec.structs.replace(call.coalescing, notified=sink)
+
+
+# --- Effects ------------------------------------------------------------------------------------
+
+
+def _get_lazy_state(invocation: CommandContext, command: Append) -> None:
+    message = pb.GetLazyStateCommandMessage.FromString(command.payload)
+    completion_id = message.result_completion_id
+    value = objects.get_state(invocation.context.store, invocation.group, message.key)
+    payload = (
+        notifications.void(completion_id)
+        if value is None
+        else notifications.value(completion_id, value)
+    )
+    invocation.journal.complete(T.GET_LAZY_STATE_COMPLETION, completion_id, payload)
+
+
+def _get_lazy_state_keys(invocation: CommandContext, command: Append) -> None:
+    message = pb.GetLazyStateKeysCommandMessage.FromString(command.payload)
+    completion_id = message.result_completion_id
+    keys = [
+        entry.key for entry in objects.state_entries(invocation.context.store, invocation.group)
+    ]
+    payload = notifications.state_keys(completion_id, keys)
+    invocation.journal.complete(T.GET_LAZY_STATE_KEYS_COMPLETION, completion_id, payload)
+
+
+def _set_state(invocation: CommandContext, command: Append) -> None:
+    message = pb.SetStateCommandMessage.FromString(command.payload)
+    objects.set_state(invocation.context, invocation.group, message.key, message.value.content)
+
+
+def _clear_state(invocation: CommandContext, command: Append) -> None:
+    message = pb.ClearStateCommandMessage.FromString(command.payload)
+    objects.clear_state(invocation.context, invocation.group, message.key)
+
+
+def _clear_all_state(invocation: CommandContext, command: Append) -> None:
+    invocation.context.store.state.clear(invocation.group)
+
+
+def _get_promise(invocation: CommandContext, command: Append) -> None:
+    message = pb.GetPromiseCommandMessage.FromString(command.payload)
+    completion_id = message.result_completion_id
+    sink = invocation.sink(completion_id, T.GET_PROMISE_COMPLETION)
+    result = objects.get_promise(invocation.context, invocation.group, message.key, sink)
+    if result is not None:
+        _complete_with(invocation, T.GET_PROMISE_COMPLETION, completion_id, result)
+
+
+def _peek_promise(invocation: CommandContext, command: Append) -> None:
+    message = pb.PeekPromiseCommandMessage.FromString(command.payload)
+    completion_id = message.result_completion_id
+    result = objects.peek_promise(invocation.context.store, invocation.group, message.key)
+    if result is not None:
+        _complete_with(invocation, T.PEEK_PROMISE_COMPLETION, completion_id, result)
+    else:
+        payload = notifications.void(completion_id)
+        invocation.journal.complete(T.PEEK_PROMISE_COMPLETION, completion_id, payload)
+
+
+def _complete_promise(invocation: CommandContext, command: Append) -> None:
+    message = pb.CompletePromiseCommandMessage.FromString(command.payload)
+    completion_id = message.result_completion_id
+    result: Result = (
+        notifications.decode_failure(message.completion_failure)
+        if message.WhichOneof("completion") == "completion_failure"
+        else Success(message.completion_value.content)
+    )
+    if objects.complete_promise(invocation.context, invocation.group, message.key, result):
+        payload = notifications.void(completion_id)
+        invocation.journal.complete(T.COMPLETE_PROMISE_COMPLETION, completion_id, payload)
+    else:
+        _complete_with(invocation, T.COMPLETE_PROMISE_COMPLETION, completion_id, PROMISE_COMPLETED)
+
+
+def _sleep(invocation: CommandContext, command: Append) -> None:
+    message = pb.SleepCommandMessage.FromString(command.payload)
+    lsn = invocation.spec.accepted_lsn
+    completion_id = message.result_completion_id
+    invocation.context.set_timer(
+        message.wake_up_time, TimerKind.SLEEP, invocation.id, lsn, completion_id
+    )
+
+
+def _call(invocation: CommandContext, command: Append) -> None:
+    message = pb.CallCommandMessage.FromString(command.payload)
+    sink = invocation.sink(message.result_completion_id, T.CALL_COMPLETION)
+    _invoke_child(invocation, command, message, sink, 0)
+
+
+def _one_way_call(invocation: CommandContext, command: Append) -> None:
+    message = pb.OneWayCallCommandMessage.FromString(command.payload)
+    _invoke_child(invocation, command, message, None, message.invoke_time)
+
+
+def _invoke_child(
+    invocation: CommandContext,
+    command: Append,
+    message: pb.CallCommandMessage | pb.OneWayCallCommandMessage,
+    sink: CallerSink | None,
+    execute_at_ms: int,
+) -> None:
+    call = command.call
+    invariant(call is not None, "calls are resolved by the leader", id=invocation.id)
+    assert call is not None
+    if call.coalescing is None:
+        completion_id = message.invocation_id_notification_idx
+        payload = notifications.invocation_id(completion_id, format_invocation_id(call.child))
+        invocation.journal.complete(T.CALL_INVOCATION_ID_COMPLETION, completion_id, payload)
+    child = make_child(invocation.id, invocation.spec, call, message, sink, execute_at_ms)
+    invocation.context.send(call.child, child)
+
+
+def _send_signal(invocation: CommandContext, command: Append) -> None:
+    message = pb.SendSignalCommandMessage.FromString(command.payload)
+    target = parse_invocation_id(message.target_invocation_id)
+    is_named = message.WhichOneof("signal_id") == "name"
+    if not is_named and message.idx == notifications.CANCEL_SIGNAL:
+        known, suffix = invocation.context.store.notifications, run_suffix(target)
+        cancel_count = known.get(invocation.id, suffix)
+        if cancel_count is not None:
+            known.put(invocation.id, suffix, cancel_count + 1)
+            invocation.context.send(target, LeaveRun(target, invocation.id, cancel_count + 1))
+            return
+    kind = message.WhichOneof("result")
+    payload = pb.NotificationMessage()
+    if is_named:
+        payload.signal_name = message.name
+    else:
+        payload.signal_idx = message.idx
+    if kind == "value":
+        payload.value.CopyFrom(message.value)
+    elif kind == "failure":
+        payload.failure.CopyFrom(message.failure)
+    else:
+        payload.void.SetInParent()
+    index = None if is_named else message.idx
+    signal = Signal(target, index, "", payload.SerializeToString(), kind == "failure")
+    invocation.context.send(target, signal)
+
+
+def _complete_awakeable(invocation: CommandContext, command: Append) -> None:
+    message = pb.CompleteAwakeableCommandMessage.FromString(command.payload)
+    parsed = parse_awakeable_id(message.awakeable_id)
+    if parsed is None:
+        return  # from an old protocol version; no invocation waits for it
+    target, index = parsed
+    failed = message.WhichOneof("result") == "failure"
+    payload = pb.NotificationMessage(signal_idx=index)
+    if failed:
+        payload.failure.CopyFrom(message.failure)
+    else:
+        payload.value.content = message.value.content
+    signal = Signal(target, index, "", payload.SerializeToString(), failed)
+    invocation.context.send(target, signal)
+
+
+def _attach(invocation: CommandContext, command: Append) -> None:
+    message = pb.AttachInvocationCommandMessage.FromString(command.payload)
+    sink = invocation.sink(message.result_completion_id, T.ATTACH_INVOCATION_COMPLETION)
+    target = attach_target(message)
+    invocation.context.send(target, Attach(target, sink, True))
+
+
+def _get_invocation_output(invocation: CommandContext, command: Append) -> None:
+    message = pb.GetInvocationOutputCommandMessage.FromString(command.payload)
+    sink = invocation.sink(message.result_completion_id, T.GET_INVOCATION_OUTPUT_COMPLETION)
+    target = attach_target(message)
+    invocation.context.send(target, Attach(target, sink, False))
+
+
+def _complete_with(
+    invocation: CommandContext, type_code: int, completion_id: int, result: Result
+) -> None:
+    payload = notifications.result(completion_id, result)
+    invocation.journal.complete(type_code, completion_id, payload, isinstance(result, Failure))
+
+
+EFFECTS: dict[int, Callable[[CommandContext, Append], None]] = {
+    T.GET_LAZY_STATE_COMMAND: _get_lazy_state,
+    T.GET_LAZY_STATE_KEYS_COMMAND: _get_lazy_state_keys,
+    T.SET_STATE_COMMAND: _set_state,
+    T.CLEAR_STATE_COMMAND: _clear_state,
+    T.CLEAR_ALL_STATE_COMMAND: _clear_all_state,
+    T.GET_PROMISE_COMMAND: _get_promise,
+    T.PEEK_PROMISE_COMMAND: _peek_promise,
+    T.COMPLETE_PROMISE_COMMAND: _complete_promise,
+    T.SLEEP_COMMAND: _sleep,
+    T.CALL_COMMAND: _call,
+    T.ONE_WAY_CALL_COMMAND: _one_way_call,
+    T.SEND_SIGNAL_COMMAND: _send_signal,
+    T.COMPLETE_AWAKEABLE_COMMAND: _complete_awakeable,
+    T.ATTACH_INVOCATION_COMMAND: _attach,
+    T.GET_INVOCATION_OUTPUT_COMMAND: _get_invocation_output,
+}
+"""Apply a command by its type, after its entry was appended to the journal.
+
+Other commands are only recorded: Output, Run, and reads of state that the service has already.
+"""

@@ -1,0 +1,363 @@
+"""Writes to the journal of an invocation, and updates the invocation's row and indexes.
+
+Notifications from other invocations, clients and timers reach an invocation only through
+``deliver_notification``.
+"""
+
+import msgspec
+
+from perdure.core.ids import InvocationId
+from perdure.core.labels import Labels
+from perdure.core.limits import (
+    EVENT_AWAITED_MAX,
+    EVENT_TEXT_CHARACTERS_MAX,
+    EVENTS_PER_INVOCATION_MAX,
+)
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import NotificationsAppended, StartAttempt
+from perdure.engine.commands.apply_version import INVOKED_INDEX
+from perdure.engine.invocations.await_tree import Arrival, Lookup, evaluate_notification, node_count
+from perdure.engine.pools.shared_pools import request_first_slot
+from perdure.engine.tables.futures import Future
+from perdure.engine.tables.invocations import (
+    Invoked,
+    Paused,
+    Pin,
+    Progress,
+    Queued,
+    Spec,
+    Started,
+    Status,
+    Suspended,
+    split_status_key,
+    status_key,
+    target_key,
+)
+from perdure.engine.tables.journal import (
+    AttemptFailure,
+    CallInfo,
+    Entry,
+    Event,
+    EventKind,
+    completion_suffix,
+    named_signal_suffix,
+    pack_notification,
+    signal_suffix,
+    unpack_notification,
+)
+from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.labels import label_key
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.pools import line_of, pools_of, queue_of
+from perdure.proto.frames import COMMAND_FIRST, NOTIFICATION_FIRST
+
+_SCAN_COUNT = 1024
+
+
+class JournalWriter:
+    """Appends to a journal. ``progress()`` returns the counters for the invocation's row."""
+
+    __slots__ = (
+        "_commands",
+        "_context",
+        "_events",
+        "_has_attachers",
+        "_id",
+        "_started_at_ms",
+        "host",
+        "length",
+        "modified_at_ms",
+        "pin",
+        "steps",
+    )
+
+    def __init__(self, context: ApplyContext, invocation: InvocationId, progress: Progress) -> None:
+        self._context = context
+        self._id = invocation
+        self.length = progress.journal_length
+        self._commands = progress.command_count
+        self.pin = progress.pin
+        self.modified_at_ms = progress.modified_at_ms
+        self._started_at_ms = progress.started_at_ms
+        self._events = progress.event_count
+        self._has_attachers = progress.has_attachers
+        self.steps = progress.steps
+        self.host = progress.host
+
+    def append(self, type_code: int, payload: bytes, call: CallInfo | None = None) -> int:
+        """Appends an entry and returns its index."""
+        index = self.length
+        context = self._context
+        entry = Entry(type_code, payload, context.now_ms, call)
+        context.store.journal.put(self._id, index_suffix(index), entry)
+        self.length = index + 1
+        if COMMAND_FIRST <= type_code < NOTIFICATION_FIRST:
+            self._commands += 1
+        self.modified_at_ms = context.now_ms
+        return index
+
+    def complete(
+        self, type_code: int, completion_id: int, payload: bytes, failed: bool = False
+    ) -> int:
+        """Appends a completion and indexes it by its id. Returns its journal index."""
+        index = self.append(type_code, payload)
+        row = pack_notification(index, failed)
+        self._context.store.notifications.put(self._id, completion_suffix(completion_id), row)
+        return index
+
+    def notify(self, entry: tuple[int, bytes], key: tuple[bytes, bool]) -> int:
+        """Appends a notification and indexes it. Returns its journal index.
+
+        ``entry`` is type code and payload. ``key`` is the suffix in ``notifications``, and whether
+        the notification is a failure.
+        """
+        index = self.append(*entry)
+        self._context.store.notifications.put(self._id, key[0], pack_notification(index, key[1]))
+        return index
+
+    def add_event(
+        self, kind: EventKind, failure: AttemptFailure | None, awaiting: Future | None = None
+    ) -> None:
+        """Stores a diagnostic event. Only the most recent events are retained.
+
+        If the same failure occurs several times in a row, it is stored once.
+        """
+        events = self._context.store.events
+        failure = _truncated(failure) if failure is not None else None
+        if awaiting is not None and node_count(awaiting) > EVENT_AWAITED_MAX:
+            awaiting = None
+        event = Event(kind, self.length - 1, self._context.now_ms, failure, awaiting)
+        if kind is EventKind.TRANSIENT_ERROR and self._events:
+            last = events.get(self._id, index_suffix(self._events - 1))
+            same = (kind, event.after_index, failure)
+            if last is not None and (last.kind, last.after_index, last.failure) == same:
+                return
+        size = len(failure.message) + len(failure.stacktrace) if failure is not None else 0
+        events.put(self._id, index_suffix(self._events), event, size)
+        if self._events >= EVENTS_PER_INVOCATION_MAX:
+            events.delete(self._id, index_suffix(self._events - EVENTS_PER_INVOCATION_MAX))
+        self._events += 1
+
+    def progress(self) -> Progress:
+        """Returns the current counters for the invocation's row."""
+        return Progress(
+            self.length,
+            self._commands,
+            self.pin,
+            self.modified_at_ms,
+            self._started_at_ms,
+            self._events,
+            self._has_attachers,
+            self.steps,
+            self.host,
+        )
+
+    def set_pin(self, pin: Pin) -> None:
+        """Pins the invocation to a deployment."""
+        self.pin = pin
+        self.modified_at_ms = self._context.now_ms
+
+
+def deliver_notification(
+    context: ApplyContext,
+    target: InvocationId,
+    row: Started,
+    entry: tuple[int, bytes],
+    key: tuple[bytes, bool],
+) -> None:
+    """Appends a notification, and resumes the invocation if it was waiting for it.
+
+    See ``JournalWriter.notify`` for ``entry`` and ``key``.
+    """
+    journal = JournalWriter(context, target, row.progress)
+    journal.notify(entry, key)
+    progress = journal.progress()
+    match row:
+        case Invoked():
+            running = Invoked(row.spec, progress, row.session, row.is_pausing)
+            context.store.invocations.put(target, running)
+            context.actions.append(NotificationsAppended(target, progress.journal_length))
+        case Paused():
+            context.store.invocations.put(target, Paused(row.spec, progress))
+        case Queued():
+            context.store.invocations.put(target, msgspec.structs.replace(row, progress=progress))
+        case Suspended():
+            arrival = _arrival(*key)
+            pending_tree = evaluate_notification(row.awaiting, arrival)
+            if pending_tree is None or (arrival.failed and row.resumes_on_failure):
+                start_session(
+                    context, target, Invoked(row.spec, progress, context.lsn), Status.SUSPENDED
+                )
+            else:
+                suspended = msgspec.structs.replace(row, progress=progress, awaiting=pending_tree)
+                context.store.invocations.put(target, suspended)
+
+
+def start_session(
+    context: ApplyContext,
+    target: InvocationId,
+    row: Invoked,
+    before: Status,
+    counters: tuple[int, int] = (0, 0),
+) -> None:
+    """Starts a new session of an invocation that has run before.
+
+    In a scope, the invocation may have to wait for a slot. ``before`` is its previous status. See
+    ``StartAttempt`` for ``counters``.
+    """
+    spec, store = row.spec, context.store
+    flow = spec.flow
+    if flow is None or before is Status.INVOKED:
+        run_session(context, target, row, before, counters)
+        return
+    if flow.scope:
+        tree, queue = context.pool_tree(), queue_of(flow, spec.target)
+        if not tree.take_slot(pools_of(flow), queue, is_new=False):
+            position = tree.enqueue(queue, line_of(flow, is_new=False), target)
+            store.invocations.put(target, Queued(spec, row.progress, position, 0, *counters))
+            update_indexes(store, target, spec, before, Status.QUEUED)
+            return
+    enter_shared_pools(context, target, row, before, counters)
+
+
+def enter_shared_pools(
+    context: ApplyContext,
+    target: InvocationId,
+    row: Invoked,
+    before: Status,
+    counters: tuple[int, int] = (0, 0),
+) -> None:
+    """Starts the session of an invocation that already holds any slots it needs in its scope.
+
+    If it belongs to shared pools, it first requests slots from them.
+    """
+    flow = row.spec.flow
+    if flow is None or not flow.pools:
+        run_session(context, target, row, before, counters)
+        return
+    context.store.invocations.put(target, Queued(row.spec, row.progress, 0, 0, *counters))
+    update_indexes(context.store, target, row.spec, before, Status.QUEUED)
+    request_first_slot(context, target, row.spec, is_new=False)
+
+
+def run_session(
+    context: ApplyContext,
+    target: InvocationId,
+    row: Invoked,
+    before: Status | None,
+    counters: tuple[int, int] = (0, 0),
+) -> None:
+    """Starts a new session of an invocation that holds its lock and all of its slots.
+
+    ``before`` is its previous status, or None if it is new. See ``StartAttempt`` for ``counters``.
+    """
+    context.store.invocations.put(target, row)
+    update_indexes(context.store, target, row.spec, before, Status.INVOKED, row.session)
+    context.actions.append(StartAttempt(target, row.session, counters))
+
+
+def update_indexes(
+    store: PartitionStore,
+    target: InvocationId,
+    spec: Spec,
+    before: Status | None,
+    after: Status | None,
+    session: int = 0,
+) -> None:
+    """Updates the invocation's keys in ``statuses``, ``targets``, ``labels`` and ``invoked``.
+
+    ``before`` and ``after`` are its statuses. None means that the invocation doesn't exist.
+    """
+    if store.apply_version >= INVOKED_INDEX:
+        if before is Status.INVOKED:
+            store.invoked.remove(spec, target)
+        if after is Status.INVOKED:
+            store.invoked.add(spec, session, target)
+    if before is None and after is not None:
+        store.targets.put(target_key(spec.target, spec.created_at_ms, target), 0)
+        for label in spec.labels:
+            store.labels.put(label_key(label, spec.created_at_ms, target), 0)
+    elif after is None and before is not None:
+        store.targets.delete(target_key(spec.target, spec.created_at_ms, target))
+        for label in spec.labels:
+            store.labels.delete(label_key(label, spec.created_at_ms, target))
+    if before is not None and before is not after:
+        store.statuses.delete(status_key(before, spec.created_at_ms, target))
+    if after is not None:
+        store.statuses.put(status_key(after, spec.created_at_ms, target), session)
+
+
+def relabel(store: PartitionStore, target: InvocationId, spec: Spec, labels: Labels) -> Spec:
+    """Replaces an invocation's labels in the index. Returns the spec to store in its row."""
+    for label in spec.labels:
+        if label not in labels:
+            store.labels.delete(label_key(label, spec.created_at_ms, target))
+    for label in labels:
+        if label not in spec.labels:
+            store.labels.put(label_key(label, spec.created_at_ms, target), 0)
+    return msgspec.structs.replace(spec, labels=labels)
+
+
+def build_invoked_index(store: PartitionStore) -> None:
+    """Indexes the invocations that were invoked before apply version ``INVOKED_INDEX``."""
+    lower = b""
+    while rows := store.scan_statuses(Status.INVOKED, Status.INVOKED, lower, _SCAN_COUNT):
+        for key, session in rows:
+            id = split_status_key(key)[2]
+            row = store.invocations.get(id)
+            assert row is not None, "only existing invocations have a status"
+            store.invoked.add(row.spec, session, id)
+        store.invoked.write_rows()
+        lower = rows[-1][0] + b"\0"
+
+
+def _arrival(suffix: bytes, failed: bool) -> Arrival:
+    """Returns the notification that is stored with this suffix."""
+    kind, number = suffix[:1], suffix[1:]
+    if kind == b"c":
+        return Arrival(failed, completion=int.from_bytes(number))
+    if kind == b"s":
+        return Arrival(failed, signal=int.from_bytes(number))
+    return Arrival(failed, is_name=lambda name: named_signal_suffix(name) == suffix)
+
+
+def notification_lookup(store: PartitionStore, target: InvocationId, delivered: int) -> Lookup:
+    """Returns functions that look up notifications of an invocation.
+
+    Signals count only from journal index ``delivered`` onwards. The same signal may arrive several
+    times, and the attempt has already consumed those that it was sent. Counting them would make an
+    invocation that is waiting for the next signal resume in an endless loop.
+    """
+    rows = store.notifications
+
+    def completion(completion_id: int) -> bool | None:
+        row = rows.get(target, completion_suffix(completion_id))
+        return None if row is None else unpack_notification(row)[1]
+
+    def recent(suffix: bytes) -> bool | None:
+        row = rows.get(target, suffix)
+        if row is None:
+            return None
+        index, failed = unpack_notification(row)
+        return failed if index >= delivered else None
+
+    return Lookup(
+        completion,
+        lambda index: recent(signal_suffix(index)),
+        lambda name: recent(named_signal_suffix(name)),
+    )
+
+
+def _truncated(failure: AttemptFailure) -> AttemptFailure:
+    """Returns the failure with its texts truncated to the size limit for events."""
+    limit = EVENT_TEXT_CHARACTERS_MAX
+    name = failure.command_name
+    longest = max(len(failure.message), len(failure.stacktrace), len(name or ""))
+    if longest <= limit:
+        return failure
+    return msgspec.structs.replace(
+        failure,
+        message=failure.message[:limit],
+        stacktrace=failure.stacktrace[:limit],
+        command_name=name[:limit] if name is not None else None,
+    )

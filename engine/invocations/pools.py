@@ -1,0 +1,220 @@
+"""Places in scopes: invocations take them when they start, and give them back when they stop.
+
+``pool_queue`` decides which invocation is next. It is asked at the end of each record that may have
+made room, after all changes of the record.
+"""
+
+from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId
+from perdure.core.invariant import invariant
+from perdure.core.limits import POOL_STARTS_PER_RECORD_MAX, POOLS_PER_RECORD_MAX
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import ScanPools
+from perdure.engine.commands.pool_commands import RefreshPools
+from perdure.engine.invocations.admission import run_first_session, start
+from perdure.engine.invocations.journal_writer import (
+    enter_shared_pools,
+    run_session,
+    start_session,
+    update_indexes,
+)
+from perdure.engine.objects import apply_mutation
+from perdure.engine.pools.queue import FREE, PoolTree
+from perdure.engine.pools.shared_pools import grant_next, request_next_slot
+from perdure.engine.tables.invocations import (
+    HandlerKind,
+    Inboxed,
+    Invoked,
+    Progress,
+    Queued,
+    Spec,
+    Status,
+)
+from perdure.engine.tables.keys import sequence_suffix, timer_key
+from perdure.engine.tables.objects import Lock, WaitingMutation, WaitingQueue
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.pools import (
+    PoolTicket,
+    is_pool,
+    is_shared,
+    line_of,
+    queue_of,
+    root_of,
+)
+from perdure.engine.tables.timers import POOLS_TO_SCAN, TimerKind
+
+_NO_INVOCATION = InvocationId(bytes(INVOCATION_ID_BYTES))
+
+
+def back_off(
+    context: ApplyContext,
+    target: InvocationId,
+    spec: Spec,
+    progress: Progress,
+    retry: tuple[int, int, int],
+) -> None:
+    """Frees the places of an invocation until its retry delay is over.
+
+    ``retry``: the end of the delay, and the counters of its session.
+    """
+    retry_at_ms, retries, failures = retry
+    context.store.invocations.put(target, Queued(spec, progress, 0, retry_at_ms, retries, failures))
+    update_indexes(context.store, target, spec, Status.INVOKED, Status.QUEUED)
+    context.set_timer(retry_at_ms, TimerKind.RETRY, target, spec.accepted_lsn)
+    assert spec.flow is not None
+    context.leave_pools(target, spec.flow)
+
+
+def end_retry_delay(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:
+    """Queues an invocation when its timer has fired."""
+    row = context.store.invocations.get(target)
+    if isinstance(row, Queued) and row.retry_at_ms and row.spec.accepted_lsn == accepted_lsn:
+        _join_queue(context, target, row)
+
+
+def retry_now(context: ApplyContext, target: InvocationId, row: Queued) -> None:
+    """Ends the retry delay of an invocation, if it has one. It still needs room."""
+    if row.retry_at_ms:
+        _delete_timer(context, target, row)
+        _join_queue(context, target, row)
+
+
+def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queued) -> bool:
+    """Takes an invocation out of the queue of a pool, or ends its retry delay.
+
+    Returns False if it waits for the lock of its object only.
+    """
+    flow = row.spec.flow
+    assert flow is not None
+    if isinstance(row, Queued) and row.retry_at_ms:
+        _delete_timer(context, target, row)
+    elif flow.pools and context.store.pool_tickets.get(target) is not None:
+        context.leave_pools(target, flow)
+    elif not flow.scope:
+        return False
+    else:
+        line = line_of(flow, is_new=isinstance(row, Inboxed))
+        context.pool_tree().dequeue(queue_of(flow, row.spec.target), line, row.sequence)
+    return True
+
+
+def start_waiting(context: ApplyContext, tree: PoolTree) -> None:
+    """Starts what the record has made room for. To be called at its end.
+
+    If that has sent messages within the partition, call it again after them.
+    """
+    while tree.freed_locks:
+        _pass_lock(context, tree, tree.freed_locks.pop(0))
+    while tree.open:
+        _start_in(context, tree, next(iter(tree.open)))
+
+
+def plan_wakeups(context: ApplyContext, tree: PoolTree) -> None:
+    """Sets timers for pools whose rates let nothing start now."""
+    for at_ms in tree.plan_wakeups():
+        context.set_timer(at_ms, TimerKind.POOLS_DUE, _NO_INVOCATION, 0)
+
+
+def take_granted(
+    context: ApplyContext, target: InvocationId, row: Inboxed | Queued, ticket: PoolTicket
+) -> None:
+    """Starts an invocation to which a shared pool has given a place, or asks the next pool."""
+    if request_next_slot(context, target, row.spec, ticket, is_new=isinstance(row, Inboxed)):
+        return
+    if isinstance(row, Inboxed):
+        run_first_session(context, target, row.spec, row.has_attachers, Status.INBOXED)
+    else:
+        running = Invoked(row.spec, row.progress, context.lsn)
+        run_session(context, target, running, Status.QUEUED, (row.retries, row.failures))
+
+
+def wake_rate_limited(context: ApplyContext, at_ms: int) -> None:
+    """Starts what rates of pools allow now, when the timer for ``at_ms`` has fired."""
+    if context.pool_tree().wake_rate_limited(at_ms):
+        context.set_timer(max(context.now_ms, at_ms), TimerKind.POOLS_DUE, _NO_INVOCATION, 0)
+
+
+def scan_later(context: ApplyContext) -> None:
+    """Has the leader look at all pools, because invocations may wait although there is room."""
+    context.store.sequences.put(POOLS_TO_SCAN, context.lsn)
+    context.actions.append(ScanPools())
+
+
+def on_rules_changed(context: ApplyContext) -> None:
+    """Starts what the present rules allow. Running invocations continue in any case."""
+    if context.store.pools.scan(b"", 1):
+        scan_later(context)
+
+
+def pools_with_waiting(store: PartitionStore, lower: bytes) -> tuple[tuple[bytes, ...], bytes]:
+    """Returns some pools that a rule may matter to, from ``lower`` on, for ``RefreshPools``.
+
+    Also returns where to continue. That is empty at the end.
+    """
+    rows = store.pools.scan(lower, POOLS_PER_RECORD_MAX)
+    pools = tuple(key for key, row in rows if (row.waiting or row.arrival_us) and is_pool(key))
+    return pools, rows[-1][0] + b"\0" if len(rows) == POOLS_PER_RECORD_MAX else b""
+
+
+def refresh_pools(context: ApplyContext, command: RefreshPools) -> None:
+    """Looks again at pools in which invocations wait."""
+    store, tree = context.store, context.pool_tree()
+    for pool in command.pools:
+        tree.on_rule_changed(pool)
+    if command.done_lsn and (store.sequences.get(POOLS_TO_SCAN) or 0) <= command.done_lsn:
+        store.sequences.delete(POOLS_TO_SCAN)
+
+
+def _start_in(context: ApplyContext, tree: PoolTree, root: bytes) -> None:
+    """Starts all invocations of an outermost pool that can start."""
+    while tree.starts < POOL_STARTS_PER_RECORD_MAX:
+        if is_shared(root):
+            if not grant_next(context, tree, root):
+                tree.open.pop(root, None)
+                return
+            tree.starts += 1
+            continue
+        value = tree.take_next(root)
+        if value is None:
+            tree.open.pop(root, None)
+            return
+        tree.starts += 1
+        target = InvocationId(value)
+        row = context.store.invocations.get(target)
+        if isinstance(row, Inboxed):
+            if row.spec.target.kind == HandlerKind.EXCLUSIVE:
+                context.take_lock(row.spec, target)
+            start(context, target, row.spec, row.has_attachers, Status.INBOXED)
+            continue
+        invariant(isinstance(row, Queued), "queues hold waiting invocations", id=target)
+        assert isinstance(row, Queued)
+        running = Invoked(row.spec, row.progress, context.lsn)
+        counters = (row.retries, row.failures)
+        enter_shared_pools(context, target, running, Status.QUEUED, counters)
+    scan_later(context)
+    tree.open.clear()
+
+
+def _pass_lock(context: ApplyContext, tree: PoolTree, group: bytes) -> None:
+    """Applies what waits for the lock of an object, up to the next exclusive call."""
+    store = context.store
+    while (lock := store.locks.get(group)) is not None and lock.holder == FREE:
+        if lock.head == lock.tail:
+            store.locks.delete(group)
+            break
+        waiting = store.inbox.get(group, sequence_suffix(lock.head))
+        store.inbox.delete(group, sequence_suffix(lock.head))
+        store.locks.put(group, Lock(FREE, lock.acquired_at_ms, lock.head + 1, lock.tail))
+        if isinstance(waiting, WaitingMutation):
+            apply_mutation(context, group, waiting)
+        elif isinstance(waiting, WaitingQueue):
+            tree.unpark(waiting.key)
+            _start_in(context, tree, root_of(waiting.key))
+
+
+def _join_queue(context: ApplyContext, target: InvocationId, row: Queued) -> None:
+    running = Invoked(row.spec, row.progress, context.lsn)
+    start_session(context, target, running, Status.QUEUED, (row.retries, row.failures))
+
+
+def _delete_timer(context: ApplyContext, target: InvocationId, row: Queued) -> None:
+    context.store.timers.delete(timer_key(row.retry_at_ms, TimerKind.RETRY, target, 0))

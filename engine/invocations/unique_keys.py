@@ -1,0 +1,125 @@
+"""Admits calls with a unique key: they join the invocation that holds it, or replace it.
+
+As with gathered calls, every caller is attached to the run and can leave it
+(``coalesced_callers.py``). ``lifecycle`` passes the key on when its holder ends.
+"""
+
+from msgspec.structs import replace
+
+from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import Accepted, Existing, Rejected
+from perdure.engine.commands.commands import Complete, Invoke
+from perdure.engine.invocations import notifications
+from perdure.engine.invocations.admission import accept, describe_existing
+from perdure.engine.invocations.coalescing import add_caller
+from perdure.engine.invocations.lifecycle import cancel, encode_completion
+from perdure.engine.outcomes import CANCELED
+from perdure.engine.tables.coalescing import CoalescingOptions
+from perdure.engine.tables.invocations import FROM_SERVICES, Failure, Spec
+from perdure.engine.tables.journal import signal_suffix
+from perdure.engine.tables.keys import timer_key
+from perdure.engine.tables.timers import TimerKind
+from perdure.engine.tables.unique import KeyHolder, OnConflict
+
+CALLS_ITSELF = Failure(409, "an invocation can't wait for a call with its own unique key: use send")
+
+
+def accept_unique_call(
+    context: ApplyContext, command: Invoke, options: CoalescingOptions
+) -> Accepted | Existing | Rejected:
+    """Accepts a call with a unique key: it takes the key, or joins or replaces its holder."""
+    store = context.store
+    known = store.joined.get(command.id)
+    if known is None and store.invocations.get(command.id) is not None:
+        known = command.id
+    if known is not None:
+        return _repeat(context, command, options, known)
+    holder = store.unique.get(options.group)
+    if holder is None:
+        run = command.id
+        outcome = accept(context, replace(command, sink=None))
+        if isinstance(outcome, Rejected):
+            return outcome
+        store.unique.put(options.group, KeyHolder(run))
+    elif command.sink is not None and _is_from(command, holder.run):
+        _send_id(context, options, command.id)
+        context.send(command.sink.caller, encode_completion(command.sink, CALLS_ITSELF))
+        return Accepted(0, command.id)
+    else:
+        run = _resolve_conflict(context, command, options, holder)
+    if options.repeatable_ms:  # also for a new run, which leaves no row if it is replaced early
+        store.joined.put(command.id, run)
+        until_ms = context.now_ms + options.repeatable_ms
+        context.set_timer(until_ms, TimerKind.FORGET_CALL, command.id, context.lsn)
+    _send_id(context, options, run)
+    add_caller(context, run, command.sink or options.notified)
+    row = store.invocations.get(run)
+    assert row is not None
+    if row.spec.completion_retention_ms < command.completion_retention_ms:
+        spec = replace(row.spec, completion_retention_ms=command.completion_retention_ms)
+        store.invocations.put(run, replace(row, spec=spec))
+    return Accepted(row.spec.execute_at_ms, run)
+
+
+def is_key_held(context: ApplyContext, spec: Spec) -> bool:
+    """Returns whether a rerun of a completed invocation would overlap another run of its key."""
+    return bool(spec.unique) and context.store.unique.get(spec.unique) is not None
+
+
+def take_key(context: ApplyContext, rerun: InvocationId, spec: Spec) -> None:
+    """Gives a rerun the free key of the original invocation, if that had one."""
+    if spec.unique:
+        context.store.unique.put(spec.unique, KeyHolder(rerun))
+        add_caller(context, rerun, None)  # so that callers who join and leave don't cancel it
+
+
+def _resolve_conflict(
+    context: ApplyContext, command: Invoke, options: CoalescingOptions, holder: KeyHolder
+) -> InvocationId:
+    """Returns the run that a call joins, or makes the call the holder's successor."""
+    store = context.store
+    cancel_signal = store.notifications.get(holder.run, signal_suffix(notifications.CANCEL_SIGNAL))
+    # A run that sends its own next one neither joins nor cancels itself, nor replaces a newer call.
+    may_go_on = cancel_signal is None and not _is_from(command, holder.run)
+    replaces = options.on_conflict == OnConflict.REPLACE and not _is_from(command, holder.run)
+    if holder.successor is not None:
+        if not replaces:
+            return holder.successor
+        cancel(context, holder.successor)
+    elif may_go_on and not replaces:
+        return holder.run
+    due_ms = command.execute_at_ms or context.now_ms
+    accept(context, replace(command, sink=None, execute_at_ms=due_ms))
+    store.timers.delete(timer_key(due_ms, TimerKind.START, command.id, 0))
+    store.unique.put(options.group, KeyHolder(holder.run, command.id))
+    if may_go_on and replaces:  # a second signal would interrupt its cleanup
+        cancel(context, holder.run)
+    return command.id
+
+
+def _repeat(
+    context: ApplyContext, command: Invoke, options: CoalescingOptions, run: InvocationId
+) -> Existing:
+    """Answers a call that has been accepted before, and leaves the key's holder alone."""
+    row = context.store.invocations.get(run)
+    # Results are retained for as long as calls may be repeated, unless the run never started.
+    existing = (
+        Existing(0, CANCELED, 0) if row is None else describe_existing(context.store, run, row)
+    )
+    _send_id(context, options, run)
+    if existing.result is None:
+        add_caller(context, run, command.sink or options.notified)
+    elif command.sink is not None:
+        context.send(command.sink.caller, encode_completion(command.sink, existing.result))
+    return replace(existing, is_repeat=True, run=run)
+
+
+def _is_from(command: Invoke, run: InvocationId) -> bool:
+    return command.source.kind in FROM_SERVICES and command.source.invocation == run
+
+
+def _send_id(context: ApplyContext, options: CoalescingOptions, run: InvocationId) -> None:
+    if (sink := options.notified) is not None:
+        payload = notifications.invocation_id(sink.completion_id, format_invocation_id(run))
+        context.send(sink.caller, Complete(sink, payload, False))

@@ -1,0 +1,514 @@
+"""Decides which invocation of a pool starts next, and counts those that run.
+
+Pools form a tree (``engine/tables/pools.py``). A branch has a turn in a line of its parent exactly
+while it has room and something that could start. There is a line for each urgency. The next start
+walks from the outermost pool down, and always takes the first turn. Then the branch goes behind the
+others. So the branches of a pool take turns, and a full one is never looked at. All steps take a
+few look-ups, however many invocations wait.
+
+Rules can change at any time, and rates allow starts later. So turns are checked when they are used,
+and ``refresh`` finds those that are missing.
+"""
+
+from msgspec.structs import replace
+
+from perdure.core.ids import InvocationId
+from perdure.core.invariant import invariant
+from perdure.core.limits import POOLS_PER_RECORD_MAX
+from perdure.engine.commands.apply_version import FLOW_CONTROL
+from perdure.engine.pools.rates import after_start, latest_arrival_us, next_start_ms
+from perdure.engine.pools.rules import rule_of
+from perdure.engine.tables.invocations import PRIORITY_DEFAULT, PRIORITY_LOWEST
+from perdure.engine.tables.keys import sequence_suffix
+from perdure.engine.tables.objects import Lock, WaitingQueue
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.pools import (
+    EMPTY,
+    STARTED,
+    FifoRange,
+    Pool,
+    branch_line,
+    is_pool,
+    is_queue,
+    lock_of_queue,
+    parent_of,
+    pool_of_queue,
+    root_of,
+    time_key,
+    turn_key,
+)
+from perdure.engine.tables.ruleset import Rule
+
+FREE = InvocationId(b"")
+"""Holder of a lock that passes from one invocation to the next, within one record."""
+
+_URGENT_STARTS = 15
+"""After so many starts in a row, a less urgent one is next."""
+_STARTS_CYCLE = (_URGENT_STARTS + 1) * 420
+"""Then the order of the less urgent ones starts over, whatever their number."""
+_FORGET_MS = 10_000
+"""Rates that no longer matter are removed at multiples of this time."""
+_NO_RULE = Rule()
+
+
+class PoolTree:
+    """The pools of a partition while one record is applied.
+
+    - ``open``: outermost pools in which something may start at the end of the record.
+    - ``freed_locks``: locks of objects that pass on at the end of the record.
+    - ``starts``: invocations that have left their queues with this record.
+    """
+
+    __slots__ = ("_now_ms", "_rated", "_store", "freed_locks", "open", "starts")
+
+    def __init__(self, store: PartitionStore, now_ms: int) -> None:
+        self._store = store
+        self._now_ms = now_ms
+        self._rated: dict[bytes, None] = {}  # pools that need another time in ``pool_times``
+        self.open: dict[bytes, None] = {}
+        self.freed_locks: list[bytes] = []
+        self.starts = 0
+
+    # --- Places -----------------------------------------------------------------------------------
+
+    def take_slot(self, pools: tuple[bytes, ...], queue: bytes, is_new: bool) -> bool:
+        """Lets an invocation run if there is room in all its pools, and no other one comes first.
+
+        An exclusive call that hasn't started also needs the free lock of its object.
+        """
+        if not self._has_slot(pools, queue, is_new, may_overtake=False):
+            return False
+        for pool in pools:
+            self._occupy(pool, self._store.pools.get(pool) or EMPTY, is_new)
+        return True
+
+    def keep_slot(self, pools: tuple[bytes, ...]) -> None:
+        """Counts an invocation that runs already, even if there is no room."""
+        for pool in pools:
+            self._occupy(pool, self._store.pools.get(pool) or EMPTY, is_new=False)
+            self.refresh(pool)
+
+    def give_back(self, pools: tuple[bytes, ...]) -> None:
+        """Frees the places of an invocation that no longer runs."""
+        for pool in reversed(pools):
+            row = self._store.pools.get(pool) or EMPTY
+            self._put(pool, replace(row, usage=row.usage - 1))
+            if row.waiting:
+                self.refresh(pool)
+        self.open[pools[0]] = None
+
+    def find_full_queue(
+        self, pools: tuple[bytes, ...], queue: bytes
+    ) -> tuple[bytes, str, int] | None:
+        """Returns a pool in which no further invocation may wait, if a new one would have to.
+
+        With it come the pattern of its rule, and the time in ms until the next start of its rate.
+        """
+        for pool in pools:
+            matched = rule_of(self._store.ruleset, pool)
+            if matched is None or matched[1].queue is None:
+                continue
+            row = self._store.pools.get(pool) or EMPTY
+            if row.waiting >= matched[1].queue and not self._has_slot(
+                pools, queue, is_new=True, may_overtake=True
+            ):
+                due_ms = max(next_start_ms(row.arrival_us, matched[1]), row.held_until_ms)
+                return pool, matched[0], max(due_ms - self._now_ms, 0)
+        return None
+
+    def _has_slot(
+        self, pools: tuple[bytes, ...], queue: bytes, is_new: bool, may_overtake: bool
+    ) -> bool:
+        """Returns whether an invocation can run now.
+
+        ``may_overtake``: even if others wait for the next start of a rate, which is due just now.
+        """
+        store = self._store
+        is_waited_for = False
+        for pool in pools:
+            row = store.pools.get(pool) or EMPTY
+            if row.held_until_ms:
+                return False
+            matched = rule_of(store.ruleset, pool)
+            if matched is not None:
+                if not _has_capacity(row, matched[1]):
+                    return False
+                if is_new and matched[1].rate is not None:
+                    is_due = next_start_ms(row.arrival_us, matched[1]) <= self._now_ms
+                    if not is_due or (row.waiting and not may_overtake):
+                        return False
+            is_waited_for = is_waited_for or row.waiting > 0
+        if is_waited_for and store.pools.get(queue) is not None:
+            return False  # others came first
+        return not is_new or _is_free(store, lock_of_queue(queue))
+
+    def _occupy(self, pool: bytes, row: Pool, is_new: bool) -> None:
+        """Counts an invocation that starts."""
+        arrival_us = row.arrival_us
+        starts = row.starts
+        matched = rule_of(self._store.ruleset, pool) if is_new else None
+        if matched is not None and matched[1].rate is not None:
+            arrival_us = after_start(arrival_us, matched[1], self._now_ms)
+            self._rated[pool] = None
+        if len(row.lines) > 1 and parent_of(pool) is None:
+            starts = (starts + 1) % _STARTS_CYCLE
+        usage = row.usage + 1
+        self._store.pools.put(pool, replace(row, usage=usage, arrival_us=arrival_us, starts=starts))
+
+    # --- Queues -----------------------------------------------------------------------------------
+
+    def enqueue(self, queue: bytes, line: int, value: bytes) -> int:
+        """Adds an invocation to a line of a queue, and returns its position there."""
+        row, position = self._append(queue, self._store.pools.get(queue) or EMPTY, line, value)
+        self._store.pools.put(queue, replace(row, waiting=row.waiting + 1))
+        self._count_waiting(queue, 1)
+        self.refresh(queue)
+        self.open[root_of(queue)] = None
+        return position
+
+    def dequeue(self, queue: bytes, line: int, position: int) -> None:
+        """Takes an invocation out of its queue before its turn."""
+        self._take_out(queue, line, position)
+        self.refresh(queue)
+
+    def take_next(self, root: bytes) -> bytes | None:
+        """Takes the next invocation that can start in an outermost pool, and gives it its places.
+
+        Its object's lock is free if it needs that. Returns None if nothing can start.
+        """
+        store = self._store
+        while (candidate := self._walk(root)) is not None:
+            path, line = candidate
+            queue = path[-1]
+            is_new = line.number & 1 == 1  # odd lines hold invocations that have not run yet
+            if is_new and not _is_free(store, lock_of_queue(queue)):
+                self._park(queue)
+                continue
+            value = self._first(queue, line)
+            self._take_out(queue, line.number, line.head)
+            for pool in path:
+                if is_pool(pool):
+                    self._occupy(pool, store.pools.get(pool) or EMPTY, is_new)
+            for branch in reversed(path[1:]):
+                self._rotate_branch(branch, line.number >> 1)
+            return value
+        return None
+
+    def unpark(self, queue: bytes) -> None:
+        """Gives a queue its turns again, because the lock of its object is free."""
+        row = self._store.pools.get(queue)
+        if row is not None and row.is_parked:
+            self._store.pools.put(queue, replace(row, is_parked=False))
+            self.refresh(queue)
+
+    def refresh(self, key: bytes) -> None:
+        """Corrects the turns of a branch, and those above it if that matters to them."""
+        while (parent := parent_of(key)) is not None:
+            row = self._store.pools.get(key) or EMPTY
+            startable = self._startable(key, row)
+            held = _held(row)
+            if startable == held:
+                return
+            for number in held:
+                if number not in startable:
+                    self._dequeue_branch(parent, key, number)
+            for number in startable:
+                if number not in held:
+                    self._enqueue_branch(parent, key, number)
+            key = parent
+
+    # --- Rates ------------------------------------------------------------------------------------
+
+    def hold(self, pool: bytes, duration_ms: int) -> None:
+        """Lets nothing start in a pool for a while. An earlier hold is never shortened."""
+        row = self._store.pools.get(pool) or EMPTY
+        until_ms = max(row.held_until_ms, self._now_ms + duration_ms)
+        self._store.pools.put(pool, replace(row, held_until_ms=until_ms))
+        self._rated[pool] = None
+        self.refresh(pool)
+
+    def wake_rate_limited(self, at_ms: int) -> bool:
+        """Gives pools their turns again whose rates allow a start now.
+
+        ``at_ms``: time of the timer. If the clock went back since, its pools get another one.
+        Returns whether there are more of them.
+        """
+        store = self._store
+        until_ms = max(self._now_ms, at_ms)
+        rows = store.pool_times.scan(b"", POOLS_PER_RECORD_MAX)
+        due = [key for key, _ in rows if int.from_bytes(key[:8]) <= until_ms]
+        for key in due:
+            pool = key[8:]
+            store.pool_times.delete(key)
+            row = store.pools.get(pool)
+            if row is not None:
+                held_until_ms = row.held_until_ms if row.held_until_ms > until_ms else 0
+                store.pools.put(pool, replace(row, look_at_ms=0, held_until_ms=held_until_ms))
+                self._rated[pool] = None
+                self.refresh(pool)
+                self.open[root_of(pool)] = None
+        return len(due) == POOLS_PER_RECORD_MAX
+
+    def on_rule_changed(self, pool: bytes) -> None:
+        """Corrects the turns of a pool, and what earlier starts mean for its rate."""
+        row = self._store.pools.get(pool)
+        matched = rule_of(self._store.ruleset, pool)
+        if row is not None and row.arrival_us:
+            rule = matched[1] if matched is not None else _NO_RULE
+            arrival_us = latest_arrival_us(row.arrival_us, rule, self._now_ms)
+            self._store.pools.put(pool, replace(row, arrival_us=arrival_us))
+            self._rated[pool] = None
+        self.refresh(pool)
+        self.open[root_of(pool)] = None
+
+    def plan_wakeups(self) -> list[int]:
+        """Stores when pools with a rate have to be looked at next. Returns the new times."""
+        store = self._store
+        times = []
+        for pool in self._rated:
+            row = store.pools.get(pool)
+            if row is None:
+                continue
+            matched = rule_of(store.ruleset, pool)
+            rule = matched[1] if matched is not None else _NO_RULE
+            if row.arrival_us <= self._now_ms * 1000 or rule.rate is None:
+                row = replace(row, arrival_us=0)
+            at_ms = row.held_until_ms
+            if row.arrival_us and not at_ms:
+                at_ms = next_start_ms(row.arrival_us, rule)
+                if at_ms <= self._now_ms or not any(line.number < STARTED for line in row.lines):
+                    at_ms = (row.arrival_us // 1000 // _FORGET_MS + 1) * _FORGET_MS
+            if at_ms != row.look_at_ms:
+                if row.look_at_ms:
+                    store.pool_times.delete(time_key(row.look_at_ms, pool))
+                if at_ms:
+                    store.pool_times.put(time_key(at_ms, pool), 0)
+                    times.append(at_ms)
+            self._put(pool, replace(row, look_at_ms=at_ms))
+        return times
+
+    # --- The walk ---------------------------------------------------------------------------------
+
+    def _walk(self, root: bytes) -> tuple[list[bytes], FifoRange] | None:
+        """Returns the keys from a pool down to the queue that is next, and the line in it."""
+        store = self._store
+        while (row := store.pools.get(root)) is not None:
+            numbers = self._startable(root, row)
+            if not numbers:
+                return None
+            priority = self._choose_priority(root, row, numbers)
+            path = [root]
+            is_valid = True
+            while is_valid and not is_queue(path[-1]):
+                line = _next_line(row, priority, numbers)
+                key = self._first(path[-1], line)
+                path.append(key)
+                row = store.pools.get(key) or EMPTY
+                numbers = self._startable(key, row)
+                is_valid = line.number in numbers
+                if line.number >= STARTED:
+                    numbers = (line.number,)
+            if is_valid:
+                # Invocations that ran before go first. Their line has the lower number.
+                return path, next(each for each in row.lines if each.number >> 1 == priority)
+            self.refresh(path[-1])  # a rule has changed, or a rate
+        return None
+
+    def _startable(self, key: bytes, row: Pool) -> tuple[int, ...]:
+        """Returns the lines of the parent in which a branch has something that could start."""
+        if not row.lines or row.held_until_ms:
+            return ()
+        if is_queue(key):
+            # If the lock is held, its holder may still wait here to continue.
+            lines = [line.number for line in row.lines if not row.is_parked or not line.number & 1]
+            if self._store.apply_version == FLOW_CONTROL:  # the only one with a single line
+                return (PRIORITY_DEFAULT,) if lines else ()
+            return tuple(sorted(map(branch_line, lines)))
+        numbers = tuple([line.number for line in row.lines])
+        matched = rule_of(self._store.ruleset, key) if is_pool(key) else None
+        if matched is None:
+            return numbers
+        if not _has_capacity(row, matched[1]):
+            return ()
+        if matched[1].rate is not None and self._now_ms < next_start_ms(row.arrival_us, matched[1]):
+            self._rated[key] = None
+            return tuple([number for number in numbers if number >= STARTED])
+        return numbers
+
+    def _choose_priority(self, root: bytes, row: Pool, numbers: tuple[int, ...]) -> int:
+        """Returns the lowest number, which is the most urgent, or sometimes one of the others."""
+        if len(numbers) == 1:
+            return numbers[0] & PRIORITY_LOWEST
+        priorities = sorted({number & PRIORITY_LOWEST for number in numbers})
+        turn, is_other = divmod(row.starts, _URGENT_STARTS + 1)
+        if len(priorities) == 1 or is_other < _URGENT_STARTS:
+            return priorities[0]
+        return priorities[-1 - turn % (len(priorities) - 1)]
+
+    def _park(self, queue: bytes) -> None:
+        """Puts a queue into the inbox of its object, whose lock is held."""
+        store = self._store
+        group = lock_of_queue(queue)
+        row = self._store.pools.get(queue)
+        assert group is not None
+        assert row is not None
+        lock = store.locks.get(group)
+        assert lock is not None
+        store.inbox.put(group, sequence_suffix(lock.tail), WaitingQueue(queue))
+        store.locks.put(group, Lock(lock.holder, lock.acquired_at_ms, lock.head, lock.tail + 1))
+        store.pools.put(queue, replace(row, is_parked=True))
+        self.refresh(queue)
+
+    # --- Turns and lines --------------------------------------------------------------------------
+
+    def _rotate_branch(self, key: bytes, priority: int) -> None:
+        """Puts a branch behind the others. It loses the turns that it can't use now."""
+        parent = parent_of(key)
+        row = self._store.pools.get(key) or EMPTY
+        assert parent is not None
+        startable = self._startable(key, row)
+        held = _held(row)
+        if startable == held and self._is_alone(parent, priority):
+            return
+        stays = self._stays_first(key, row)
+        for number in held:
+            if number not in startable or (number & PRIORITY_LOWEST == priority and not stays):
+                self._dequeue_branch(parent, key, number)
+        for number in startable:
+            if number not in held or (number & PRIORITY_LOWEST == priority and not stays):
+                self._enqueue_branch(parent, key, number)
+
+    def _is_alone(self, parent: bytes, priority: int) -> bool:
+        """Returns whether only one branch of a pool has something of this urgency."""
+        lines = (self._store.pools.get(parent) or EMPTY).lines
+        counts = [line.count for line in lines if line.number & PRIORITY_LOWEST == priority]
+        return counts == [1]
+
+    def _stays_first(self, key: bytes, row: Pool) -> bool:
+        """Returns whether a pool has another turn at once, as the weight of its rule says."""
+        matched = rule_of(self._store.ruleset, key) if is_pool(key) else None
+        weight = matched[1].weight if matched is not None else 1
+        starts = row.starts + 1 if row.starts + 1 < weight else 0
+        if starts != row.starts:
+            self._store.pools.put(key, replace(row, starts=starts))
+        return starts > 0
+
+    def _enqueue_branch(self, parent: bytes, key: bytes, number: int) -> None:
+        above, position = self._append(parent, self._store.pools.get(parent) or EMPTY, number, key)
+        self._store.pools.put(parent, above)
+        row = self._store.pools.get(key) or EMPTY
+        if number == PRIORITY_DEFAULT:
+            row = replace(row, turn=position + 1)
+        else:
+            row = replace(row, turns=(*row.turns, (number, position)))
+        self._store.pools.put(key, row)
+
+    def _dequeue_branch(self, parent: bytes, key: bytes, number: int) -> None:
+        row = self._store.pools.get(key) or EMPTY
+        if number == PRIORITY_DEFAULT:
+            position = row.turn - 1
+            row = replace(row, turn=0)
+        else:
+            position = dict(row.turns)[number]
+            row = replace(row, turns=tuple(each for each in row.turns if each[0] != number))
+        above = self._store.pools.get(parent) or EMPTY
+        self._put(parent, self._remove(parent, above, number, position))
+        self._put(key, row)
+
+    def _take_out(self, queue: bytes, line: int, position: int) -> None:
+        row = self._store.pools.get(queue)
+        assert row is not None
+        row = self._remove(queue, row, line, position)
+        self._put(queue, replace(row, waiting=row.waiting - 1))
+        self._count_waiting(queue, -1)
+
+    def _count_waiting(self, queue: bytes, change: int) -> None:
+        pool: bytes | None = pool_of_queue(queue)
+        while pool is not None:
+            row = self._store.pools.get(pool) or EMPTY
+            self._put(pool, replace(row, waiting=row.waiting + change))
+            pool = parent_of(pool)
+
+    def _put(self, key: bytes, row: Pool) -> None:
+        """Writes a row, or deletes it if nothing is left in it."""
+        is_used = row.usage or row.waiting or row.lines or row.turn or row.turns
+        if is_used or row.look_at_ms or row.held_until_ms:
+            self._store.pools.put(key, row)
+        else:
+            self._store.pools.delete(key)
+
+    def _append(self, key: bytes, row: Pool, number: int, value: bytes) -> tuple[Pool, int]:
+        """Returns the row with one more value at the end of a line, and its position.
+
+        The two lines of an urgency share their positions. So their first values can be compared.
+        """
+        tail = 0
+        line = None
+        for current in row.lines:
+            if current.number == number:
+                line = current
+            if (current.number ^ number) & PRIORITY_LOWEST == 0:
+                tail = max(tail, current.tail)
+        head, count = (line.head, line.count) if line is not None else (tail, 0)
+        self._store.pool_turns.put(turn_key(key, number, tail), value)
+        return _with_line(row, FifoRange(number, head, tail + 1, count + 1)), tail
+
+    def _remove(self, key: bytes, row: Pool, number: int, position: int) -> Pool:
+        """Returns the row without the value at a position, which stays empty."""
+        line = next(each for each in row.lines if each.number == number)
+        self._store.pool_turns.delete(turn_key(key, number, position))
+        head = line.head
+        if position == head and line.count > 1:
+            head += 1
+            while self._store.pool_turns.get(turn_key(key, number, head)) is None:
+                head += 1
+        return _with_line(row, FifoRange(number, head, line.tail, line.count - 1))
+
+    def _first(self, key: bytes, line: FifoRange) -> bytes:
+        """Returns the value at the head of a line, which is never empty."""
+        value = self._store.pool_turns.get(turn_key(key, line.number, line.head))
+        invariant(value is not None, "the head of a line has a value", key=key)
+        assert value is not None
+        return value
+
+
+def _has_capacity(row: Pool, rule: Rule) -> bool:
+    return rule.concurrency is None or row.usage < rule.concurrency
+
+
+def _is_free(store: PartitionStore, lock: bytes | None) -> bool:
+    held = store.locks.get(lock) if lock is not None else None
+    return held is None or held.holder == FREE
+
+
+def _held(row: Pool) -> tuple[int, ...]:
+    """Returns the lines of its parent in which a branch has a turn."""
+    if not row.turns:
+        return (PRIORITY_DEFAULT,) if row.turn else ()
+    numbers = [number for number, _ in row.turns]
+    return tuple(sorted([*numbers, PRIORITY_DEFAULT] if row.turn else numbers))
+
+
+def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> FifoRange:
+    """Returns the line of an urgency whose first branch has waited longest, among some lines."""
+    lines = [
+        line
+        for line in row.lines
+        if line.number & PRIORITY_LOWEST == priority and line.number in numbers
+    ]
+    return lines[0] if len(lines) == 1 else min(lines, key=_head)
+
+
+def _with_line(row: Pool, line: FifoRange) -> Pool:
+    """Returns the row with a line changed. An empty line starts over."""
+    others = [each for each in row.lines if each.number != line.number]
+    lines = [*others, line] if line.count else others
+    return replace(row, lines=tuple(sorted(lines, key=_number) if len(lines) > 1 else lines))
+
+
+def _number(line: FifoRange) -> int:
+    return line.number
+
+
+def _head(line: FifoRange) -> int:
+    return line.head

@@ -1,0 +1,191 @@
+"""Places in shared pools, which invocations of all partitions ask for by messages.
+
+::
+
+    invocation's partition                                  pool's home
+    wants to run            ── AcquirePlace(ticket) ──→     room: runs; else it waits in a queue
+    runs, or asks the next  ←── AnswerPlace(ticket) ───     its turn has come
+    ends, suspends, …       ── ReleasePlace(ticket) ──→     the next one has its turn
+
+An answer counts only for the ticket that the invocation has now. For each request, its partition
+sends exactly one ``ReleaseSlot``, even if no answer has come yet. Messages arrive in order and
+once. So each place is given back, whatever happens to invocation and nodes.
+"""
+
+from msgspec.structs import replace
+
+from perdure.core.ids import InvocationId
+from perdure.core.limits import OUTBOX_ERA_COUNT
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import CallDecided
+from perdure.engine.commands.effects import HoldBack
+from perdure.engine.commands.pool_commands import AcquireSlot, HoldPool, ReleaseSlot, SlotDecision
+from perdure.engine.pools.queue import PoolTree
+from perdure.engine.pools.rules import rule_of
+from perdure.engine.tables.invocations import SourceKind, Spec
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.pools import (
+    PoolMember,
+    PoolTicket,
+    home_key,
+    member_key,
+    path_of,
+    pool_of_queue,
+    shared_queue,
+)
+from perdure.engine.tables.rule_table import RuleTable
+from perdure.engine.tables.ruleset import RANK_DEFAULT
+from perdure.engine.tables.timers import POOL_TICKET_COUNTER
+
+# --- On the side of the invocation ----------------------------------------------------------------
+
+
+def request_first_slot(
+    context: ApplyContext, target: InvocationId, spec: Spec, is_new: bool
+) -> None:
+    """Asks the first shared pool of an invocation for a place. ``is_new``: it hasn't started."""
+    store, flow = context.store, spec.flow
+    assert flow is not None
+    order = entry_order(store.ruleset, flow.pools)
+    is_request = (
+        is_new and spec.accepted_lsn == context.lsn and spec.source.kind == SourceKind.INGRESS
+    )
+    may_reject = is_request and any(
+        (matched := rule_of(store.ruleset, pool)) is not None and matched[1].queue is not None
+        for name in flow.pools
+        for pool in path_of(name)
+    )
+    ticket = PoolTicket(
+        new_number(store), 0, context.now_ms, may_reject, order if order != flow.pools else ()
+    )
+    request_slot(context, target, spec, ticket, is_new)
+
+
+def request_next_slot(
+    context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket, is_new: bool
+) -> bool:
+    """Asks the next shared pool after one has granted a place. Returns False if that was the last.
+
+    ``ticket``: the invocation's, before the answer.
+    """
+    assert spec.flow is not None
+    granted = ticket.granted + 1
+    if granted < len(spec.flow.pools):
+        changed = replace(ticket, granted=granted, requested_at_ms=context.now_ms)
+        request_slot(context, target, spec, changed, is_new)
+        return True
+    context.store.pool_tickets.put(target, replace(ticket, granted=granted, may_reject=False))
+    if ticket.may_reject:
+        context.actions.append(CallDecided(target, None))
+    return False
+
+
+def new_number(store: PartitionStore) -> int:
+    """Returns a new number for a ticket."""
+    number = last_number(store) + 1
+    store.sequences.put(POOL_TICKET_COUNTER, number)
+    return number
+
+
+def last_number(store: PartitionStore) -> int:
+    """Returns the number of the last ticket. After a loss, no lost ticket has a higher one."""
+    last = store.sequences.get(POOL_TICKET_COUNTER) or 0
+    return max(last, store.lost_epoch * OUTBOX_ERA_COUNT)
+
+
+def entry_order(ruleset: RuleTable, pools: tuple[str, ...]) -> tuple[str, ...]:
+    """Returns shared pools in the order in which an invocation enters them.
+
+    Each rule of a shared pool has a rank. So without ranks, nothing waits, and any order will do.
+    """
+    ranks = ruleset.ranks
+    if len(pools) < 2 or not ranks:
+        return pools
+    return tuple(
+        sorted(pools, key=lambda pool: (ranks.get(pool.partition("/")[0], RANK_DEFAULT), pool))
+    )
+
+
+def request_slot(
+    context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket, is_new: bool
+) -> None:
+    """Asks the next pool of a ticket for a place."""
+    flow = spec.flow
+    assert flow is not None
+    context.store.pool_tickets.put(target, ticket)
+    pool, service = ticket.pools(flow)[ticket.granted], spec.target.service
+    request = AcquireSlot(
+        target, ticket.number, pool, service, flow.priority, is_new, ticket.may_reject
+    )
+    context.send_by_key(home_key(pool), request)
+
+
+def request_hold(context: ApplyContext, spec: Spec, effect: HoldBack) -> None:
+    """Asks a shared pool to hold back its members, if the invocation is one of them."""
+    pools = spec.flow.pools if spec.flow is not None else ()
+    if any(effect.pool.encode() in path_of(pool) for pool in pools):
+        context.send_by_key(home_key(effect.pool), HoldPool(effect.pool, effect.duration_ms))
+
+
+# --- At the home of the pool ----------------------------------------------------------------------
+
+
+def acquire_slot(context: ApplyContext, command: AcquireSlot) -> None:
+    """Gives an invocation a place, or puts it into a queue of the pool."""
+    tree, store = context.pool_tree(), context.store
+    id, ticket, pool = command.id, command.ticket, command.pool
+    pools, queue = path_of(pool), shared_queue(pool, command.service)
+    key = member_key(pools[0], id)
+    if (known := store.pool_members.get(key)) is not None:
+        remove_member(context, key, known)  # its release was lost
+    if command.is_held:
+        tree.keep_slot(pools)
+        store.pool_members.put(key, PoolMember(ticket, queue, True, 0, 0, context.now_ms))
+        return
+    if tree.take_slot(pools, queue, command.is_new):
+        store.pool_members.put(key, PoolMember(ticket, queue, True, 0, 0, context.now_ms))
+        context.send(id, SlotDecision(id, ticket, pool))
+        return
+    if command.may_reject:
+        full = tree.find_full_queue(pools, queue)
+        if full is not None:
+            _, pattern, retry_after_ms = full
+            context.send(id, SlotDecision(id, ticket, pool, False, pattern, retry_after_ms))
+            return
+        context.send(id, SlotDecision(id, ticket, pool, is_granted=False))
+    line = 2 * command.priority + command.is_new
+    position = tree.enqueue(queue, line, id)
+    member = PoolMember(ticket, queue, False, line, position, context.now_ms)
+    store.pool_members.put(key, member)
+
+
+def release_slot(context: ApplyContext, command: ReleaseSlot) -> None:
+    """Frees the place of an invocation, or takes it out of its queue."""
+    key = member_key(path_of(command.pool)[0], command.id)
+    member = context.store.pool_members.get(key)
+    if member is not None and member.ticket == command.ticket:  # else it was refused, or forgotten
+        remove_member(context, key, member)
+
+
+def remove_member(context: ApplyContext, key: bytes, member: PoolMember) -> None:
+    """Frees the place of an invocation, or takes it out of its queue. ``key``: its row's."""
+    context.store.pool_members.delete(key)
+    tree = context.pool_tree()
+    if member.is_running:
+        tree.give_back(path_of(pool_of_queue(member.queue).decode()))
+    else:
+        tree.dequeue(member.queue, member.line, member.position)
+
+
+def grant_next(context: ApplyContext, tree: PoolTree, root: bytes) -> bool:
+    """Gives a place to the next invocation in a shared pool. Returns False if none can start."""
+    value = tree.take_next(root)
+    if value is None:
+        return False
+    key, id = member_key(root, value), InvocationId(value)
+    member = context.store.pool_members.get(key)
+    assert member is not None
+    running = PoolMember(member.ticket, member.queue, True, 0, 0, context.now_ms)
+    context.store.pool_members.put(key, running)
+    context.send(id, SlotDecision(id, member.ticket, pool_of_queue(member.queue).decode()))
+    return True

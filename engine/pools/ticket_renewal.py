@@ -1,0 +1,137 @@
+"""Has invocations ask shared pools for their places again.
+
+That is needed after a loss of records, and if the pools' order has changed. There may be many
+invocations. So a record processes some of them, and a timer continues with the others.
+"""
+
+from msgspec.structs import replace
+
+from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId, partition_key_of, partition_of
+from perdure.core.limits import POOLS_PER_RECORD_MAX
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import CallDecided
+from perdure.engine.commands.apply_version import SHARED_POOLS
+from perdure.engine.commands.pool_commands import AcquireSlot, ForgetMembers, ReleaseSlot
+from perdure.engine.pools.shared_pools import (
+    entry_order,
+    last_number,
+    new_number,
+    remove_member,
+    request_first_slot,
+    request_slot,
+)
+from perdure.engine.tables.invocations import Inboxed, Spec
+from perdure.engine.tables.pools import PoolTicket, home_key
+from perdure.engine.tables.timers import TimerKind
+
+_NEW_ORDER = (1 << 32) - 1
+"""Stands for a change of the order, where otherwise the partition is that has lost records."""
+
+
+def report_members(context: ApplyContext, lost: int) -> None:
+    """Has the pools of other partitions recount this partition's invocations after a loss.
+
+    ``lost``: the partition that has lost records. If it is this one, all others recount.
+
+    All get new tickets, because earlier answers may still arrive. Until the reports have arrived,
+    more invocations may run than the rules allow.
+    """
+    if context.store.apply_version < SHARED_POOLS:
+        return
+    last = last_number(context.store)
+    for partition in _partitions_to_inform(context, lost):
+        context.send_to_partition(partition, 0, ForgetMembers(context.partition))
+    _renew(context, b"", lost, last)
+
+
+def on_order_changed(context: ApplyContext) -> None:
+    """Has invocations that wait for several pools enter them in the present order.
+
+    They free their places. So all wait in the same order, and never for each other in a circle.
+    """
+    _renew(context, b"", _NEW_ORDER, last_number(context.store))
+
+
+def continue_renewal(context: ApplyContext, target: InvocationId, reason: int, last: int) -> None:
+    """Continues after an invocation, when the timer has fired."""
+    _renew(context, context.store.pool_tickets.after(target), reason, last)
+
+
+def forget_members(context: ApplyContext, command: ForgetMembers) -> None:
+    """Frees the places of all invocations of a partition, which will report them again."""
+    members, lower = context.store.pool_members, b""
+    while rows := members.scan(lower, POOLS_PER_RECORD_MAX):
+        for key, member in rows:
+            id = InvocationId(key[-INVOCATION_ID_BYTES:])
+            if partition_of(partition_key_of(id), context.partition_count) == command.partition:
+                remove_member(context, key, member)
+        lower = members.after(rows[-1][0])
+
+
+def _partitions_to_inform(context: ApplyContext, lost: int) -> list[int]:
+    if lost != context.partition:
+        return [lost]
+    return [each for each in range(context.partition_count) if each != lost]
+
+
+def _renew(context: ApplyContext, lower: bytes, reason: int, last: int) -> None:
+    """Renews tickets with numbers up to ``last``. Later ones are right."""
+    store = context.store
+    rows = store.pool_tickets.scan(lower, POOLS_PER_RECORD_MAX)
+    for key, ticket in rows:
+        if ticket.number > last:
+            continue
+        target = InvocationId(key)
+        row = store.invocations.get(target)
+        assert row is not None
+        if reason == _NEW_ORDER:
+            _enter_in_order(context, target, row.spec, ticket, isinstance(row, Inboxed))
+        else:
+            _report(context, target, row.spec, ticket, isinstance(row, Inboxed), reason)
+    if len(rows) == POOLS_PER_RECORD_MAX:
+        target = InvocationId(rows[-1][0])
+        context.set_timer(context.now_ms, TimerKind.RENEW_TICKETS, target, last, reason)
+
+
+def _enter_in_order(
+    context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket, is_new: bool
+) -> None:
+    assert spec.flow is not None
+    pools = ticket.pools(spec.flow)
+    if ticket.granted < len(pools) and entry_order(context.store.ruleset, pools) != pools:
+        context.leave_shared_pools(target, spec.flow)
+        _accept(context, target, ticket)
+        request_first_slot(context, target, spec, is_new)
+
+
+def _report(
+    context: ApplyContext,
+    target: InvocationId,
+    spec: Spec,
+    ticket: PoolTicket,
+    is_new: bool,
+    lost: int,
+) -> None:
+    assert spec.flow is not None
+    pools = ticket.pools(spec.flow)
+    requested = pools[: ticket.granted + 1]
+    homes = {partition_of(home_key(pool), context.partition_count) for pool in requested}
+    if homes.isdisjoint(_partitions_to_inform(context, lost)):
+        return
+    for pool in requested:  # also in pools that have lost nothing: the number of the ticket changes
+        context.send_by_key(home_key(pool), ReleaseSlot(target, ticket.number, pool))
+    renewed = replace(ticket, number=new_number(context.store), may_reject=False)
+    context.store.pool_tickets.put(target, renewed)
+    _accept(context, target, ticket)
+    service = spec.target.service
+    for pool in pools[: ticket.granted]:
+        held = AcquireSlot(target, renewed.number, pool, service, 0, is_new, False, is_held=True)
+        context.send_by_key(home_key(pool), held)
+    if ticket.granted < len(pools):
+        request_slot(context, target, spec, renewed, is_new)
+
+
+def _accept(context: ApplyContext, target: InvocationId, ticket: PoolTicket) -> None:
+    """Answers the client of a call, if a pool could have refused it until now."""
+    if ticket.may_reject:
+        context.actions.append(CallDecided(target, None))

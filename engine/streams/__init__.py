@@ -1,0 +1,1 @@
+"""Streams: output that can be read while it is being written."""

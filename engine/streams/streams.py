@@ -1,0 +1,328 @@
+"""Applies commands that create, extend, close and delete streams.
+
+Positions are dense: each item begins where the one before ends. Text that was there only changes
+together with a new break (``StreamRewrite``), at or before the first position that differs.
+"""
+
+from collections.abc import Callable
+
+import msgspec
+
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.stream_commands import (
+    CreateStream,
+    DeleteStream,
+    Extension,
+    ForkStream,
+    Producer,
+    Publish,
+    Published,
+    ReleaseFork,
+    StreamAppend,
+    StreamChanged,
+    StreamOutcome,
+    StreamResult,
+    TrimStream,
+)
+from perdure.engine.streams.chunks import (
+    claim_chunk,
+    is_outdated,
+    knows_writers,
+    next_break,
+    note_loss,
+)
+from perdure.engine.tables.streams import (
+    FREE_STREAM_COUNT,
+    ITEM_OVERHEAD_BYTES,
+    STREAM_COUNTER,
+    Stream,
+    StreamItem,
+    StreamSpec,
+    StreamState,
+    StreamWriter,
+    media_type,
+    position_suffix,
+    producer_suffix,
+    stream_group,
+    stream_key,
+    stream_partition_key,
+)
+
+OpenStream = Callable[[ApplyContext, StreamAppend], Stream | StreamResult]
+
+
+def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
+    """Makes a stream. A fork is open once its source has answered."""
+    store = context.store
+    key = stream_key(command.name)
+    known = store.streams.get(key)
+    if known is not None:
+        if known.spec.accepted_lsn == command.accepted_lsn:
+            return _compare(known, command)
+        remove(context, key, known)  # of an earlier invocation with the same id
+    number = (store.sequences.get(STREAM_COUNTER) or 0) + 1
+    store.sequences.put(STREAM_COUNTER, number)
+    if command.accepted_lsn == 0:
+        _count_free(context, 1)
+    spec = StreamSpec(
+        command.name,
+        number,
+        command.content_type,
+        context.now_ms,
+        command.lifetime_ms,
+        command.expires_at_ms,
+        origin=command.origin,
+        accepted_lsn=command.accepted_lsn,
+    )
+    state = StreamState.CLOSED if command.is_closed else StreamState.OPEN
+    first = (next_break(context, (), 0),)
+    stream = Stream(spec, first, 0, 0, 0, context.now_ms, state, lost_epoch=store.lost_epoch)
+    if command.origin is not None:
+        if command.count:  # it waits in the table until it is known what comes before it
+            item, group = StreamItem(command.payload, command.count), stream_group(number)
+            store.stream_items.put(group, position_suffix(0), item, len(item.payload))
+        stream = msgspec.structs.replace(stream, state=StreamState.FORKING)
+        store.streams.put(key, stream)
+        message = ForkStream(command.name, number, command.origin, command.content_type)
+        source = stream_partition_key(command.origin.source)
+        context.send_by_key(source, message)
+        return StreamOutcome(StreamResult.FORKING, stream)
+    if command.count:
+        stream = extend(context, stream, StreamItem(command.payload, command.count))
+    store.streams.put(key, stream)
+    context.actions.append(StreamChanged((key,)))
+    return StreamOutcome(StreamResult.DONE, stream)
+
+
+def _compare(known: Stream, command: CreateStream) -> StreamOutcome:
+    """Returns the outcome for a stream that exists."""
+    if known.state == StreamState.DELETED:
+        return StreamOutcome(StreamResult.TAKEN, known)
+    spec = known.spec
+    expiry = (command.lifetime_ms, command.expires_at_ms)
+    is_same = (
+        spec.origin == command.origin
+        and media_type(command.content_type) in ("", media_type(spec.content_type))
+        and ((spec.lifetime_ms, spec.expires_at_ms) == expiry or (spec.origin and not any(expiry)))
+        and (known.state == StreamState.CLOSED or not command.is_closed)
+    )
+    if not is_same:
+        return StreamOutcome(StreamResult.TAKEN, known)
+    is_forking = known.state == StreamState.FORKING
+    return StreamOutcome(StreamResult.FORKING if is_forking else StreamResult.EXISTS, known)
+
+
+def publish(context: ApplyContext, command: Publish, open_stream: OpenStream) -> Published:
+    """Appends to streams. One append that is refused doesn't concern the others.
+
+    ``open_stream``: ``invocation_streams.open_stream``.
+    """
+    changed: dict[bytes, None] = {}
+    outcomes: list[StreamOutcome] = []
+    for append in command.appends:
+        outcome = _append(context, append, open_stream)
+        outcomes.append(outcome)
+        if outcome.result is StreamResult.DONE:
+            changed[append.stream] = None
+    for extension in command.extensions:
+        outcome = _extend(context, extension)
+        outcomes.append(outcome)
+        if outcome.result is StreamResult.DONE:
+            changed[extension.stream] = None
+    if changed:
+        context.actions.append(StreamChanged(tuple(changed)))
+    return Published(tuple(outcomes))
+
+
+def _append(context: ApplyContext, append: StreamAppend, open_stream: OpenStream) -> StreamOutcome:
+    store = context.store
+    if append.opens is not None:
+        opened = open_stream(context, append)
+        if isinstance(opened, StreamResult):
+            return StreamOutcome(opened)
+        stream: Stream | None = opened
+    else:
+        stream = store.streams.get(append.stream)
+        if stream is not None and stream.spec.number != append.number:
+            stream = None
+    if stream is None or stream.state == StreamState.FORKING:
+        return StreamOutcome(StreamResult.MISSING)
+    if stream.state == StreamState.DELETED:
+        return StreamOutcome(StreamResult.DELETED, stream)
+    if append.attempt < stream.attempt:
+        return StreamOutcome(StreamResult.STALE_ATTEMPT, stream)
+    if append.chunk and is_outdated(context, stream, append):
+        return StreamOutcome(StreamResult.STALE_ATTEMPT, stream)
+    producer = append.producer
+    if producer is not None and (rejection := _check_producer(context, stream, append, producer)):
+        return rejection
+    if stream.state == StreamState.CLOSED:
+        is_repeat = append.closes and not append.count and producer is None
+        return StreamOutcome(StreamResult.DUPLICATE if is_repeat else StreamResult.CLOSED, stream)
+    if append.sequence and append.sequence.encode() <= stream.last_sequence.encode():
+        return StreamOutcome(StreamResult.SEQUENCE_OLD, stream)
+    if stream.lost_epoch != store.lost_epoch:
+        stream = note_loss(context, stream)
+    if producer is not None:
+        suffix = producer_suffix(0 if append.edition else append.attempt, producer.name)
+        chunk = append.chunk if knows_writers(store) else ""
+        writer = StreamWriter(producer.epoch, producer.sequence, 0, chunk)
+        store.stream_writers.put(stream_group(stream.spec.number), suffix, writer)
+    if append.chunk:
+        stream = claim_chunk(context, stream, append)
+    if append.count:
+        stream = extend(context, stream, StreamItem(append.payload, append.count, append.chunk))
+    stream = Stream(
+        stream.spec,
+        stream.breaks,
+        stream.first,
+        stream.tail,
+        stream.size,
+        context.now_ms,
+        StreamState.CLOSED if append.closes else StreamState.OPEN,
+        append.sequence or stream.last_sequence,
+        stream.fork_count,
+        append.attempt,
+        stream.outcome,
+        stream.lost_epoch,
+    )
+    store.streams.put(append.stream, stream)
+    if producer is None:
+        return StreamOutcome(StreamResult.DONE, stream)
+    return StreamOutcome(StreamResult.DONE, stream, producer.epoch, producer.sequence)
+
+
+def _extend(context: ApplyContext, extension: Extension) -> StreamOutcome:
+    store = context.store
+    stream = store.streams.get(extension.stream)
+    if stream is None or stream.state != StreamState.OPEN:
+        return StreamOutcome(StreamResult.CLOSED, stream)
+    group = stream_group(stream.spec.number)
+    suffix = producer_suffix(0, extension.writer)
+    known = store.stream_writers.get(group, suffix)
+    if known is None:  # a later try has written the piece
+        return StreamOutcome(StreamResult.STALE_ATTEMPT, stream)
+    sequence = extension.sequence
+    if sequence != known.sequence + 1:
+        is_repeat = sequence <= known.sequence
+        result = StreamResult.DUPLICATE if is_repeat else StreamResult.SEQUENCE_GAP
+        return StreamOutcome(result, stream, 0, known.sequence)
+    if stream.lost_epoch != store.lost_epoch:
+        stream = note_loss(context, stream)
+    store.stream_writers.put(group, suffix, StreamWriter(0, sequence, 0, known.edition))
+    item = StreamItem(extension.payload, extension.count, known.edition)
+    stream = extend(context, stream, item, context.now_ms)
+    store.streams.put(extension.stream, stream)
+    return StreamOutcome(StreamResult.DONE, stream, 0, sequence)
+
+
+def _check_producer(
+    context: ApplyContext, stream: Stream, append: StreamAppend, producer: Producer
+) -> StreamOutcome | None:
+    """Returns the outcome for a producer whose request isn't the next one, or None."""
+    suffix = producer_suffix(0 if append.edition else append.attempt, producer.name)
+    known = context.store.stream_writers.get(stream_group(stream.spec.number), suffix)
+    if known is None or producer.epoch > known.epoch:
+        if producer.sequence == 0:
+            return None
+        if known is None:
+            return StreamOutcome(StreamResult.SEQUENCE_GAP, stream, producer.epoch, -1)
+        return StreamOutcome(StreamResult.EPOCH_START, stream, known.epoch, known.sequence)
+    if producer.epoch < known.epoch:
+        result = StreamResult.STALE_EPOCH
+    elif producer.sequence <= known.sequence:
+        result = StreamResult.DUPLICATE
+    elif producer.sequence > known.sequence + 1:
+        result = StreamResult.SEQUENCE_GAP
+    else:
+        return None
+    return StreamOutcome(result, stream, known.epoch, known.sequence)
+
+
+def extend(
+    context: ApplyContext, stream: Stream, item: StreamItem, written_at_ms: int = 0
+) -> Stream:
+    """Stores an item at the end of a stream, and returns the stream with its new end.
+
+    The caller writes the row. ``written_at_ms`` 0: that stays as it is.
+    """
+    tail, size = stream.tail + item.count, len(item.payload)
+    group = stream_group(stream.spec.number)
+    context.store.stream_items.put(group, position_suffix(tail), item, size)
+    return Stream(
+        stream.spec,
+        stream.breaks,
+        stream.first,
+        tail,
+        stream.size + size + ITEM_OVERHEAD_BYTES,
+        written_at_ms or stream.written_at_ms,
+        stream.state,
+        stream.last_sequence,
+        stream.fork_count,
+        stream.attempt,
+        stream.outcome,
+        stream.lost_epoch,
+    )
+
+
+def delete(context: ApplyContext, command: DeleteStream) -> StreamOutcome:
+    """Deletes a stream, or keeps it for its forks only."""
+    key = stream_key(command.name)
+    stream = context.store.streams.get(key)
+    if stream is None or command.number not in (0, stream.spec.number):
+        return StreamOutcome(StreamResult.MISSING)
+    if stream.state == StreamState.DELETED:
+        return StreamOutcome(StreamResult.DELETED, stream)
+    if stream.fork_count:
+        kept = msgspec.structs.replace(stream, state=StreamState.DELETED)
+        context.store.streams.put(key, kept)
+    else:
+        remove(context, key, stream)
+    context.actions.append(StreamChanged((key,)))
+    return StreamOutcome(StreamResult.DONE, stream)
+
+
+def remove(context: ApplyContext, key: bytes, stream: Stream) -> None:
+    """Removes all rows of a stream, and releases its source if it is a fork."""
+    store, spec = context.store, stream.spec
+    group = stream_group(spec.number)
+    store.streams.delete(key)
+    store.stream_items.clear(group)
+    store.stream_writers.clear(group)
+    if spec.accepted_lsn == 0:
+        _count_free(context, -1)
+    if spec.origin is not None and stream.state != StreamState.FORKING:
+        source = spec.origin.source
+        message = ReleaseFork(source, spec.name, spec.number)
+        context.send_by_key(stream_partition_key(source), message)
+
+
+def trim(context: ApplyContext, command: TrimStream) -> StreamOutcome:
+    """Drops the oldest items of a stream."""
+    key = stream_key(command.name)
+    stream = context.store.streams.get(key)
+    if stream is None or stream.spec.number != command.number:
+        return StreamOutcome(StreamResult.MISSING)
+    group = stream_group(command.number)
+    first, size = stream.first, stream.size
+    end = position_suffix(command.position)
+    while first < command.position:
+        rows = context.store.stream_items.scan_from(group, position_suffix(first + 1), 64)
+        for suffix, item in rows:
+            if suffix > end:
+                break
+            context.store.stream_items.delete(group, suffix)
+            first = int.from_bytes(suffix)
+            size -= item.size
+        else:
+            if rows:
+                continue
+        break
+    stream = msgspec.structs.replace(stream, first=first, size=size)
+    context.store.streams.put(key, stream)
+    return StreamOutcome(StreamResult.DONE, stream)
+
+
+def _count_free(context: ApplyContext, change: int) -> None:
+    sequences = context.store.sequences
+    sequences.put(FREE_STREAM_COUNT, (sequences.get(FREE_STREAM_COUNT) or 0) + change)

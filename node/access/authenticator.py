@@ -1,0 +1,418 @@
+"""Identifies the callers of a port: the head of a request becomes a caller, or a refusal. Pure.
+
+An open port serves callers without credentials. An API key is checked at open ports too. Tokens,
+client certificates and proxies identify callers at closed ports, if there are rules for them.
+"""
+
+from collections.abc import Callable
+from typing import NamedTuple, Protocol
+
+import msgspec
+
+from perdure.core.clock import Clock
+from perdure.core.errors import (
+    CredentialsMissing,
+    CredentialsRefused,
+    KeyLimitReached,
+    PerdureError,
+    QueueFull,
+    RightMissing,
+)
+from perdure.core.limits import SESSION_MS
+from perdure.node.access.caller import ANONYMOUS, NO_LIMITS, Caller, Limits
+from perdure.node.access.keys import DIGEST_BYTES, LENGTH, PREFIX, digest_of, has_valid_checksum
+from perdure.node.access.permissions import ROLE_PERMISSIONS, Permission, Role
+from perdure.node.access.register import Access, AuthMode, Port
+from perdure.node.access.sessions import (
+    Sessions,
+    find_sessions,
+    has_ended,
+    read,
+    sign,
+    without_cookie,
+)
+from perdure.node.access.throttle import Throttle
+from perdure.node.access.unidentified_callers import UnidentifiedCallers
+from perdure.web.codec_interface import Headers
+from perdure.web.exchange import Exchange
+
+KEY_HEADER = b"x-perdure-key"
+CALLER_HEADER = b"x-perdure-caller"
+"""Names the caller to the handler."""
+_AUTHORIZATION = b"authorization"
+_COOKIE = b"cookie"
+_OWN_HEADERS = frozenset({_AUTHORIZATION, KEY_HEADER, CALLER_HEADER})
+_READ_HEADERS = _OWN_HEADERS | {_COOKIE}
+_BEARER = "bearer"
+_UNAUTHORIZED = 401
+_TOKEN_DOTS = 2  # in a JSON Web Token
+
+
+class Credentials(NamedTuple):
+    """The credentials of a request. ``other``: describes any that aren't an API key.
+
+    ``token``: a bearer token that isn't an API key. It may belong to the handler.
+    ``has_own_headers``: the client has sent headers that handlers may get only from the node.
+    ``has_cookie``: a browser that has signed in may have sent its cookie.
+    """
+
+    key: str | None
+    token: str | None
+    other: str
+    has_own_headers: bool
+    has_cookie: bool
+
+
+_NO_CREDENTIALS = Credentials(None, None, "", has_own_headers=False, has_cookie=False)
+
+
+OnHead = Callable[[Exchange], None]
+
+
+class Identities(Protocol):
+    """Identifies callers without an API key. Errors are those of ``Authenticator.admit``."""
+
+    def hold(self, token: str, exchange: Exchange, on_head: OnHead) -> bool: ...
+
+    def by_token(self, token: str, exchange: Exchange) -> Caller | None: ...
+
+    def by_session(self, content: bytes) -> Caller | None: ...
+
+    def by_certificate(self, exchange: Exchange) -> Caller | None: ...
+
+    def behind_proxy(self, proxy: Caller, exchange: Exchange) -> Caller: ...
+
+    def without_proxy_headers(self, headers: Headers) -> Headers: ...
+
+
+class KnownKey(msgspec.Struct, frozen=True):
+    """The caller that a secret belongs to, and until when.
+
+    ``newest``: the digest of the key's newest secret.
+    """
+
+    caller: Caller
+    expires_at_ms: int | None
+    newest: bytes
+
+    def is_valid(self, now_ms: int) -> bool:
+        return self.expires_at_ms is None or now_ms < self.expires_at_ms
+
+
+class AccessTable(msgspec.Struct, frozen=True):
+    """The register and the access file, compiled for quick look-ups by digest."""
+
+    access: Access = Access()
+    by_digest: dict[bytes, KnownKey] = {}
+
+
+def compile_access(access: Access) -> AccessTable:
+    """Returns the table for the present keys."""
+    known_keys: dict[bytes, KnownKey] = {}
+    for name, key in access.keys.items():
+        caller = Caller(f"key/{name}", [key.grant], Limits(key.rate, key.at_once))
+        for digest in key.digests:
+            known_keys[digest.sha256] = KnownKey(caller, digest.expires_at_ms, key.newest.sha256)
+    return AccessTable(access, known_keys)
+
+
+class PortStatistics(msgspec.Struct, frozen=True):
+    """``is_exposed``: as in ``Authenticator``. ``refused``: requests with wrong credentials."""
+
+    port: Port
+    is_exposed: bool
+    refused: int
+
+
+class Authenticator:
+    """The door of one port.
+
+    ``setting`` is that of the node, and wins over the register unless it is ``AUTO``. ``is_local``:
+    the port listens on loopback. ``table`` returns the present keys and doors. ``sessions``: the
+    signing keys, if browsers can sign in at this port. ``note_use`` is called with the digest of
+    each valid key. ``identities``: None while only API keys are accepted. ``unidentified``: callers
+    without credentials. ``refused``: those with wrong ones.
+    """
+
+    def __init__(
+        self,
+        port: Port,
+        setting: AuthMode,
+        table: Callable[[], AccessTable],
+        clock: Clock,
+        *,
+        is_local: bool,
+        sessions: Callable[[], Sessions] | None = None,
+        note_use: Callable[[bytes], object] = len,
+    ) -> None:
+        self.port = port
+        self.is_local = is_local
+        self.unidentified = UnidentifiedCallers()
+        self.refused = UnidentifiedCallers()
+        self._rejected_count = 0
+        self.throttle = Throttle(clock)
+        self.setting = setting
+        self._table = table
+        self._clock = clock
+        self._sessions = sessions
+        self.identities: Identities | None = None
+        self._note_use = note_use
+
+    @property
+    def is_closed(self) -> bool:
+        """True if callers need credentials."""
+        auth_mode = self.setting
+        if auth_mode is AuthMode.AUTO:
+            auth_mode = self._table().access.auth_mode(self.port)
+        if auth_mode is AuthMode.AUTO:
+            return self.port is Port.ADMIN and not self.is_local
+        return auth_mode is AuthMode.CLOSED
+
+    @property
+    def is_exposed(self) -> bool:
+        """True if other machines need no credentials, and no setting of the node says so."""
+        return self.setting is AuthMode.AUTO and not self.is_local and not self.is_closed
+
+    def has_key(self, name: str) -> bool:
+        """Returns whether an API key with this name exists and hasn't expired."""
+        table, now_ms = self._table(), self._clock.now_ms()
+        key = table.access.keys.get(name)
+        return key is not None and any(
+            table.by_digest[digest.sha256].is_valid(now_ms) for digest in key.digests
+        )
+
+    def statistics(self) -> PortStatistics:
+        return PortStatistics(self.port, self.is_exposed, self._rejected_count)
+
+    def admit(self, exchange: Exchange, *, needs_key: bool = True) -> Caller:
+        """Identifies the caller of a request, and puts its name in place of its credentials.
+
+        That way, nothing that handles the request can record them or pass them on. If
+        ``needs_key`` is False, closing the port wouldn't affect the request, so it isn't counted
+        as unauthenticated.
+
+        Raises:
+            CredentialsMissing: there are none, and the port is closed.
+            CredentialsRefused: there is an API key or a token, which is not valid.
+            NoRuleFits: the caller is known, but no rule gives it any right.
+            IssuerUnavailable, TooManyRequests: a token can't be checked now.
+            KeyLimitReached: the key sends too many requests.
+        """
+        credentials = find_credentials(exchange.headers)
+        if exchange.caller is None:
+            try:
+                caller, is_token = self._identify(credentials, exchange)
+            except CredentialsRefused:
+                self._rejected_count += 1
+                self._count(self.refused, exchange)
+                raise
+        else:  # the port knows its callers, as a socket does
+            caller, is_token = exchange.caller, False
+        if self.identities is not None and Permission.SPEAK in caller.permissions:
+            caller = self.identities.behind_proxy(caller, exchange)
+        if caller.limits is not NO_LIMITS:
+            self.throttle.count(caller)
+        exchange.caller = caller
+        if credentials.has_own_headers or caller is not ANONYMOUS:
+            exchange.headers = [
+                field
+                for field in exchange.headers
+                if field[0] not in _OWN_HEADERS
+                or (field[0] == _AUTHORIZATION and not is_token and not _has_key(field[1]))
+            ]
+            if caller is not ANONYMOUS:
+                exchange.headers.append((CALLER_HEADER, caller.name.encode()))
+        if caller is ANONYMOUS and needs_key:
+            self._count(self.unidentified, exchange)
+        if (
+            credentials.has_cookie and self._sessions is None
+        ):  # browsers send it to all ports of a host
+            exchange.headers = without_cookie(exchange.headers)
+        if self.identities is not None:
+            exchange.headers = self.identities.without_proxy_headers(exchange.headers)
+        return caller
+
+    def hold(self, exchange: Exchange, on_head: OnHead) -> bool:
+        """Lets a request wait if the key of its token is being fetched.
+
+        Returns False if there is nothing to wait for. Otherwise ``on_head`` is called later.
+        """
+        identities = self.identities
+        if identities is None:
+            return False
+        credentials = find_credentials(exchange.headers)
+        token = credentials.key or (credentials.token if self.is_closed else None)
+        return token is not None and identities.hold(token, exchange, on_head)
+
+    def sign_in(self, key: str) -> str:
+        """Returns the value of a cookie that stands for an API key: for the newest of its secrets.
+
+        So a session outlives the overlap of a key that is rolled.
+
+        Raises:
+            CredentialsRefused: the key is not valid.
+        """
+        assert self._sessions is not None
+        self.identify_key(key)
+        return self.sign_in_user(self._table().by_digest[digest_of(key)].newest)
+
+    def sign_in_user(self, content: bytes) -> str:
+        """Returns the value of a cookie with the digest of an API key, or with a user."""
+        assert self._sessions is not None
+        return sign(content, self._sessions(), self._clock.now_ms() + SESSION_MS)
+
+    def _identify(self, credentials: Credentials, exchange: Exchange) -> tuple[Caller, bool]:
+        """Returns the caller; the flag is True if the bearer token has identified it."""
+        if credentials.key is not None:
+            if self.identities is not None and credentials.key.count(".") == _TOKEN_DOTS:
+                caller = self.identities.by_token(credentials.key, exchange)
+                if caller is not None:
+                    return caller, False
+            return self.identify_key(credentials.key), False
+        if self._sessions is not None:
+            caller = self._find_session(exchange.headers, self._sessions())
+            if caller is not None:
+                return caller, False
+        if not self.is_closed:
+            return ANONYMOUS, False
+        if self.identities is not None:
+            if credentials.token is not None:
+                caller = self.identities.by_token(credentials.token, exchange)
+                if caller is not None:
+                    return caller, True
+            caller = self.identities.by_certificate(exchange)
+            if caller is not None:
+                return caller, False
+        raise CredentialsMissing(self._explain(credentials.other))
+
+    def _find_session(self, headers: Headers, sessions: Sessions) -> Caller | None:
+        """Returns the caller that has signed in with a browser, if it still has any right."""
+        now_ms = self._clock.now_ms()
+        for value in find_sessions(headers, sessions, now_ms).values():
+            content = read(value, sessions, now_ms)
+            caller = self._read_session(content) if content is not None else None
+            if caller is not None and not has_ended(sessions, caller.name, value):
+                return caller
+        return None
+
+    def _read_session(self, content: bytes) -> Caller | None:
+        now_ms = self._clock.now_ms()
+        if len(content) != DIGEST_BYTES:
+            return self.identities.by_session(content) if self.identities is not None else None
+        known = self._table().by_digest.get(content)
+        if known is None or not known.is_valid(now_ms):
+            return None
+        self._note_use(content)
+        return known.caller
+
+    def _count(self, callers: UnidentifiedCallers, exchange: Exchange) -> None:
+        """Counts a caller without credentials, or with wrong ones."""
+        address = exchange.get_extra_info("peername")
+        if address:  # a client of this process has none
+            program = exchange.header(b"user-agent") or b""
+            callers.count(address[0], program, self._clock.now_ms())
+
+    def identify_key(self, key: str) -> Caller:
+        """Returns the caller that an API key belongs to.
+
+        Raises:
+            CredentialsRefused: the key is not valid.
+        """
+        digest = digest_of(key)
+        known = self._table().by_digest.get(digest)
+        if known is None:
+            if has_valid_checksum(key):
+                raise CredentialsRefused(
+                    "this API key is not recognized: it was removed, or belongs to another cluster"
+                )
+            raise CredentialsRefused(
+                f"this API key is incomplete or mistyped: it has {len(key)} characters, and a "
+                f"complete key has {LENGTH}"
+            )
+        if not known.is_valid(self._clock.now_ms()):
+            raise CredentialsRefused(
+                f"this API key ({known.caller.name}) has expired: ask an operator for a new one"
+            )
+        self._note_use(digest)
+        return known.caller
+
+    def _explain(self, other: str) -> str:
+        suffix = f", and the request has {other}" if other else ""
+        advice = f"send it as `authorization: Bearer {PREFIX}…`"
+        if self.port is Port.ADMIN:
+            advice += ", or set PERDURE_AUTH_TOKEN (for restate commands: RESTATE_AUTH_TOKEN)"
+        return f"the {self.port.value} port needs an API key{suffix}: {advice}"
+
+
+def find_credentials(headers: Headers) -> Credentials:
+    """Returns the credentials of a request.
+
+    ``x-perdure-key`` wins over ``authorization``, which then belongs to the handler.
+    """
+    fields = dict(headers)
+    if _READ_HEADERS.isdisjoint(fields):
+        return _NO_CREDENTIALS
+    authorization = fields.get(_AUTHORIZATION, b"").decode("latin-1").strip()
+    key, token, other = _read_authorization(authorization)
+    own_key = fields.get(KEY_HEADER, b"").decode("latin-1").strip()
+    has_own_headers = KEY_HEADER in fields or CALLER_HEADER in fields
+    return Credentials(own_key or key, token, other, has_own_headers, _COOKIE in fields)
+
+
+def _has_key(authorization: bytes) -> bool:
+    """Returns whether a value of ``authorization`` is an API key."""
+    return _read_authorization(authorization.decode("latin-1").strip())[0] is not None
+
+
+def _read_authorization(value: str) -> tuple[str | None, str | None, str]:
+    """Returns an API key, another token, and what they are if there is no key."""
+    scheme, _, token = value.partition(" ")
+    if scheme.startswith(PREFIX):
+        return value, None, ""
+    if scheme.lower() != _BEARER:
+        return None, None, f"credentials with the scheme {scheme!r}" if scheme else ""
+    token = token.strip()
+    return (token, None, "") if token.startswith(PREFIX) else (None, token, "another bearer token")
+
+
+def rejection_headers(error: PerdureError) -> Headers:
+    """Returns the headers from which clients learn how to go on after a refusal."""
+    if isinstance(error, KeyLimitReached):
+        return [(b"retry-after", b"1")]
+    if isinstance(error, QueueFull):
+        return [(b"retry-after", b"%d" % error.retry_after_seconds)]
+    return [(b"www-authenticate", b"Bearer")] if error.http_status == _UNAUTHORIZED else []
+
+
+def check_permission(
+    caller: Caller,
+    permission: Permission,
+    service: str | None = None,
+    handler: str | None = None,
+    key: str | None = None,
+) -> None:
+    """Checks that a caller has a right for a target, as ``Caller.may``.
+
+    Raises:
+        RightMissing: the caller lacks it.
+    """
+    if caller.may(permission, service, handler, key):
+        return
+    require_any_target(caller, permission)
+    where = "/".join(part for part in (service, key, handler) if part is not None)
+    raise RightMissing(
+        f"{caller.name} has the permission {permission.value!r} only for some services, handlers "
+        f"or object keys, and not for {where or 'all of them'}"
+    )
+
+
+def require_any_target(caller: Caller, permission: Permission) -> None:
+    """Checks that a caller has a right for at least some target.
+
+    Raises:
+        RightMissing: the caller lacks it.
+    """
+    if permission not in caller.permissions:
+        roles = ", ".join(role for role in Role if permission in ROLE_PERMISSIONS[role])
+        advice = f": use a key with one of the roles {roles}" if roles else ""
+        raise RightMissing(f"{caller.name} lacks the permission {permission.value!r}{advice}")

@@ -1,0 +1,186 @@
+"""Settings of handlers that gather calls, as people write them: in requests and in code. Pure."""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from perdure.core.durations import format_duration, parse_duration
+from perdure.core.errors import BadRequest, PerdureError, Unprocessable
+from perdure.core.limits import COALESCED_COUNT_MAX, COALESCING_MS_MAX
+from perdure.core.structured_logging import logger
+from perdure.engine.tables.coalescing import CoalescingRow
+from perdure.engine.tables.invocations import HandlerKind
+from perdure.node.registry.coalescing import CoalescingRule
+from perdure.node.registry.model import Handler, Registry, Service, declaring
+from perdure.node.registry.templates import Template
+from perdure.node.ruleset.register import Ruleset
+
+log = logger("gathering")
+
+METADATA = "perdure.gather."
+"""Deployments declare the settings in the metadata of a handler: ``perdure.gather.quiet: 5s``."""
+COUNT_MIN = 2
+
+
+class CoalescingSettings(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
+):
+    """Settings with which calls of a handler gather.
+
+    With `quiet`, only the last call runs, once no other has come for so long, or `at_most` after
+    the first. With `within`, one run gets the inputs of all calls as an array, `within` after the
+    first, or once there are `count`. With `lists`, each input is an array, and the run gets their
+    elements in one. `by` separates groups. `off`: calls don't gather, whatever the code declares.
+    """
+
+    by: str = ""
+    quiet: str = ""
+    at_most: str = ""
+    count: int = 0
+    within: str = ""
+    lists: bool = False
+    off: bool = False
+
+
+def read_settings(settings: CoalescingSettings) -> CoalescingRow:
+    """Returns the settings as they are stored.
+
+    Raises:
+        BadRequest: they contradict each other, or exceed a limit.
+    """
+    if settings.off:
+        if settings != CoalescingSettings(off=True):
+            raise BadRequest("off: can't be combined with other settings")
+        return CoalescingRow()
+    Template(settings.by)
+    is_last, is_batch = bool(settings.quiet), bool(settings.within or settings.count)
+    if is_last == is_batch:
+        raise BadRequest(
+            "set either `quiet`, to run only the last call, or `within` and `count`, to run all "
+            "calls as one batch"
+        )
+    if is_last:
+        if settings.lists:
+            raise BadRequest("lists: this option only applies to batches")
+        quiet_ms = _duration("quiet", settings.quiet)
+        wait_ms = _duration("at_most", settings.at_most) if settings.at_most else COALESCING_MS_MAX
+        if wait_ms < quiet_ms:
+            raise BadRequest("at_most: must not be shorter than `quiet`")
+        return CoalescingRow(by=settings.by, quiet_ms=quiet_ms, wait_ms=wait_ms)
+    if settings.at_most:
+        raise BadRequest("at_most: use `within` for batches")
+    if not settings.within:
+        raise BadRequest("within: specify how long the first call in a batch waits for more calls")
+    count = settings.count or COALESCED_COUNT_MAX
+    if not COUNT_MIN <= count <= COALESCED_COUNT_MAX:
+        raise BadRequest(f"count: a batch must have {COUNT_MIN} to {COALESCED_COUNT_MAX} inputs")
+    return CoalescingRow(
+        by=settings.by,
+        wait_ms=_duration("within", settings.within),
+        count=count,
+        takes_lists=settings.lists,
+    )
+
+
+def show_settings(row: CoalescingRow) -> CoalescingSettings:
+    """Returns stored settings in the form that people write."""
+    if row.is_off:
+        return CoalescingSettings(off=True)
+    wait = format_duration(row.wait_ms)
+    if not row.count:
+        quiet = format_duration(row.quiet_ms)
+        return CoalescingSettings(by=row.by, quiet=quiet, at_most=wait)
+    return CoalescingSettings(by=row.by, count=row.count, within=wait, lists=row.takes_lists)
+
+
+def check_handler(service: Service, handler: Handler, row: CoalescingRow) -> None:
+    """Checks that a handler can gather calls.
+
+    Raises:
+        Unprocessable: it belongs to an object or workflow, or takes no JSON.
+    """
+    name = f"{service.name}/{handler.name}"
+    if row.is_off:
+        return
+    if handler.kind != HandlerKind.SERVICE:
+        raise Unprocessable(
+            f"{name} belongs to {'a workflow' if handler.kind in _WORKFLOWS else 'an object'}, "
+            "and only handlers of plain services can debounce or batch calls"
+        )
+    content_type = handler.input.content_type or "application/json"
+    if row.count and "json" not in content_type and "*" not in content_type:
+        raise Unprocessable(f"{name} accepts {content_type}, but batches are JSON arrays")
+
+
+def declared_settings(handler: Handler) -> CoalescingRow | None:
+    """Returns the settings in the metadata of a handler, or None if there are none.
+
+    Raises:
+        BadRequest: they can't be read.
+    """
+    size = len(METADATA)
+    settings = {k[size:]: v for k, v in handler.metadata.items() if k.startswith(METADATA)}
+    if not settings:
+        return None
+    fields = {name.replace("-", "_"): text for name, text in settings.items()}
+    try:
+        return read_settings(msgspec.convert(fields, CoalescingSettings, strict=False))
+    except msgspec.ValidationError as error:
+        raise BadRequest(f"{METADATA}*: {error}") from error
+
+
+def declaring_handlers(registry: Registry) -> set[str]:
+    """Returns the handlers that declare settings in their metadata, as ``Service/handler``."""
+    services = (registry.deployments[id].services[name] for name, id in registry.latest.items())
+    return declaring(services, METADATA)
+
+
+def check_declared(services: Iterable[Service]) -> None:
+    """Checks the settings of services that are being registered.
+
+    Raises:
+        BadRequest: a handler can't gather calls as it declares.
+    """
+    for service in services:
+        for handler in service.handlers.values():
+            try:
+                if (declared := declared_settings(handler)) is not None:
+                    check_handler(service, handler, declared)
+            except (BadRequest, Unprocessable) as error:
+                name = f"{service.name}/{handler.name}"
+                raise BadRequest(
+                    f"the metadata {METADATA}* of {name} can't be used: {error.message}"
+                ) from error
+
+
+def rules_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, CoalescingRule]:
+    """Returns the rules of all handlers that gather calls, by ``Service/handler``.
+
+    Settings in the rules go over those that the code declares.
+    """
+    rules: dict[str, CoalescingRule] = {}
+    for name, deployment in registry.latest.items():
+        service = registry.deployments[deployment].services[name]
+        for handler in service.handlers.values():
+            path = f"{name}/{handler.name}"
+            try:
+                settings = ruleset.gatherings.get(path) or declared_settings(handler)
+                if settings is not None and not settings.is_off:
+                    check_handler(service, handler, settings)
+                    rules[path] = CoalescingRule(settings)
+            except PerdureError as error:
+                log.warning("gathering.settings.invalid", handler=path, reason=error)
+    return rules
+
+
+_WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
+
+
+def _duration(name: str, text: str) -> int:
+    try:
+        duration = parse_duration(text)
+    except ValueError as error:
+        raise BadRequest(f"{name}: {error}") from error
+    if not 1 <= duration <= COALESCING_MS_MAX:
+        raise BadRequest(f"{name}: the wait must be between 1 ms and one hour")
+    return duration

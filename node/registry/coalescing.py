@@ -1,0 +1,105 @@
+"""Decides which calls of a handler gather, and in which group. Pure."""
+
+from collections.abc import Mapping
+from hashlib import blake2b
+
+import msgspec
+
+from perdure.core.errors import BadRequest
+from perdure.core.hashing import key_partition_key
+from perdure.core.limits import COALESCED_BYTES_MAX
+from perdure.engine.tables.coalescing import CoalescingOptions, CoalescingRow
+from perdure.engine.tables.invocations import FlowControl
+from perdure.node.registry.templates import Template, TemplateValues
+
+_GROUP_BYTES = 16
+
+
+class CoalescedCall(msgspec.Struct, frozen=True, kw_only=True):
+    """A call whose handler gathers calls. Names of headers are in lower case."""
+
+    service: str
+    handler: str
+    input: bytes
+    headers: Mapping[str, str]
+    flow: FlowControl | None
+
+
+class CoalescingRule:
+    """The settings of a handler that gathers calls, ready for use."""
+
+    def __init__(self, settings: CoalescingRow) -> None:
+        self.settings = settings
+        self._by = Template(settings.by)
+
+    @property
+    def is_batch(self) -> bool:
+        """True if a run gets the inputs of all calls, and not only the last."""
+        return self.settings.count > 0
+
+    def find_problem(self, *, has_idempotency_key: bool, is_delayed: bool) -> str | None:
+        """Returns why a call can't join others, or None."""
+        if has_idempotency_key:
+            return (
+                "its calls are gathered, so one run has the inputs of several: call it without an "
+                "idempotency key"
+            )
+        if is_delayed:
+            return "its calls are gathered, which decides when they run: call it without a delay"
+        return None
+
+    def assign_group(self, call: CoalescedCall) -> tuple[int, CoalescingOptions]:
+        """Returns the partition key of a call's group, and how the call joins it.
+
+        Calls in different scopes, or with different limit keys, count for different limits. So they
+        don't share a run.
+
+        Raises:
+            BadRequest: the input can't be part of a batch.
+        """
+        settings, flow = self.settings, call.flow
+        if self.is_batch:
+            _check_input(call.input, settings.takes_lists)
+        text = self._by.fill(
+            TemplateValues(
+                service=call.service,
+                handler=call.handler,
+                scope=flow.scope if flow is not None else None,
+                headers=call.headers,
+                input=call.input,
+            )
+        )
+        kind = "last" if not self.is_batch else "lists" if settings.takes_lists else "batch"
+        scope = ("", "") if flow is None else (flow.scope, flow.limit_key)
+        parts = (call.service, call.handler, kind, *scope, text)
+        group = blake2b(msgspec.msgpack.encode(parts), digest_size=_GROUP_BYTES).digest()
+        key = int.from_bytes(group[:8]) if flow is None else key_partition_key(flow.scope)
+        return key, CoalescingOptions(
+            group,
+            settings.quiet_ms,
+            settings.wait_ms,
+            settings.count,
+            takes_lists=settings.takes_lists,
+        )
+
+    def input_alone(self, body: bytes) -> bytes:
+        """Returns the input of a call that runs by itself, in the form that the handler expects."""
+        if not self.is_batch or self.settings.takes_lists:
+            return body
+        return b"[" + (body or b"null") + b"]"
+
+
+def _check_input(body: bytes, takes_lists: bool) -> None:
+    if len(body) > COALESCED_BYTES_MAX:
+        raise BadRequest(
+            f"the input has {len(body)} bytes, and a batch has at most {COALESCED_BYTES_MAX}: send "
+            "a reference to the content instead"
+        )
+    try:
+        value = msgspec.json.decode(body) if body else None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise BadRequest(
+            f"the handler takes batches, which are JSON arrays, and the input isn't JSON: {error}"
+        ) from error
+    if takes_lists and not isinstance(value, list):
+        raise BadRequest("the handler takes batches of lists, and the input is not a JSON array")

@@ -1,0 +1,336 @@
+"""Reads one part of a source during a term of its leader, and proposes what it finds.
+
+The next batch is read while the last one is on its way. If a proposal wasn't applied, because the
+part has moved meanwhile, reading begins again from the tables.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+
+import msgspec
+
+from perdure.core.clock import Clock
+from perdure.core.entropy import Entropy
+from perdure.core.errors import PerdureError
+from perdure.core.limits import (
+    SOURCE_PARKED_MAX,
+    SOURCE_RECORDS_PER_BATCH_MAX,
+    SOURCE_RETRY_MS_INITIAL,
+    SOURCE_RETRY_MS_MAX,
+)
+from perdure.core.retry import Backoff
+from perdure.core.structured_logging import logger
+from perdure.engine.commands.actions import Ingested, Outcome
+from perdure.engine.commands.commands import Ingest, Invoke
+from perdure.engine.sources import is_stopped
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.ruleset import Subscription
+from perdure.engine.tables.sources import ParkedRecord, SourcePartition, source_partition_key
+from perdure.node.registry.catalogue import Catalogue
+from perdure.node.sources.calls import Callee, RecordCalls, find_callee, park
+from perdure.node.sources.interface import (
+    PartitionReader,
+    PositionLost,
+    SourceBatch,
+    SourceClient,
+    SourceRecord,
+    SourceUnavailable,
+)
+from perdure.node.sources.settings import OwnOptions, split_sink
+from perdure.node.sources.statistics import SourceCounters, SourcePartitionStatistics
+
+log = logger("sources")
+
+# Log records of a part that are not applied yet. The second one is prepared meanwhile.
+SOURCE_BATCHES_IN_FLIGHT_MAX = 2
+# Maximum number of a source partition's unfinished invocations that report their completion.
+SOURCE_SAMPLES = 200
+
+
+Propose = Callable[[Ingest, Callable[[Outcome], None], Callable[[PerdureError], None]], None]
+"""Appends a command; exactly one callback is called. May raise PerdureError."""
+
+
+class ReadingPorts(msgspec.Struct, frozen=True):
+    """Parts of a node, and of the leader of a partition, that reading needs."""
+
+    store: PartitionStore
+    propose: Propose
+    catalogue: Callable[[], Catalogue]
+    clock: Clock
+    entropy: Entropy
+    counters: SourceCounters
+
+
+class _Moved(Exception):
+    """The part isn't where this reader believed it to be: begin again."""
+
+
+class PartitionConsumer:
+    """One part of a subscription, as this version of it wants to be read."""
+
+    def __init__(
+        self,
+        id: str,
+        subscription: Subscription,
+        source_partition: str,
+        client: SourceClient,
+        ports: ReadingPorts,
+    ) -> None:
+        self._id = id
+        self._subscription = subscription
+        self._source_partition = source_partition
+        self._client = client
+        self._ports = ports
+        self._key = source_partition_key(id, source_partition)
+        self._options = OwnOptions.read(subscription.options)
+        self._sample_every = max(self._options.pending_max // SOURCE_SAMPLES, 1)
+        self._calls = RecordCalls(id, subscription, source_partition, ports.clock, ports.entropy)
+        self._reader: PartitionReader | None = None
+        self._in_flight: deque[asyncio.Future[Outcome | PerdureError]] = deque()
+        self._capacity_freed = asyncio.Event()
+        self._waits_for = "it has just begun"
+        self._is_failing = False
+        # As of the last proposal: where the part will be, and what will have been read.
+        self._position = b""
+        self._record_count = 0
+        self._samples_in_flight = 0
+        self._count_max = SOURCE_RECORDS_PER_BATCH_MAX
+
+    async def run(self) -> None:
+        """Reads until cancelled, or until an operator has to decide something."""
+        backoff = Backoff(SOURCE_RETRY_MS_INITIAL, SOURCE_RETRY_MS_MAX)
+        while True:
+            begun_at = self._ports.clock.monotonic()
+            try:
+                await self._read()
+                return
+            except _Moved:
+                continue
+            except (SourceUnavailable, PerdureError) as error:
+                if self._waits_for != str(error):
+                    self._fail(str(error))
+                    self._report(error)
+            except PositionLost as error:
+                await self._stop(str(error))
+                return
+            except Exception as error:  # bulkhead: other parts and subscriptions go on
+                self._fail(f"there is a bug: {error!r}")
+                log.error(
+                    "source.failed", cause=error, subscription=self._id, part=self._source_partition
+                )
+            finally:
+                await self._settle()
+            if self._ports.clock.monotonic() - begun_at > SOURCE_RETRY_MS_MAX / 1000:
+                backoff.reset()
+            await asyncio.sleep(backoff.next_delay_ms() / 1000)
+
+    def notify_capacity(self) -> None:
+        """Looks again whether more may be read, because invocations have ended."""
+        self._capacity_freed.set()
+
+    def statistics(self) -> SourcePartitionStatistics:
+        lag = self._reader.lag() if self._reader is not None else None
+        return SourcePartitionStatistics(
+            self._id,
+            self._source_partition,
+            self._waits_for,
+            lag,
+            self._subscription.source,
+            self._is_failing,
+            self._row().parked_count,
+        )
+
+    # --- One pass ---------------------------------------------------------------------------------
+
+    async def _read(self) -> None:
+        """Reads from where the tables say. Returns if reading has been stopped."""
+        if self._ports.store.ruleset.subscriptions.get(self._id) != self._subscription:
+            return  # another version is about to be read
+        row = self._row()
+        if is_stopped(row, self._subscription):
+            self._fail(row.stop_reason)
+            return
+        position = row.position
+        if not position or row.seek_version < self._subscription.seek_version:
+            position = await self._begin(row)
+        self._position, self._record_count = position, row.record_count
+        reader = self._reader = await self._client.open(self._source_partition, position)
+        while True:
+            callee, count_max = await self._wait_for_capacity()
+            self._waits_for, self._is_failing = "", False
+            batch = await reader.read(min(count_max, self._count_max))
+            self._count_max = SOURCE_RECORDS_PER_BATCH_MAX
+            await self._take(batch, callee)
+
+    async def _begin(self, row: SourcePartition) -> bytes:
+        """Stores where a new subscription begins, or where an operator wants it to continue."""
+        subscription = self._subscription
+        if subscription.seek_version:
+            position = await self._client.find_position(self._source_partition, subscription.seek)
+        else:
+            position = await self._client.first_position(self._source_partition)
+        command = Ingest(
+            self._id,
+            self._source_partition,
+            subscription.version,
+            row.position,
+            position,
+            seek_version=subscription.seek_version,
+        )
+        self._propose(command)
+        await self._settle()
+        if self._row().position != position:
+            raise _Moved
+        return position
+
+    async def _wait_for_capacity(self) -> tuple[Callee, int]:
+        """Waits until the handler exists and few enough invocations are open.
+
+        Returns the handler, and how many records may be read.
+        """
+        while len(self._in_flight) >= SOURCE_BATCHES_IN_FLIGHT_MAX:
+            await self._settle_first()
+        service, handler = split_sink(self._subscription.sink)
+        while True:
+            self._capacity_freed.clear()
+            callee = find_callee(self._ports.catalogue(), service, handler)
+            open_count = (self._row().open_count + self._samples_in_flight) * self._sample_every
+            capacity = self._options.pending_max - open_count
+            if callee is None or not callee.route.is_supported:
+                self._fail(f"the handler {service}/{handler} isn't registered")
+            elif capacity <= 0:
+                self._waits_for = f"{open_count} invocations have not ended"
+                self._is_failing = False
+            else:
+                return callee, capacity
+            await self._capacity_freed.wait()
+
+    async def _take(self, batch: SourceBatch, callee: Callee) -> None:
+        """Proposes the calls of a batch."""
+        calls: list[Invoke] = []
+        parked: list[ParkedRecord] = []
+        now_ms, era = self._ports.clock.now_ms(), self._row().era
+        for index, record in enumerate(batch.records):
+            is_sample = (self._record_count + len(calls)) % self._sample_every == 0
+            try:
+                calls.append(self._calls.make(callee, record, era if is_sample else None))
+            except ValueError as error:
+                is_kept = self._client.keeps_records
+                row = park(record, str(error), now_ms, is_kept=is_kept)
+                if row is None or not self._options.parks:
+                    await self._stop_at(index, record, str(error))
+                else:
+                    parked.append(row)
+        reason = self._reason_to_stop(parked)
+        self._propose(
+            Ingest(
+                self._id,
+                self._source_partition,
+                self._subscription.version,
+                self._position,
+                batch.position,
+                tuple(calls),
+                tuple(parked),
+                stop_reason=reason,
+            ),
+            batch.records[-1].created_at_ms if batch.records else 0,
+        )
+        self._position = batch.position
+        self._record_count += len(calls)
+        if reason:
+            raise _Moved
+
+    def _reason_to_stop(self, parked: list[ParkedRecord]) -> str:
+        if parked and self._row().parked_count + len(parked) >= SOURCE_PARKED_MAX:
+            return f"{SOURCE_PARKED_MAX} records are parked: the latest because {parked[-1].reason}"
+        return ""
+
+    async def _stop_at(self, index: int, record: SourceRecord, reason: str) -> None:
+        """Stops before a record that can't be a call. Those before it are read once more."""
+        if index:
+            self._count_max = index
+        else:
+            await self._stop(f"record {record.id} can't be a call: {reason}")
+        raise _Moved
+
+    async def _stop(self, reason: str) -> None:
+        """Stores that reading stops, for an operator."""
+        await self._settle()
+        position = self._row().position
+        version = self._subscription.version
+        log.warning(
+            "source.stopped", subscription=self._id, part=self._source_partition, reason=reason
+        )
+        self._fail(reason)
+        self._propose(
+            Ingest(
+                self._id, self._source_partition, version, position, position, stop_reason=reason
+            )
+        )
+        await self._settle()
+
+    # --- Proposals --------------------------------------------------------------------------------
+
+    def _propose(self, command: Ingest, created_at_ms: int = 0) -> None:
+        """Appends a command. The result is in ``_in_flight``."""
+        applied: asyncio.Future[Outcome | PerdureError] = asyncio.get_running_loop().create_future()
+        sample_count = sum(call.sink is not None for call in command.calls)
+
+        def on_applied(outcome: Outcome) -> None:
+            self._samples_in_flight -= sample_count
+            if isinstance(outcome, Ingested) and outcome.is_applied:
+                self._on_applied(command, created_at_ms)
+            if not applied.done():
+                applied.set_result(outcome)
+
+        def on_lost(error: PerdureError) -> None:
+            self._samples_in_flight -= sample_count
+            if not applied.done():
+                applied.set_result(error)
+
+        self._ports.propose(command, on_applied, on_lost)
+        self._samples_in_flight += sample_count
+        self._in_flight.append(applied)
+
+    def _on_applied(self, command: Ingest, created_at_ms: int) -> None:
+        self._ports.counters.count(self._id, len(command.calls), len(command.parked))
+        if created_at_ms:
+            delay_s = (self._ports.clock.now_ms() - created_at_ms) / 1000
+            self._ports.counters.delays.add(max(delay_s, 0))
+        if self._reader is not None:
+            self._reader.on_applied(command.position)
+
+    async def _settle_first(self) -> None:
+        outcome = await self._in_flight[0]
+        self._in_flight.popleft()
+        if isinstance(outcome, PerdureError):
+            raise outcome
+        if not (isinstance(outcome, Ingested) and outcome.is_applied):
+            raise _Moved
+
+    async def _settle(self) -> None:
+        """Waits for all proposals, whatever becomes of them, and closes the part."""
+        try:
+            if self._in_flight:
+                await asyncio.wait(self._in_flight)  # the tables say what was applied
+        finally:
+            self._in_flight.clear()
+            reader, self._reader = self._reader, None
+            if reader is not None:
+                reader.close()
+
+    def _row(self) -> SourcePartition:
+        return self._ports.store.sources.get(self._key) or SourcePartition(b"", 0)
+
+    def _fail(self, reason: str) -> None:
+        self._waits_for, self._is_failing = reason, True
+
+    def _report(self, error: Exception) -> None:
+        log.warning(
+            "source.part.unavailable",
+            subscription=self._id,
+            part=self._source_partition,
+            reason=error,
+        )

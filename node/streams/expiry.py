@@ -1,0 +1,131 @@
+"""Streams that end by themselves: after a time without use, or at a fixed time.
+
+Reads extend the lifetime of a stream. Their times are only in memory, and a new leader counts its
+first moment as a read. So a stream may live longer than it should, never shorter.
+"""
+
+import asyncio
+from collections.abc import Callable
+from heapq import heappop, heappush
+
+from perdure.core.clock import Clock
+from perdure.core.errors import PerdureError
+from perdure.core.timer import Timer
+from perdure.engine.commands.stream_commands import DeleteStream
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.streams import Stream, StreamState
+
+_SCAN_COUNT = 512
+_RETRY_MS = 1000
+
+
+class StreamLifetimes:
+    """Deletes the streams of a partition whose time is over, while this node leads it.
+
+    ``delete`` proposes the command.
+    """
+
+    def __init__(
+        self, store: PartitionStore, clock: Clock, delete: Callable[[DeleteStream], None]
+    ) -> None:
+        self._store = store
+        self._clock = clock
+        self._delete = delete
+        self._loop = asyncio.get_running_loop()
+        self._read_at: dict[bytes, int] = {}
+        self._deadlines: list[tuple[int, bytes]] = []
+        self._known: set[bytes] = set()
+        self._timer = Timer()
+        self._term = 0
+        self._started_ms = 0
+
+    def start(self) -> None:
+        """Begins a term: finds the streams that end by themselves."""
+        self._term += 1
+        self._started_ms = self._clock.now_ms()
+        self._find_all(b"", self._term)
+
+    def stop(self) -> None:
+        self._term += 1
+        self._timer.cancel()
+        self._deadlines.clear()
+        self._known.clear()
+        self._read_at.clear()
+
+    def find(self, key: bytes) -> Stream | None:
+        """Returns a stream, unless its time is over. Then it is deleted."""
+        stream = self._store.streams.get(key)
+        if stream is None or stream.state == StreamState.DELETED:
+            return stream
+        deadline = self.deadline(key, stream)
+        if deadline and deadline <= self._clock.now_ms():
+            self._end(stream)
+            return None
+        return stream
+
+    def note_read(self, key: bytes, stream: Stream) -> None:
+        """Extends the lifetime of a stream that is read."""
+        if stream.spec.lifetime_ms:
+            self._read_at[key] = self._clock.now_ms()
+
+    def deadline(self, key: bytes, stream: Stream) -> int:
+        """Returns when a stream ends by itself, or 0."""
+        spec = stream.spec
+        if not spec.lifetime_ms:
+            return spec.expires_at_ms
+        used = max(stream.written_at_ms, self._read_at.get(key, self._started_ms))
+        return used + spec.lifetime_ms
+
+    def watch(self, key: bytes, stream: Stream) -> None:
+        """Ends a stream that was made or has changed, when its time is over."""
+        if key in self._known:
+            return
+        deadline = self.deadline(key, stream)
+        if deadline:
+            self._push(deadline, key)
+            if self._deadlines[0][1] == key:
+                self._schedule()
+
+    def _push(self, deadline: int, key: bytes) -> None:
+        self._known.add(key)
+        heappush(self._deadlines, (deadline, key))
+
+    def _end(self, stream: Stream) -> None:
+        self._delete(DeleteStream(stream.spec.name, stream.spec.number))
+
+    def _schedule(self) -> None:
+        self._timer.cancel()
+        if self._deadlines:
+            left_ms = self._deadlines[0][0] - self._clock.now_ms()
+            self._timer.start(max(left_ms, 0) / 1000 + 0.001, self._on_deadline)
+
+    def _on_deadline(self) -> None:
+        now = self._clock.now_ms()
+        for _ in range(_SCAN_COUNT):
+            if not self._deadlines or self._deadlines[0][0] > now:
+                break
+            key = heappop(self._deadlines)[1]
+            self._known.discard(key)
+            stream = self._store.streams.get(key)
+            if stream is None or stream.state == StreamState.DELETED:
+                self._read_at.pop(key, None)
+                continue
+            deadline = self.deadline(key, stream)
+            if deadline > now:
+                self._push(deadline, key)
+                continue
+            try:
+                self._end(stream)
+            except PerdureError:  # the log accepts nothing now
+                self._push(now + _RETRY_MS, key)
+        self._schedule()
+
+    def _find_all(self, lower: bytes, term: int) -> None:
+        """Finds all streams that end by themselves, some in each turn of the event loop."""
+        if term != self._term:
+            return
+        rows = self._store.streams.scan(lower, _SCAN_COUNT)
+        for key, stream in rows:
+            self.watch(key, stream)
+        if len(rows) == _SCAN_COUNT:
+            self._loop.call_soon(self._find_all, self._store.streams.after(rows[-1][0]), term)

@@ -1,0 +1,88 @@
+"""Handlers as the workers of subscriptions: each wake is one invocation, done when that ends.
+
+The node that has called a handler keeps its lease meanwhile. If the node stops, the lease ends, and
+another node delivers the same wake. It has the same idempotency key, so the invocation goes on.
+"""
+
+import asyncio
+from contextlib import suppress
+
+import msgspec
+
+from perdure.core.errors import BadRequest, NotFound, PerdureError
+from perdure.core.limits import SUBSCRIPTION_RETRY_MS
+from perdure.engine.tables.invocations import HandlerKind
+from perdure.node.builtin.call import TerminalError
+from perdure.node.builtin.node_calls import NodeCalls
+from perdure.node.registry.calls import HANDLER_PREFIX, parse_handler_path
+from perdure.node.registry.catalogue import Catalogue
+from perdure.node.streams.notifier import Delivery
+from perdure.node.streams.subscription_messages import Report
+from perdure.node.streams.subscription_names import SERVICE, id_of
+from perdure.node.streams.subscription_state import StreamLink, Subscription
+
+_REPORTS_PER_LEASE = 3
+
+
+class HandlerNotice(msgspec.Struct):
+    """The input of the handler: that of a webhook, without what confirms it."""
+
+    subscription_id: str
+    wake_id: str
+    generation: int
+    streams: list[StreamLink]
+
+
+def find_handler_problem(url: str, catalogue: Catalogue) -> str | None:
+    """Returns why ``service://Service/handler`` can't be a worker, or None."""
+    try:
+        service, _, handler = parse_handler_path(url.removeprefix(HANDLER_PREFIX), catalogue)
+    except (BadRequest, NotFound) as error:
+        return error.message
+    route = catalogue.latest(service, handler)
+    if route is None or route.is_engine_only:
+        return f"there is no handler {service}/{handler}"
+    if route.handler.kind == HandlerKind.WORKFLOW_RUN:
+        return f"{url} runs only once: name another handler"
+    return None
+
+
+async def run_worker(
+    calls: NodeCalls, key: str, subscription: Subscription, delivery: Delivery
+) -> None:
+    """Calls a handler, keeps its lease while it runs, and reports its end."""
+    work = asyncio.create_task(_call(calls, key, subscription, delivery))
+    pause_s = subscription.spec.lease_ttl_ms / _REPORTS_PER_LEASE / 1000
+    try:
+        while not (await asyncio.wait({work}, timeout=pause_s))[0]:
+            await _report(calls, key, Report(delivery.wake_id, is_running=True))
+        await _report(calls, key, work.result())
+    finally:
+        work.cancel()
+
+
+async def _call(
+    calls: NodeCalls, key: str, subscription: Subscription, delivery: Delivery
+) -> Report:
+    """Returns the outcome of the invocation."""
+    url = subscription.spec.url
+    notice = HandlerNotice(id_of(key), delivery.wake_id, delivery.generation, delivery.streams)
+    wake = f"{key}@{subscription.created_at_ms}/{delivery.generation}"
+    while True:
+        try:
+            path, body = url.removeprefix(HANDLER_PREFIX), msgspec.json.encode(notice)
+            await calls.call_once(path, body, wake)
+        except TerminalError as error:
+            return Report(delivery.wake_id, f"{url} has failed: {error}")
+        except (BadRequest, NotFound) as error:
+            return Report(delivery.wake_id, f"{url}: {error.message}")
+        except PerdureError:  # a partition has no leader now
+            await asyncio.sleep(SUBSCRIPTION_RETRY_MS / 1000)
+        else:
+            read = {link.path: link.tail_offset for link in delivery.streams}
+            return Report(delivery.wake_id, offsets=read, done=True)
+
+
+async def _report(calls: NodeCalls, key: str, report: Report) -> None:
+    with suppress(PerdureError):  # then the lease ends, and the next delivery finds the result
+        await calls.send(SERVICE, key, "report", msgspec.json.encode(report))

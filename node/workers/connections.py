@@ -1,0 +1,298 @@
+"""The processes that this node can call, and the regular check of their credentials.
+
+A key can be revoked, a token expires, rules change. So each process is asked for its credentials
+every minute, over its own connection: the node keeps none of them.
+"""
+
+import asyncio
+from collections.abc import Callable, Container, Coroutine
+from typing import Any, cast
+
+import msgspec
+
+from perdure.core.errors import IssuerUnavailable, PerdureError, TooManyRequests
+from perdure.core.limits import DEPARTED_WORKERS_MAX
+from perdure.core.structured_logging import logger
+from perdure.core.task_set import TaskSet
+from perdure.node.workers.crash_loops import CrashLoops
+from perdure.web.buffered_response import WholeResponse, fetch
+from perdure.web.client_connection import ClientConnection
+from perdure.web.codec_interface import Headers, RequestHead
+from perdure.web.connection_pool import HttpClient
+from perdure.web.exchange import Exchange, Responder
+from perdure.web.request_stream import Origin, RequestStream, StreamFailure, StreamListener
+from perdure.web.reverse_pool import Arrival
+
+log = logger("handlers")
+
+# How often such a service has to show its credentials again. A revoked key ends within a minute.
+CONNECTED_CHECK_MS = 45_000
+
+
+_CREDENTIALS = b"/credentials"
+_OK = 200
+
+Admit = Callable[[Exchange], None]
+"""Raises PerdureError if the caller of a request may not connect a program."""
+
+
+class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """A process as it describes itself, and since when it is connected.
+
+    ``is_relayed``: to another node, which passes its connections on. ``is_reserve``: it was started
+    beside that node, so this one calls it only if it has no process of its own.
+    """
+
+    id: str
+    machine: str
+    pid: int
+    deployment: str
+    caller: str
+    since_ms: int
+    is_relayed: bool = False
+    is_reserve: bool = False
+    is_supervised: bool = False  # by this node
+    is_draining: bool = False
+    pid_namespace: str = ""
+    zone: str = ""  # empty if it is unknown
+    relay_node: int = 0  # the node that passes its connections on
+    relay_zone: str = ""  # of that node
+
+    def effective_zone(self, node_zone: str) -> str:
+        """Returns its zone, or else the zone of the node that it connected to."""
+        return self.zone or (self.relay_zone if self.is_relayed else node_zone)
+
+
+class ConnectedWorkers:
+    """Takes the connections of processes, and closes those that may no longer connect.
+
+    ``headers`` returns what processes should know, which is sent to them with each check.
+    ``on_connection`` is called with the id of a process for each of its connections.
+    ``zone`` is this node's zone, or empty.
+    """
+
+    def __init__(
+        self,
+        client: HttpClient,
+        headers: Callable[[], Headers],
+        on_connection: Callable[[str], None],
+        zone: str = "",
+    ) -> None:
+        self.zone = zone
+        self._client = client
+        self._on_connection = on_connection
+        self._headers = headers
+        self._connections: dict[str, list[ClientConnection]] = {}  # oldest first
+        self._connected_workers: dict[str, WorkerInfo] = {}
+        self._departed: dict[str, tuple[WorkerInfo, bool]] = {}  # with whether it said goodbye
+        self._checks = TaskSet()
+        self.crash_loops = CrashLoops()
+        self.on_new: Callable[[WorkerInfo], None] = _ignore
+        """Called with each process that connects."""
+
+    def all(self) -> list[WorkerInfo]:
+        """Returns the processes that have a connection now, those that came first at the start."""
+        for id, connections in list(self._connections.items()):
+            if all(each.is_closed for each in connections):
+                worker, is_orderly = self._connected_workers[id], self.has_said_goodbye(id)
+                self._departed[id] = worker, is_orderly
+                if not is_orderly and _is_remote(worker):
+                    self.crash_loops.on_lost(id, (worker.machine, worker.deployment))
+                del self._connections[id], self._connected_workers[id]
+        while len(self._departed) > DEPARTED_WORKERS_MAX:
+            del self._departed[next(iter(self._departed))]
+        return list(self._connected_workers.values())
+
+    def departed(self) -> list[str]:
+        """Returns the ids of the processes that had no connection left when ``all`` last ran."""
+        return [*self._departed]
+
+    def find(self, id: str) -> WorkerInfo | None:
+        """Returns a process that is connected, or was until recently."""
+        return self._departed[id][0] if id in self._departed else self._connected_workers.get(id)
+
+    def has_capacity(self, id: str) -> bool:
+        """Returns whether a request can be sent to a process now."""
+        return any(each.has_capacity() for each in self._connections.get(id, ()))
+
+    def taking_work(self, deployment: str, host: str = "") -> list[str]:
+        """Returns the processes of a deployment that get new attempts, on one host or on all.
+
+        Those that miss pings, and after them the reserve, count only if there are no others.
+        """
+        ranked: dict[tuple[bool, bool], list[str]] = {}
+        for id, worker in self._connected_workers.items():
+            if worker.deployment == deployment and self._takes_work(worker, host):
+                ranked.setdefault((not self.is_responsive(id), worker.is_reserve), []).append(id)
+        return ranked[min(ranked)] if ranked else []
+
+    def deployments_on(self, host: str) -> set[str]:
+        """Returns the deployments that can get new attempts on a host, or on any if it is empty."""
+        connected_workers = self._connected_workers.values()
+        return {each.deployment for each in connected_workers if self._takes_work(each, host)}
+
+    def is_any_full(self, host: str) -> bool:
+        """Returns whether a process on a host takes no work only until one of its streams ends."""
+        return any(
+            not connection.is_retired() and not connection.is_draining
+            for id, worker in self._connected_workers.items()
+            if host in ("", worker.machine) and not self._takes_work(worker, host)
+            for connection in self._connections.get(id, ())
+        )
+
+    def _takes_work(self, worker: WorkerInfo, host: str) -> bool:
+        connections = self._connections.get(worker.id, ())
+        return host in ("", worker.machine) and any(
+            each.has_capacity() and not each.is_draining for each in connections
+        )
+
+    def is_distant(self, worker: WorkerInfo) -> bool:
+        """Returns whether requests to a process are known to leave this node's zone."""
+        return bool(self.zone) and not {worker.zone, worker.relay_zone} <= {self.zone, ""}
+
+    def is_responsive(self, id: str) -> bool:
+        """Returns whether a process is connected and answers pings."""
+        connections = self._connections.get(id, ())
+        return any(each.is_responsive and not each.is_closed for each in connections)
+
+    def unresponsive(self) -> list[WorkerInfo]:
+        """Returns the processes that are connected, but don't answer pings."""
+        return [each for each in self.all() if not self.is_responsive(each.id)]
+
+    def has_said_goodbye(self, id: str) -> bool:
+        """Returns whether a process has shut down in order: its last connection had a GOAWAY."""
+        if id in self._departed:
+            return self._departed[id][1]
+        connections = self._connections.get(id)
+        if not connections or not all(each.is_closed for each in connections):
+            return False
+        return not connections[-1].codec.is_reusable()
+
+    def take(
+        self, worker: WorkerInfo, origin: Origin, transport: asyncio.Transport, admit: Admit | None
+    ) -> bool:
+        """Uses a connection of a process. Returns whether it is the first one.
+
+        ``admit`` None: its credentials can't change, because the kernel names its user.
+        """
+        is_new = worker.id not in {each.id for each in self.all()}
+        if is_new:
+            self._departed.pop(worker.id, None)
+            self._connected_workers[worker.id] = worker
+            if _is_remote(worker):
+                crash_site = worker.machine, worker.deployment
+                self.crash_loops.on_connected(worker.id, crash_site, worker.since_ms)
+            self.on_new(worker)
+        arrival = Arrival(
+            worker.id,
+            worker.is_relayed,
+            worker.is_reserve,
+            worker.is_draining,
+            self.is_distant(worker),
+        )
+        connection = self._client.take(origin, arrival, transport)
+        known = self._connections.get(worker.id, ())
+        self._connections[worker.id] = [
+            *(each for each in known if not each.is_closed),
+            connection,
+        ]
+        self._on_connection(worker.id)
+        if admit is not None:
+            peer = cast(Responder, _Peer(None if worker.is_relayed else transport))
+            self._start(worker, self._check(worker, connection, peer, admit))
+        return is_new
+
+    def inform(self) -> None:
+        """Sends the headers to all processes now, because they have changed."""
+        for worker in self.all():
+            usable = (each for each in self._connections[worker.id] if each.can_open())
+            if (connection := next(usable, None)) is not None:
+                self._start(worker, self._request_credentials(connection))
+
+    def _start(self, worker: WorkerInfo, work: Coroutine[Any, Any, object]) -> None:
+        self._checks.start(work, name=f"handlers.{worker.id}")
+
+    async def _request_credentials(
+        self, connection: ClientConnection
+    ) -> WholeResponse | StreamFailure | None:
+        """Asks a process for its credentials. Returns None if it doesn't answer in time."""
+
+        def send(listener: StreamListener) -> RequestStream:
+            stream = RequestStream((b"GET", _CREDENTIALS, self._headers()), listener)
+            connection.open(stream, b"localhost")
+            return stream
+
+        try:
+            async with asyncio.timeout(CONNECTED_CHECK_MS / 1000):
+                return await fetch(send, b"")
+        except TimeoutError:
+            return None
+
+    def close_removed(self, deployments: Container[str]) -> None:
+        """Closes the connections of processes whose deployment was removed: they announce it again.
+
+        ``deployments``: those that are registered.
+        """
+        for worker in self.all():
+            if worker.deployment not in deployments:
+                for connection in list(self._connections[worker.id]):
+                    connection.close()
+
+    async def _check(
+        self,
+        worker: WorkerInfo,
+        connection: ClientConnection,
+        peer: Responder,
+        admit: Admit,
+    ) -> None:
+        """Asks for credentials again and again, until the connection is closed or refused."""
+        while True:
+            await asyncio.sleep(CONNECTED_CHECK_MS / 1000)
+            if connection.is_retired() and connection.stream_count == 0:
+                return
+            response = await self._request_credentials(connection)
+            if not isinstance(response, WholeResponse) or response.status != _OK:
+                continue  # the connection is closing, or has no room: keep-alive notices more
+            try:
+                admit(_exchange(peer, response.headers))
+            except (IssuerUnavailable, TooManyRequests):
+                continue  # this says nothing about the caller
+            except PerdureError as error:
+                log.warning(
+                    "handlers.disconnected",
+                    process=worker.id,
+                    machine=worker.machine,
+                    deployment=worker.deployment,
+                    reason=error,
+                )
+                connection.close()
+                return
+
+
+def _is_remote(worker: WorkerInfo) -> bool:
+    """Returns whether no node supervises a process."""
+    return not worker.is_supervised and not worker.is_reserve
+
+
+def _ignore(worker: WorkerInfo) -> None:
+    """Does nothing: each process has a line in the log."""
+
+
+class _Peer:
+    """The process at the other end, for what its connection says about it.
+
+    A connection that another node passes on says something about that node only.
+    """
+
+    is_http2 = False
+
+    def __init__(self, transport: asyncio.Transport | None) -> None:
+        self._transport = transport
+
+    def get_extra_info(self, name: str) -> Any:
+        return self._transport.get_extra_info(name) if self._transport is not None else None
+
+
+def _exchange(peer: Responder, headers: Headers) -> Exchange:
+    """Returns a request as the process would send it now."""
+    return Exchange(peer, RequestHead(0, b"GET", b"/", headers, False))

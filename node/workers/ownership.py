@@ -1,0 +1,81 @@
+"""Decides who may run a program's services, beyond having the program's name. Pure.
+
+Two programs can have the same name, such as ``main``. Their deployments therefore also record the
+credentials that own them and, for Django, the project.
+"""
+
+from collections.abc import Callable, Iterable
+
+from msgspec.structs import replace
+
+from perdure.core.errors import Conflict
+from perdure.node.access.caller import Caller
+from perdure.node.access.permissions import Permission
+from perdure.node.registry.model import Deployment, Registry
+from perdure.node.registry.versions import PROGRAM
+
+OWNER, PROJECT = "perdure.program-owner", "perdure.program-project"
+"""Metadata of deployments.
+
+The owner is a caller's name. It is empty until a worker connects with credentials. Programs that
+release 0.5.0 registered have none and never get one, because their workers may use several keys.
+"""
+
+
+class Claimant:
+    """The caller behind a worker. ``has_key`` returns whether a named API key is still valid."""
+
+    def __init__(self, caller: Caller, has_key: Callable[[str], bool]) -> None:
+        self._caller = caller
+        self._has_key = has_key
+        # The node's own user doesn't become an owner, so that remote workers can join `perdure up`.
+        self.name = "" if caller.name.startswith("socket/") else caller.name
+
+    def may_serve(self, deployment: Deployment, services: Iterable[str]) -> bool:
+        """Returns whether the owner of a deployment leaves room for this caller."""
+        owner = deployment.metadata.get(OWNER)
+        if owner is None or owner == self.name or self._is_vacant(owner):
+            return True
+        # Credentials that are limited to certain services were issued for exactly this purpose.
+        is_limited = not self._caller.may(Permission.CONNECT)
+        return is_limited or all(self._caller.may(Permission.DEPLOY, each) for each in services)
+
+    def check(self, deployment: Deployment) -> None:
+        """Checks that this caller may connect a worker to a deployment.
+
+        Raises:
+            Conflict: other credentials own it.
+        """
+        if not self.may_serve(deployment, deployment.services):
+            raise Conflict(describe_owner(next(iter(deployment.services)), deployment))
+
+    def claim(self, registry: Registry, program: str, services: set[str]) -> Registry:
+        """Makes this caller the owner of those versions of a program whose owner is gone."""
+        claimed = {
+            id: replace(deployment, metadata={**deployment.metadata, OWNER: self.name})
+            for id, deployment in registry.deployments.items()
+            if deployment.metadata.get(PROGRAM) == program
+            and deployment.metadata.get(OWNER, self.name) != self.name
+            and self._is_vacant(deployment.metadata[OWNER])
+            and services.issuperset(deployment.services)
+        }
+        if not claimed or not self.name:
+            return registry
+        return replace(registry, deployments={**registry.deployments, **claimed})
+
+    def _is_vacant(self, owner: str) -> bool:
+        kind, _, name = owner.partition("/")
+        return not owner or (kind == "key" and not self._has_key(name))
+
+
+def is_other_project(deployment: Deployment, project: str) -> bool:
+    """Returns whether a deployment and a worker name different projects. Either may name none."""
+    return bool(project) and deployment.metadata.get(PROJECT, project) != project
+
+
+def describe_owner(service: str, deployment: Deployment) -> str:
+    """Returns the message for a worker whose credentials don't own a service."""
+    return (
+        f"{service} belongs to {deployment.metadata[OWNER]}: use those credentials, revoke them, "
+        f"or use credentials that are limited to the program's services (--services {service})"
+    )

@@ -1,0 +1,152 @@
+"""Processes that are connected to one node of a cluster and called by all.
+
+A process asks the node that it reaches for a connection to another one. That node joins the two
+byte by byte. So a process serves all partitions, wherever they are led, even if it reaches only one
+node or a load balancer.
+"""
+
+import asyncio
+from collections.abc import Callable
+
+from perdure.cluster.control.membership import Membership
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import NodeRole
+from perdure.cluster.protocol.message_codec import Peer, Request
+from perdure.cluster.transport.interface import Respond, Transport
+from perdure.cluster.transport.tunnels import PipeExpected, Take
+from perdure.core.clock import Clock
+from perdure.node.workers.connections import WorkerInfo
+from perdure.web.codec_interface import Headers
+from perdure.web.relay import Relay
+
+NODE, NODES = b"x-perdure-node", b"x-perdure-nodes"
+"""Headers that name the node that uses a connection, and all that a process should reach."""
+
+
+class RelayWorker(Request[PipeExpected], frozen=True, tag=0x0423):
+    """Asks a node to use a connection of a process, whose credentials the sender has checked.
+
+    ``is_local``: the process runs as the user of the sender's node, and has none. ``is_reserve``:
+    as for ``WorkerInfo``.
+    """
+
+    deployment: str
+    process: str
+    machine: str
+    pid: int
+    caller: str
+    is_local: bool
+    is_reserve: bool
+    pid_namespace: str = ""
+    is_draining: bool = False
+    zone: str = ""
+
+
+Accept = Callable[[WorkerInfo, bool], Take]
+"""Returns what uses the connection of a process, or raises PerdureError. The flag: ``is_local``."""
+
+
+class OtherNodes:
+    """Connects processes that this node reaches to the others, and the other way round."""
+
+    def __init__(
+        self,
+        transport: Transport,
+        clock: Clock,
+        membership: Callable[[], Membership],
+        accept: Accept,
+    ) -> None:
+        self._transport = transport
+        self._clock = clock
+        self._membership = membership
+        self._accept = accept
+        self._relay = Relay(clock)
+        transport.serve(RelayWorker, self._on_request)
+        transport.on_session(self._on_session)
+
+    def headers(self) -> Headers:
+        """Returns the headers from which a process learns where it is needed."""
+        return self._headers(self._transport.me.node)
+
+    def find(self, name: str) -> NodeId | None:
+        """Returns the other node that a process has asked for, or None."""
+        matches = (node for node in self._workers() if str(node) == name)
+        return next((node for node in matches if node != self._transport.me.node), None)
+
+    async def pass_on(
+        self,
+        node: NodeId,
+        worker: WorkerInfo,
+        is_local: bool,
+        upgrade: Callable[[Headers], asyncio.Transport | None],
+    ) -> None:
+        """Joins a process with another node.
+
+        ``upgrade`` returns the connection of the process, or None if it has gone.
+
+        Raises:
+            PerdureError: the other node can't be reached, or doesn't take it.
+        """
+        request = RelayWorker(
+            deployment=worker.deployment,
+            process=worker.id,
+            machine=worker.machine,
+            pid=worker.pid,
+            caller=worker.caller,
+            is_local=is_local,
+            is_reserve=worker.is_reserve,
+            pid_namespace=worker.pid_namespace,
+            is_draining=worker.is_draining,
+            zone=worker.zone,
+        )
+        there, data = await self._transport.open_pipe(node, request)
+        if (here := upgrade(self._headers(node))) is None:
+            there.abort()
+        else:
+            self._relay.join(here, node, there, data)
+
+    def watch(self, on_change: Callable[[], None]) -> None:
+        """Calls a function when other nodes than before lead partitions."""
+        known = self._workers()
+
+        def compare() -> None:
+            nonlocal known
+            if (workers := self._workers()) != known:
+                known = workers
+                on_change()
+
+        self._membership().on_nodes(compare)
+
+    def _headers(self, node: NodeId) -> Headers:
+        workers = " ".join(map(str, self._workers()))
+        return [(NODE, b"%d" % node), (NODES, workers.encode())]
+
+    def _workers(self) -> list[NodeId]:
+        """Returns the nodes that lead partitions, or may do so."""
+        membership = self._membership()
+        roles = {node: membership.nodes[node].roles for node in membership.members()}
+        return [node for node, node_roles in roles.items() if NodeRole.WORKER in node_roles]
+
+    def _on_request(self, peer: Peer, request: RelayWorker, respond: Respond) -> None:
+        relay = self._membership().nodes.get(peer.node)
+        worker = WorkerInfo(
+            id=request.process,
+            machine=request.machine,
+            pid=request.pid,
+            deployment=request.deployment,
+            caller=request.caller,
+            since_ms=self._clock.now_ms(),
+            is_relayed=True,
+            is_reserve=request.is_reserve,
+            pid_namespace=request.pid_namespace,
+            is_draining=request.is_draining,
+            zone=request.zone,
+            relay_node=peer.node,
+            relay_zone=relay.zone if relay is not None else "",
+        )
+        respond(self._transport.expect_pipe(self._accept(worker, request.is_local)))
+
+    def _on_session(self, peer: Peer, is_up: bool) -> None:
+        """Lets processes reconnect if the other node was restarted or cut off."""
+        if not is_up:
+            self._relay.close(peer.node)

@@ -1,0 +1,353 @@
+"""The workers of a node, as its invokers see them: who is here, and who may still come back.
+
+Implements ``invoker.interfaces.Workers``. Services inside the node's own process count as a
+worker with an empty id, which is always present.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import TYPE_CHECKING, Any
+from uuid import uuid4
+
+import msgspec
+
+from perdure.core.clock import Clock
+from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId
+from perdure.core.limits import (
+    CLAIMS_WAIT_MS,
+    CONNECTED_RETURN_MS,
+    DEPARTED_WORKERS_MAX,
+    STOP_GRACE_MS_MAX,
+    WORKER_POLL_MS,
+)
+from perdure.core.process_identity import has_exited, pid_namespace
+from perdure.core.structured_logging import logger
+from perdure.core.task_set import TaskSet
+from perdure.core.timer import Timer
+from perdure.engine.tables.invocations import Worker
+from perdure.node.invoker.concurrency_limiter import QueuedStart, WaitingStarts
+from perdure.node.invoker.interfaces import OnClaims, WorkerState
+from perdure.node.invoker.poison_detection import IsolatedWorker, PoisonDetector
+from perdure.node.invoker.worker_slots import DeploymentSlots
+from perdure.node.registry.catalogue import Catalogue, Route, locate
+from perdure.proto.step_reports import CLAIMS_PATH, STOP_PATH
+from perdure.proto.supervision import (
+    FREEZE_LIMIT_PATH,
+    ISOLATE_PATH,
+    IsolatedExit,
+    IsolationRequest,
+)
+from perdure.proto.worker_slots import SLOTS_PATH, decode_free, encode
+from perdure.web.buffered_response import WholeResponse, fetch
+from perdure.web.connection_pool import HttpClient
+from perdure.web.request_stream import StreamFailure
+
+if TYPE_CHECKING:  # loaded when the first worker connects
+    from perdure.node.workers.connections import ConnectedWorkers
+
+log = logger("handlers")
+
+
+class Workers:
+    """Tracks workers for all partitions of a node. ``node`` is the id of that node."""
+
+    def __init__(
+        self, client: HttpClient, catalogue: Callable[[], Catalogue], clock: Clock, node: int
+    ) -> None:
+        self.processes: ConnectedWorkers | None = None
+        self.is_node_dead: Callable[[int], bool] = lambda node: False
+        self.suspects = PoisonDetector(self._isolate)
+        self._client = client
+        self._catalogue = catalogue
+        self._clock = clock
+        self._node = node
+        self._absent_since: dict[str, float] = {}
+        self._waiting: dict[tuple[Worker, int], list[QueuedStart]] = {}
+        self._waiting_for_host = WaitingStarts()
+        self._timer = Timer()
+        self._slots: dict[str, DeploymentSlots] = {}
+        self._subscribers: list[OnClaims] = []
+        self._tasks = TaskSet()
+        self._is_listening = asyncio.Event()
+        self._reconnected_by = 0.0
+
+    def serve(self, route: Route) -> bool:
+        origin = route.origin
+        return route.takes_stream_frames and (
+            origin.is_connected or self._client.is_in_process(origin)
+        )
+
+    def slots_of(self, deployment: str) -> DeploymentSlots | None:
+        return self._slots.get(deployment)
+
+    def describe(self, id: str, deployment: str) -> Worker:
+        worker = self.processes.find(id) if self.processes is not None else None
+        if worker is None:
+            return Worker(id, deployment)
+        node = self._node if worker.is_supervised else 0
+        return Worker(id, worker.deployment, worker.machine, worker.pid, worker.pid_namespace, node)
+
+    def is_responsive(self, id: str) -> bool:
+        return not id or (self.processes is not None and self.processes.is_responsive(id))
+
+    def state_of(self, worker: Worker, grace_ms: int) -> WorkerState:
+        if not worker.id or (self.processes is not None and self.processes.has_capacity(worker.id)):
+            self._absent_since.pop(worker.id, None)  # its connections may only have been full
+            return WorkerState.PRESENT
+        if self._has_exited(worker):
+            return WorkerState.GONE
+        now = self._clock.monotonic()
+        since = self._absent_since.setdefault(worker.id, now)
+        if len(self._absent_since) > DEPARTED_WORKERS_MAX:
+            del self._absent_since[next(iter(self._absent_since))]
+        return WorkerState.ABSENT if (now - since) * 1000 < grace_ms else WorkerState.GONE
+
+    def has_crashed(self, worker: Worker) -> bool:
+        known = self.processes
+        if not worker.id or known is None:
+            return False
+        return not known.has_capacity(worker.id) and not known.has_said_goodbye(worker.id)
+
+    def send_freeze_limits(self) -> None:
+        """Called when the registry has changed, and with it perhaps a handler's timeouts."""
+        for worker in self.processes.all() if self.processes is not None else ():
+            self._run(self._send_freeze_limit(worker.id))
+
+    def wait_for(self, worker: Worker, grace_ms: int, start: Callable[[], None]) -> QueuedStart:
+        queued = QueuedStart(start)
+        self._waiting.setdefault((worker, grace_ms), []).append(queued)
+        self._poll_later()
+        return queued
+
+    def deployments_on(self, host: str) -> set[str]:
+        return self.processes.deployments_on(host) if self.processes is not None else set()
+
+    def wait_for_host(self, host: str, start: Callable[[], None]) -> QueuedStart:
+        if self.processes is None or not self.processes.is_any_full(host):
+            return self._waiting_for_host.add(start, host)
+        # Its streams may end before the worker sees a reason to open another connection.
+        queued = QueuedStart(start)
+        asyncio.get_running_loop().call_later(WORKER_POLL_MS / 1000, queued.start)
+        return queued
+
+    def stop_steps(
+        self, worker: Worker, invocation: InvocationId, done: Callable[[], None]
+    ) -> None:
+        self._run(self._stop_steps(worker, invocation), done)
+
+    def subscribe(self, on_claims: OnClaims, done: Callable[[], None]) -> None:
+        self._subscribers.append(on_claims)
+        self._run(self._collect_claims(on_claims), done)
+
+    def unsubscribe(self, on_claims: OnClaims) -> None:
+        self._subscribers.remove(on_claims)
+
+    def on_listening(self) -> None:
+        """Called once the node's ports and socket are open, so that workers can reconnect."""
+        self._reconnected_by = self._clock.monotonic() + CLAIMS_WAIT_MS / 1000
+        self._is_listening.set()
+
+    def on_connected(self, id: str) -> None:
+        """Called for each new connection of a worker, which may have been cut off until now."""
+        self._absent_since.pop(id, None)
+        self._run(self._request_claims(id, self._subscribers))
+        self._run(self._send_freeze_limit(id))
+        self._track_slots(id)
+        self._wake()
+        for host in (self.describe(id, "").machine, ""):
+            self._waiting_for_host.release(host)
+
+    def close(self) -> None:
+        self.suspects.close()
+        self._timer.cancel()
+        self._tasks.cancel()
+        for slots in self._slots.values():
+            slots.close()
+
+    def _track_slots(self, id: str) -> None:
+        """Starts to count a worker's slots, and forgets those of workers that have left."""
+        assert self.processes is not None
+        present = {each.id: each for each in self.processes.all()}
+        if (worker := present.get(id)) is None:
+            return
+        deployment = worker.deployment
+        if deployment not in self._slots:
+            usable = partial(self.processes.taking_work, deployment)
+            self._slots[deployment] = DeploymentSlots(self._request_slots, usable)
+        is_new = id not in self._slots[deployment].workers
+        self._slots[deployment].add(id, self.processes.is_distant(worker))
+        for name, slots in [*self._slots.items()]:
+            for gone in slots.workers.keys() - present.keys():
+                slots.remove(gone)
+            if is_new and name != deployment:  # a new version may take over what is waiting
+                asyncio.get_running_loop().call_soon(slots.release_all)
+            if not slots.workers:
+                del self._slots[name]
+
+    async def _request_slots(self, id: str, handlers: list[str]) -> dict[str, int] | None:
+        response = await self._request(self.describe(id, ""), "POST", SLOTS_PATH, encode(handlers))
+        if isinstance(response, StreamFailure):
+            return None
+        try:
+            return decode_free(response.body) if response.status == 200 else {}  # 0.5.0 answers 404
+        except msgspec.DecodeError:
+            return {}
+
+    async def _send_freeze_limit(self, id: str) -> None:
+        """Tells a worker when its supervisor is to replace it if it freezes.
+
+        Any of its handlers may be the one that holds the GIL, so the longest timeouts apply.
+        """
+        worker, catalogue = self.describe(id, ""), self._catalogue()
+        if (deployment := catalogue.registry.deployments.get(worker.deployment)) is None:
+            return
+        routes = (
+            catalogue.pinned(deployment.id, name, handler)
+            for name, service in deployment.services.items()
+            for handler in service.handlers
+        )
+        limit_ms = self._client.ping_timeout_ms + max(
+            map(_timeouts_ms, filter(None, routes)), default=0
+        )
+        await self._request(worker, "POST", FREEZE_LIMIT_PATH, b"%d" % limit_ms)
+
+    async def _isolate(self, deployment: str, machine: str) -> IsolatedWorker | None:
+        """Has a worker start an isolated one, and waits for its connection: see ``Isolate``."""
+        assert self.processes is not None, "a worker has died"
+        usable = [
+            self.describe(each, deployment) for each in self.processes.taking_work(deployment)
+        ]
+        if not usable:
+            raise ConnectionError
+        parent = next((each for each in usable if each.machine == machine), usable[0])
+        id = uuid4().hex
+        body = encode(IsolationRequest(id, deployment))
+        request = self._run(self._request(parent, "POST", ISOLATE_PATH, body))
+        while not request.done():
+            if self.processes.has_capacity(id):
+                exit = self._run(self._read_exit(id, request))
+                return IsolatedWorker(self.describe(id, deployment), exit)
+            await asyncio.wait([request], timeout=WORKER_POLL_MS / 1000)
+        response = request.result()
+        if isinstance(response, StreamFailure) or response.status == 503:  # the parent is leaving
+            raise ConnectionError
+        if (exit_report := await self._read_exit(id, request)) is not None:
+            log.error("handlers.isolation.failed", machine=parent.machine, reason=exit_report.cause)
+        return None
+
+    async def _read_exit(
+        self, id: str, request: "asyncio.Task[WholeResponse | StreamFailure]"
+    ) -> IsolatedExit | None:
+        response = await request
+        if isinstance(response, StreamFailure) or response.status != 200:
+            return None
+        try:
+            exit_report = msgspec.json.decode(response.body, type=IsolatedExit)
+        except msgspec.DecodeError:
+            return None
+        self._absent_since[id] = -math.inf  # nothing has to wait for it to come back
+        return exit_report
+
+    def _has_exited(self, worker: Worker) -> bool:
+        if self.processes is not None and self.processes.has_said_goodbye(worker.id):
+            return True
+        if worker.pid_namespace and worker.pid_namespace == pid_namespace():
+            return has_exited(worker.pid)
+        # A node's own workers die with it, so they can't have survived a restart of its container.
+        return worker.node == self._node and worker.pid_namespace != pid_namespace()
+
+    def _poll_later(self) -> None:
+        if not self._timer.is_pending and self._waiting:
+            self._timer.start(WORKER_POLL_MS / 1000, self._poll)
+
+    def _poll(self) -> None:
+        self._wake()
+        self._poll_later()
+
+    def _wake(self) -> None:
+        """Starts what waits for a worker that has come back, or never will."""
+        for key in [*self._waiting]:
+            if self.state_of(*key) is not WorkerState.ABSENT:
+                for queued in self._waiting.pop(key):
+                    queued.start()
+
+    async def _collect_claims(self, on_claims: OnClaims) -> None:
+        """Asks all workers for their steps, and waits a moment for the answers."""
+        await self._is_listening.wait()
+        connected = self.processes.all() if self.processes is not None else []
+        requests = {
+            each.id: self._run(self._request_claims(each.id, [on_claims])) for each in connected
+        }
+        requested = [request for id, request in requests.items() if not self._is_stranded(id)]
+        if requested and not self._is_any_expected_back():
+            await asyncio.wait(requested, timeout=CLAIMS_WAIT_MS / 1000)
+            # Just after a start, the other workers may have yet to reconnect.
+            await asyncio.sleep(max(self._reconnected_by - self._clock.monotonic(), 0))
+        else:
+            await asyncio.sleep(CLAIMS_WAIT_MS / 1000)
+
+    def _is_any_expected_back(self) -> bool:
+        """Returns whether a worker is reconnecting, as when the old leader was relaying for it."""
+        departed = self.processes.departed() if self.processes is not None else []
+        expected = (self.describe(id, "") for id in departed if not self._is_stranded(id))
+        return WorkerState.ABSENT in (self.state_of(each, CONNECTED_RETURN_MS) for each in expected)
+
+    def _is_stranded(self, id: str) -> bool:
+        """Returns whether a worker belongs to a dead node, its only way to reach this one."""
+        worker = self.processes.find(id) if self.processes is not None else None
+        return worker is not None and worker.is_reserve and self.is_node_dead(worker.relay_node)
+
+    async def _request_claims(self, id: str, subscribers: list[OnClaims]) -> None:
+        worker = self.describe(id, "")
+        response = await self._request(worker, "GET", CLAIMS_PATH, b"")
+        if isinstance(response, StreamFailure) or response.status != 200:  # 0.5.0 answers 404
+            return
+        size, body = INVOCATION_ID_BYTES, response.body
+        claims = [InvocationId(body[at : at + size]) for at in range(0, len(body) - size + 1, size)]
+        for on_claims in [*subscribers]:
+            on_claims(worker, claims)
+
+    async def _stop_steps(self, worker: Worker, invocation: InvocationId) -> None:
+        """Returns once the steps have ended, or the worker is gone or frozen."""
+        deadline = self._clock.monotonic() + (STOP_GRACE_MS_MAX + CONNECTED_RETURN_MS) / 1000
+        while self._clock.monotonic() < deadline:
+            state = self.state_of(worker, CONNECTED_RETURN_MS)
+            if state is WorkerState.GONE:
+                return
+            if state is WorkerState.PRESENT and await self._request_stop(worker, invocation):
+                return
+            await asyncio.sleep(WORKER_POLL_MS / 1000)
+
+    async def _request_stop(self, worker: Worker, invocation: InvocationId) -> bool:
+        """Returns False if the connection broke before the worker answered."""
+        request = self._run(self._request(worker, "POST", STOP_PATH, invocation))
+        while not request.done():
+            if not self.is_responsive(worker.id):
+                return True  # the request stays open, for when the worker recovers
+            await asyncio.wait([request], timeout=1)
+        return isinstance(request.result(), WholeResponse)
+
+    async def _request(
+        self, worker: Worker, method: str, path: str, body: bytes
+    ) -> WholeResponse | StreamFailure:
+        deployment = self._catalogue().registry.deployments.get(worker.deployment)
+        if deployment is None:
+            return WholeResponse(404, [], b"")
+        origin, _, _ = locate(deployment.uri, deployment.http_version)
+        return await fetch(
+            partial(self._client.open, origin, method, path, [], worker_id=worker.id), body
+        )
+
+    def _run(
+        self, work: Coroutine[Any, Any, Any], done: Callable[[], None] | None = None
+    ) -> "asyncio.Task[Any]":
+        task = self._tasks.start(work, name="workers")
+        if done is not None:
+            task.add_done_callback(lambda _: task.cancelled() or done())
+        return task
+
+
+def _timeouts_ms(route: Route) -> int:
+    return route.effective.inactivity_timeout_ms + route.effective.abort_timeout_ms

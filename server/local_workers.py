@@ -1,0 +1,109 @@
+"""The workers that a node starts and supervises: ``perdure up shop.py``.
+
+They are separate processes, so neither a crash in user code nor a blocked event loop affects the
+engine. They connect to the node's Unix socket.
+"""
+
+import os
+import socket
+import sys
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from perdure.core.clock import Clock
+from perdure.core.worker_group import WorkerGroup, WorkerOptions
+from perdure.core.worker_process import Show, WorkerProcess
+
+if TYPE_CHECKING:
+    from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo
+    from perdure.server.node import Node
+
+PROCESSES_MAX = 4
+"""By default: each process may have connections to databases of its own."""
+
+
+class HandlerOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """The program whose handlers run beside a node. ``count`` None: as many as there are CPUs.
+
+    ``on_connected`` is called with the names of its services when they can be called.
+    """
+
+    program: str
+    count: int | None = None
+    worker: WorkerOptions = WorkerOptions()
+    show: Show
+    on_connected: Callable[[Sequence[str]], None]
+
+    @property
+    def process_count(self) -> int:
+        return self.count or min(_usable_cpus(), PROCESSES_MAX)
+
+
+def _usable_cpus() -> int:
+    if sys.platform == "linux":  # where a process may have fewer than the machine
+        return len(os.sched_getaffinity(0))
+    return os.cpu_count() or 1
+
+
+class LocalWorkers:
+    """The workers that a node supervises.
+
+    It is created before the node, so that the node isn't reported as ready until they connect.
+    """
+
+    def __init__(self, options: HandlerOptions) -> None:
+        self.options = options
+        # Both are None until the node has started, because the workers need its socket.
+        self.group: WorkerGroup | None = None
+        self._connected: ConnectedWorkers | None = None
+
+    def start(self, group: WorkerGroup, connected: "ConnectedWorkers") -> None:
+        """Starts the workers in ``group``, which appear in ``connected`` once they are up."""
+        self.group, self._connected = group, connected
+        group.start()
+
+    def owns(self, process: "WorkerInfo") -> bool:
+        """Returns whether a connected process is one of these workers."""
+        pids = (worker.child.pid for worker in self.group.workers) if self.group else ()
+        return not process.is_relayed and process.pid in pids
+
+    def missing_reason(self) -> str:
+        """Returns why none of these workers is connected, or an empty string if one is."""
+        if self.group is None or self._connected is None:
+            return "the program is not running yet"
+        if any(map(self.owns, self._connected.all())):
+            return ""
+        reason = self.group.last_failure or "they are starting"
+        return f"the handlers of {self.options.program} are not connected yet: {reason}"
+
+
+def start_local_workers(node: "Node", workers: LocalWorkers, clock: Clock) -> None:
+    """Starts the workers of a node that has started."""
+    options = workers.options
+    command = [sys.executable, "-P", "-m", "perdure", "run", options.program]
+    command += ["--connect", f"unix:{node.socket_path()}", *options.worker.to_arguments()]
+    group = WorkerGroup(
+        [*command, "--beside", "--worker"],
+        options.process_count,
+        options.worker.grace_s,
+        clock,
+        outputs={1: options.show, 2: options.show},
+        env={"PYTHONUNBUFFERED": "1"},
+    )
+    programs = node.programs.processes
+
+    def on_new(process: "WorkerInfo") -> None:
+        if workers.owns(process):
+            deployment = node.components.registry.registry.deployments[process.deployment]
+            options.on_connected(sorted(deployment.services))
+
+    def on_crash(worker: WorkerProcess) -> bool:
+        cause = worker.describe_failure().rpartition("\n")[2]  # without the lines of its output
+        programs.crash_loops.on_exit(worker.name, socket.gethostname(), cause, clock.now_ms())
+        return True
+
+    programs.on_new = on_new
+    group.on_crash = on_crash
+    workers.start(group, programs)

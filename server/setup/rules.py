@@ -1,0 +1,73 @@
+"""Opens the rules of the cluster on a node, and the webhooks in them."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from perdure.cluster.control.register_cache import retry_until_available
+from perdure.cluster.metadata.register_store import MetadataStore
+from perdure.core.clock import Clock
+from perdure.core.entropy import Entropy
+from perdure.core.task_supervisor import Supervisor
+from perdure.node.builtin.limit_service import add_limit_service
+from perdure.node.builtin.services import BuiltinServices
+from perdure.node.config.coalescing import rules_in_effect
+from perdure.node.config.model import Config
+from perdure.node.ingress.webhooks import WebhookReceiver
+from perdure.node.partition.gateway import LocalPartition
+from perdure.node.registry.explicit_pool import HANDLER, SERVICE, TakenPool
+from perdure.node.registry.pool_members import pools_in_effect
+from perdure.node.registry.registry_store import RegistryStore
+from perdure.node.ruleset.store import RuleStore
+from perdure.node.runtime.limit_defaults import LimitDefaults
+from perdure.node.webhooks.delivery import WebhookDelivery, open_client
+from perdure.node.webhooks.endpoints import NodeWebhooks
+from perdure.server.setup.schedules import add_schedule_service
+
+
+async def open_rules(
+    config: Config,
+    metadata: MetadataStore,
+    process: tuple[Clock, Entropy, Supervisor],
+    registry: RegistryStore,
+    services: BuiltinServices,
+    partitions: Callable[[], Sequence[LocalPartition]],
+) -> tuple[RuleStore, NodeWebhooks]:
+    """Reads the rules that partitions adopt, and offers each change to the leaders here.
+
+    Also adds the built-in services that send events to the URLs of hooks, wait for pools, and
+    change schedules.
+    """
+    clock, entropy, supervisor = process
+    rule_store = RuleStore(metadata, supervisor.start)
+
+    def offer() -> None:
+        for local in partitions():
+            local.leader.rule_adoption.update()
+
+    rule_store.on_change(offer)
+
+    def use_settings() -> None:
+        registry.catalogue.coalescing_rules = rules_in_effect(registry.registry, rule_store.ruleset)
+        pools = pools_in_effect(registry.registry, rule_store.ruleset)
+        registry.catalogue.shared_pools = {**pools, f"{SERVICE}/{HANDLER}": TakenPool()}
+
+    rule_store.on_change(use_settings)
+    registry.on_change(use_settings)
+    await retry_until_available(partial(rule_store.open, entropy), "the rules", clock, entropy)
+    LimitDefaults(registry, rule_store, clock, supervisor.start).start()
+    if config.is_clustered:
+        supervisor.start("book", rule_store.follow())
+    client = open_client(config, clock, entropy)
+
+    def takes_lists(service: str, handler: str) -> bool:
+        rule = registry.catalogue.coalescing_rule(service, handler)
+        return rule is not None and rule.settings.takes_lists
+
+    delivery = WebhookDelivery(lambda: rule_store.ruleset, client, clock, takes_lists)
+    delivery.add_to(services)
+    add_limit_service(services)
+    add_schedule_service(services, registry, (clock, entropy), partitions)
+    receiver = WebhookReceiver(
+        lambda: rule_store.ruleset, lambda: registry.catalogue, clock, entropy
+    )
+    return rule_store, NodeWebhooks(delivery, receiver)

@@ -1,0 +1,177 @@
+"""Lets programs connect to a node: registers them, and calls their processes."""
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from perdure.core.clock import Clock
+from perdure.core.entropy import Entropy
+from perdure.core.limits import CONNECTED_RETURN_MS
+from perdure.engine.commands.apply_version import CONNECTED_HANDLERS, STICKY_HOSTS
+from perdure.node.access.audit_log import AuditLog
+from perdure.node.access.authenticator import Authenticator, check_permission
+from perdure.node.access.caller import Caller
+from perdure.node.access.permissions import Permission
+from perdure.node.ingress.connect import ConnectEndpoint, check_connect
+from perdure.node.registry.catalogue import STICKY
+from perdure.node.registry.discovery_protocol import HTTP_2, Endpoint, ManifestFound
+from perdure.node.registry.edits import Registered
+from perdure.node.registry.manifest import parse_manifest
+from perdure.node.registry.model import Registry
+from perdure.node.registry.registration import make_candidate
+from perdure.node.registry.registry_store import RegistryStore
+from perdure.node.registry.versions import PROGRAM, VERSION
+from perdure.node.ruleset.store import RuleStore
+from perdure.node.runtime.base import Runtime
+from perdure.node.runtime.service_registration import check_discovered, prepare_hooks
+from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo
+from perdure.node.workers.ownership import Claimant
+from perdure.node.workers.registration import (
+    Announced,
+    Announcement,
+    announce,
+    find_owners,
+    id_of,
+    uri_of,
+)
+from perdure.node.workers.workers import Workers
+from perdure.web.connection_pool import HttpClient
+from perdure.web.request_stream import Origin
+from perdure.web.reverse_pool import WorkerPresence
+
+if TYPE_CHECKING:
+    from perdure.node.workers.relay import OtherNodes
+
+
+class ConnectedPrograms:
+    """Programs whose processes connect to this node.
+
+    ``socket`` and ``audit``: as for ``ConnectEndpoint``. ``cluster``: the other nodes, if there are
+    any, and the gate for processes that are connected to them.
+    """
+
+    def __init__(
+        self,
+        registry: RegistryStore,
+        rule_store: RuleStore,
+        runtime: Runtime,
+        client: HttpClient,
+        process: tuple[Clock, Entropy],
+        socket: Callable[[], str],
+        audit: Callable[[], AuditLog | None],
+        cluster: "tuple[OtherNodes | None, Authenticator]",
+        workers: Workers,
+        zone: str,
+    ) -> None:
+        self._registry = registry
+        self._rule_store = rule_store
+        self._runtime = runtime
+        self._clock, self._entropy = process
+        self._returning: dict[str, asyncio.TimerHandle] = {}
+        client.on_workers_changed = self._on_workers_changed
+        others, self._gate = cluster
+        headers = others.headers if others is not None else list[tuple[bytes, bytes]]
+        self.processes = workers.processes = ConnectedWorkers(
+            client, headers, workers.on_connected, zone
+        )
+        registry.on_change(
+            lambda: self.processes.close_removed(registry.registry.deployments.keys())
+        )
+        registry.on_change(workers.send_freeze_limits)
+        self.endpoint = ConnectEndpoint(
+            lambda: registry.registry,
+            self._announce,
+            self.processes,
+            self._clock,
+            socket,
+            audit,
+            others,
+            runtime.gateway.check_version,
+        )
+        if others is not None:
+            others.watch(self.processes.inform)
+        if (cluster_runtime := runtime.as_cluster()) is not None:
+            workers.is_node_dead = cluster_runtime.is_node_dead
+
+    def accept(self, process: WorkerInfo, is_local: bool) -> Callable[[asyncio.Transport], None]:
+        """Returns what uses the connection of a process that another node passes on.
+
+        ``is_local``: it runs as the user of that node, and has no credentials.
+
+        Raises:
+            DeploymentNotFound: as ``ConnectEndpoint.accept``.
+        """
+        return self.endpoint.accept(process, None if is_local else self._gate)
+
+    def _on_workers_changed(self, origin: Origin, connected: WorkerPresence) -> None:
+        """Notes which processes of a version are connected. A lost one may come back."""
+        host, presence = origin.host, self._registry.presence
+        if (timer := self._returning.pop(host, None)) is not None:
+            timer.cancel()
+        for hosts in (presence.connected, presence.reserve, presence.returning):
+            hosts.discard(host)
+        if connected.count:
+            (presence.reserve if connected.is_reserve else presence.connected).add(host)
+        if connected.is_lost:
+            presence.returning.add(host)
+            self._returning[host] = asyncio.get_running_loop().call_later(
+                CONNECTED_RETURN_MS / 1000, self._on_workers_changed, origin, WorkerPresence(0)
+            )
+        self._registry.catalogue.on_workers_changed()
+        self._runtime.on_workers_changed(host, connected.count)
+
+    async def _announce(self, announcement: Announcement, caller: Caller) -> Announced:
+        """Registers a version of a program. A known one costs no write.
+
+        Raises:
+            RightMissing: the caller may not serve one of its services, or not take it over.
+            PerdureError: the program can't be registered.
+        """
+        self._runtime.gateway.check_version(CONNECTED_HANDLERS, "handlers that connect")
+        discovered = parse_manifest(bytes(announcement.manifest), announcement.sdk)
+        names = {each.name for each in discovered.services}
+        check_connect(caller, names)
+        for name in names if announcement.replaces else ():
+            check_permission(caller, Permission.DEPLOY, name)
+        check_discovered(discovered)
+        handlers = (each for service in discovered.services for each in service.handlers.values())
+        if any(STICKY in each.metadata for each in handlers):
+            self._runtime.gateway.check_version(STICKY_HOSTS, "sticky handlers")
+        uri = uri_of(announcement)
+        candidate = make_candidate(
+            Endpoint(uri=uri),
+            ManifestFound(discovered=discovered, http_version=HTTP_2),
+            self._clock.now_ms(),
+            self._entropy,
+            overwrites=False,
+            allows_breaking=announcement.replaces,
+            metadata={PROGRAM: announcement.name, VERSION: announcement.version},
+        )
+        candidate = replace(candidate, id=id_of(uri))
+        known = self._registry.registry
+        claimant = Claimant(caller, self._gate.has_key)
+        outcome = announce(known, announcement, claimant, candidate)
+        if outcome.registry is not known:
+            catalogue = self._registry.catalogue
+            await prepare_hooks(self._rule_store, catalogue, discovered.services)
+
+            def edit(registry: Registry) -> Registry:
+                nonlocal outcome
+                outcome = announce(registry, announcement, claimant, candidate)
+                return outcome.registry
+
+            await self._registry.change(edit)
+        return self._describe(announcement, claimant, names, outcome)
+
+    def _describe(
+        self, announcement: Announcement, claimant: Claimant, names: set[str], outcome: Registered
+    ) -> Announced:
+        deployments = outcome.registry.deployments
+        owners = find_owners(outcome.registry, announcement, claimant, names)
+        return Announced(
+            outcome.deployment.id,
+            tuple(outcome.deployment.services),
+            {name: deployments[owner].address for name, owner in owners.items()},
+        )

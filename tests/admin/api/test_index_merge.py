@@ -1,0 +1,82 @@
+"""The newest invocations of several partitions, in pages."""
+
+import asyncio
+from collections.abc import Iterator
+from functools import partial
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from perdure.admin.api.invocations.index_merge import (
+    START_SORT_KEY,
+    SortedPage,
+    read_newest,
+    sort_key_of,
+    sort_key_of_time,
+    sort_keys_in_all,
+)
+from perdure.core.ids import format_invocation_id, make_invocation_id
+
+PLACES = st.lists(st.integers(0, 200), max_size=40)
+
+
+class Partitions:
+    """Places by partition. A read returns at most ``run_max`` rows, as if rows were large."""
+
+    def __init__(self, places: list[list[int]], run_max: int) -> None:
+        self.places = [
+            sorted({sort_key_of_time(time) + bytes((number,)) for time in times}, reverse=True)
+            for number, times in enumerate(places)
+        ]
+        self.run_max = run_max
+
+    async def read(self, partition: int, before: bytes, count: int) -> SortedPage | None:
+        left = [place for place in self.places[partition] if place < before]
+        found = left[: min(count, self.run_max)]
+        is_end = len(found) == len(left)
+        return SortedPage([(place, place.hex()) for place in found], None if is_end else found[-1])
+
+
+@pytest.mark.slow
+@settings(max_examples=200)
+@given(st.lists(PLACES, min_size=1, max_size=5), st.integers(1, 50), st.integers(1, 100))
+def test_pages_have_all_places_in_order(places: list[list[int]], limit: int, run_max: int) -> None:
+    partitions = Partitions(places, run_max)
+    found: list[bytes] = []
+    before: bytes | None = START_SORT_KEY
+    while before is not None:
+        page = asyncio.run(read_newest(partitions.read, range(len(places)), before, limit))
+        assert page is not None and len(page.rows) <= limit
+        assert page.rows or page.reached is None
+        found += [place for place, _ in page.rows]
+        before = page.reached
+    assert found == sorted((each for some in partitions.places for each in some), reverse=True)
+
+
+def test_partition_without_order_ends_search() -> None:
+    async def read(partition: int, before: bytes, count: int) -> SortedPage | None:
+        return None if partition else SortedPage([], None)
+
+    assert asyncio.run(read_newest(read, range(2), START_SORT_KEY, 5)) is None
+
+
+@pytest.mark.parametrize("time", ["1970-01-01T00:00:01.002Z", "1970-01-01T02:00:01.002+02:00"])
+def test_place_follows_from_fields(time: str) -> None:
+    invocation = make_invocation_id(5, 7)
+    place = sort_key_of(time, format_invocation_id(invocation))
+    assert place == (1002).to_bytes(8) + invocation
+    assert sort_key_of_time(1002) < place < sort_key_of_time(1003)
+
+
+@pytest.mark.parametrize("steps", [(2, 3), (1, 500), (500, 1), (1, 7, 11), (5,)])
+def test_intersection_reads_no_more_than_the_smallest_index(steps: tuple[int, ...]) -> None:
+    indexes = [[number.to_bytes(2) for number in range(2000, 0, -step)] for step in steps]
+
+    def read(places: list[bytes], before: bytes) -> Iterator[bytes]:
+        return (place for place in places if place < before)
+
+    found = list(sort_keys_in_all([partial(read, each) for each in indexes], b"\xff\xff"))
+    assert found == sorted(set(found), reverse=True)
+    assert set(indexes[0]).intersection(*indexes) <= set(found)
+    assert len(found) <= min(map(len, indexes))

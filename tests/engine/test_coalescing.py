@@ -1,0 +1,418 @@
+"""Calls that gather: one run takes the last input, or all of them, and each input is in one run."""
+
+import json
+import random
+
+import msgspec
+import pytest
+from msgspec.structs import astuple, replace
+from tests.engine import entries as e
+from tests.engine.engine_harness import EngineHarness, invoked, result_text
+from tests.engine.test_sources import Subscribed
+
+from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
+from perdure.core.limits import COALESCED_BYTES_MAX
+from perdure.engine.commands.actions import Accepted, Existing, RunCoalesced
+from perdure.engine.commands.apply_version import COALESCING
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import Cancel, Invoke, Kill, Restart
+from perdure.engine.commands.effects import Append
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL, input_entry
+from perdure.engine.outcomes import KILLED
+from perdure.engine.tables.coalescing import CoalescedInput, CoalescingOptions, OpenGroup
+from perdure.engine.tables.invocations import Scheduled, Source, SourceKind, Success
+from perdure.proto import service_pb2 as pb
+
+LAST = CoalescingOptions(b"last", quiet_ms=5_000, wait_ms=12_000, count=0)
+BATCH = CoalescingOptions(b"batch", quiet_ms=0, wait_ms=2_000, count=3)
+
+
+def make(
+    harness: EngineHarness, body: bytes, gather: CoalescingOptions, partition: int = 0
+) -> Invoke:
+    """Returns a client's call that joins a group."""
+    entry, source = input_entry([("n", body.decode()[:9])], body), Source(SourceKind.INGRESS)
+    id, retention = harness.new_id(partition), (e.DAY_MS, e.DAY_MS)
+    return Invoke(id, e.SERVICE, source, None, 0, None, *retention, entry, None, gather)
+
+
+def submit(harness: EngineHarness, command: Invoke) -> Accepted | Existing:
+    outcome = harness.propose(command, harness.partition_for(command.id))
+    assert isinstance(outcome, Accepted | Existing)
+    return outcome
+
+
+def send(harness: EngineHarness, body: bytes, gather: CoalescingOptions) -> InvocationId:
+    """Submits a client's call, and returns the run that has its input."""
+    outcome = submit(harness, make(harness, body, gather))
+    assert isinstance(outcome, Accepted)
+    assert outcome.run is not None
+    return outcome.run
+
+
+def input_of(harness: EngineHarness, run: InvocationId) -> bytes:
+    _, entry = harness.entries(run)[0]
+    return pb.InputCommandMessage.FromString(entry.payload).value.content
+
+
+def test_last_input_runs_after_quiet_time() -> None:
+    harness = EngineHarness()
+    run = send(harness, b"1", LAST)
+    harness.advance(4_999)
+    assert send(harness, b"2", LAST) == run
+    harness.advance(4_999)
+    assert harness.status(run) == "scheduled"
+    harness.advance(1)
+    assert harness.status(run) == "invoked"
+    assert input_of(harness, run) == b"2"
+    assert RunCoalesced(e.SERVICE, 2) in harness.take_actions()
+    assert send(harness, b"3", LAST) != run
+    harness.check()
+
+
+def test_calls_put_off_a_run_only_up_to_the_limit() -> None:
+    harness = EngineHarness()
+    runs = {send(harness, b"0", LAST)}
+    for number in range(1, 4):
+        harness.advance(3_999)
+        runs.add(send(harness, b"%d" % number, LAST))
+    (run,) = runs
+    harness.advance(2)
+    assert harness.status(run) == "scheduled"
+    harness.advance(1)
+    assert harness.status(run) == "invoked"
+    assert input_of(harness, run) == b"3"
+    harness.check()
+
+
+def test_batch_starts_when_it_is_full_or_old() -> None:
+    harness = EngineHarness()
+    full = [send(harness, b'{"n": %d}' % number, BATCH) for number in range(3)]
+    assert len({*full}) == 1
+    assert harness.status(full[0]) == "invoked"
+    assert json.loads(input_of(harness, full[0])) == [{"n": 0}, {"n": 1}, {"n": 2}]
+    rest = send(harness, b"", BATCH)
+    assert rest != full[0]
+    harness.advance(1_999)
+    assert harness.status(rest) == "scheduled"
+    harness.advance(1)
+    assert input_of(harness, rest) == b"[null]"
+    store = harness.partitions[0].store
+    assert not store.coalescing_groups.scan(b"", 9)
+    assert not store.coalesced_inputs.scan(full[0])
+    harness.check()
+
+
+def test_batch_starts_before_it_is_too_large() -> None:
+    harness = EngineHarness()
+    large = b'"%s"' % (b"x" * (COALESCED_BYTES_MAX // 2))
+    first, second = send(harness, large, BATCH), send(harness, large, BATCH)
+    assert first != second
+    assert (harness.status(first), harness.status(second)) == ("invoked", "scheduled")
+    harness.check()
+
+
+def test_groups_are_apart() -> None:
+    harness = EngineHarness()
+    other = replace(LAST, group=b"other")
+    assert send(harness, b"1", LAST) != send(harness, b"2", other)
+    harness.check()
+
+
+def test_repeated_commands_change_nothing() -> None:
+    harness = EngineHarness()
+    gather = replace(BATCH, repeatable_ms=60_000)
+    first, second = make(harness, b"1", gather), make(harness, b"2", gather)
+    run = first.id
+    due_ms = harness.now_ms + 2_000
+    assert submit(harness, first) == Accepted(due_ms, run)
+    assert submit(harness, second) == Accepted(due_ms, run)
+    assert isinstance(submit(harness, first), Existing)
+    assert submit(harness, second) == Existing(due_ms, None, 0, True, run)
+    harness.advance(2_000)
+    assert input_of(harness, run) == b"[1,2]"
+    harness.end(run, e.output())
+    repeated = submit(harness, second)
+    assert isinstance(repeated, Existing)
+    assert (repeated.result, repeated.run) == (Success(b"ok"), run)
+    harness.advance(60_000)
+    assert not harness.partitions[0].store.joined.scan(b"", 9)
+    harness.check()
+
+
+@pytest.mark.parametrize("gather", [LAST, BATCH])
+def test_handlers_get_id_and_result_of_the_run(gather: CoalescingOptions) -> None:
+    """The callers are in other partitions than the run, and in the same one."""
+    harness = EngineHarness(partition_count=2)
+    callers = [harness.invoke(id=harness.new_id(partition)) for partition in (0, 1)]
+    for caller in callers:
+        harness.effects(caller, joining(e.call(2, harness.new_id(1), e.SERVICE, b"7"), gather))
+    harness.advance(12_000)
+    (run,) = {result_text(harness.notification(caller, 2)) for caller in callers}
+    assert run.startswith("id inv_1")
+    found = [id for id, _ in harness.partitions[1].store.invocations.scan(b"", 9)]
+    (started,) = (id for id in found if f"id {format_invocation_id(InvocationId(id))}" == run)
+    harness.end(InvocationId(started), e.output(b"done"))
+    for caller in callers:
+        assert harness.last(caller) == "value done"
+    harness.check()
+
+
+def joining(command: Append, gather: CoalescingOptions) -> Append:
+    assert command.call is not None
+    return replace(command, call=replace(command.call, coalescing=gather))
+
+
+def join(
+    harness: EngineHarness,
+    body: bytes,
+    gather: CoalescingOptions,
+    *,
+    partition: int = 0,
+    one_way: bool = False,
+) -> tuple[InvocationId, InvocationId]:
+    """Lets a new handler make a call that joins others. Returns its invocation, and the run."""
+    caller, child = harness.invoke(id=harness.new_id(partition)), harness.new_id()
+    call = e.send(1, child, e.SERVICE, body) if one_way else e.call(2, child, e.SERVICE, body)
+    harness.effects(caller, joining(call, gather))
+    return caller, parse_invocation_id(harness.notification(caller, 2).invocation_id)
+
+
+def cancel_call(harness: EngineHarness, caller: InvocationId, run: InvocationId) -> None:
+    """Cancels a call of a handler, as SDKs do for each one that it waits for."""
+    harness.effects(caller, e.send_signal(run, CANCEL_SIGNAL))
+
+
+def count_cancels(harness: EngineHarness, run: InvocationId) -> int:
+    return harness.journal(run).count("Signal(#1)")
+
+
+@pytest.mark.parametrize("partition", [0, 1])
+def test_cancelled_callers_leave_a_batch(partition: int) -> None:
+    harness = EngineHarness(partition_count=2)
+    staying, run = join(harness, b"1", BATCH)
+    leaving, _ = join(harness, b"2", BATCH, partition=partition)
+    cancel_call(harness, leaving, run)
+    assert harness.last(leaving) == "failure 409 canceled"
+    leaving, _ = join(harness, b"3", BATCH, partition=partition, one_way=True)
+    cancel_call(harness, leaving, run)
+    join(harness, b"4", BATCH)
+    assert harness.status(run) == "scheduled"
+    harness.advance(2_000)
+    assert input_of(harness, run) == b"[1,4]"
+    harness.end(run, e.output(b"done"))
+    assert harness.last(staying) == "value done"
+    harness.check()
+
+
+def test_last_caller_ends_the_run() -> None:
+    harness = EngineHarness()
+    first, run = join(harness, b"1", BATCH)
+    second, _ = join(harness, b"2", BATCH, one_way=True)
+    cancel_call(harness, second, run)
+    cancel_call(harness, first, run)
+    assert harness.status(run) == "free"
+    assert harness.last(first) == "failure 409 canceled"
+    assert not harness.partitions[0].store.coalescing_groups.scan(b"", 9)
+    harness.check()
+
+
+def test_running_run_is_cancelled_once_when_all_have_left() -> None:
+    harness = EngineHarness()
+    callers = [join(harness, b"1", BATCH) for _ in range(3)]
+    run = callers[0][1]
+    for number, (caller, _) in enumerate(callers):
+        assert count_cancels(harness, run) == 0
+        cancel_call(harness, caller, run)
+        assert (harness.last(caller) == "failure 409 canceled") == (number < 2)
+    assert count_cancels(harness, run) == 1
+    harness.end(run, e.output_failure(409, "undone"))
+    assert harness.last(callers[2][0]) == "failure 409 undone"  # as with any other call
+    harness.check()
+
+
+@pytest.mark.parametrize("gather", [LAST, BATCH])
+def test_clients_keep_a_run(gather: CoalescingOptions) -> None:
+    """Handlers leave before and after it has started."""
+    harness = EngineHarness()
+    early, run = join(harness, b"1", gather)
+    send(harness, b"2", gather)
+    late, _ = join(harness, b"3", gather)
+    cancel_call(harness, early, run)
+    harness.advance(12_000)
+    cancel_call(harness, late, run)
+    assert (harness.status(run), count_cancels(harness, run)) == ("invoked", 0)
+    harness.check()
+
+
+def test_calls_of_one_handler_leave_together() -> None:
+    """It has sent its id once for each call that it waits for, and keeps the one-way call."""
+    harness = EngineHarness()
+    gather = replace(BATCH, count=9)
+    caller, run = join(harness, b"1", gather)
+    second = joining(e.call(4, harness.new_id(), e.SERVICE, b"2"), gather)
+    one_way = joining(e.send(5, harness.new_id(), e.SERVICE, b"3"), gather)
+    harness.effects(caller, second, one_way)
+    cancel_call(harness, caller, run)
+    assert not harness.last(caller).startswith("failure")
+    cancel_call(harness, caller, run)
+    assert harness.journal(caller)[-2:] == ["CallCompletion(2)", "CallCompletion(4)"]
+    harness.advance(2_000)
+    assert input_of(harness, run) == b"[3]"
+    harness.check()
+
+
+def test_other_handlers_cancel_a_run_like_operators() -> None:
+    harness = EngineHarness()
+    caller, run = join(harness, b"1", BATCH)
+    cancel_call(harness, harness.invoke(), run)
+    assert harness.last(caller) == "failure 409 canceled"
+    harness.check()
+
+
+def test_restarted_caller_leaves_the_run_alone() -> None:
+    harness = EngineHarness()
+    old, run = join(harness, b"1", BATCH, one_way=True)
+    harness.end(old, e.output())
+    new = harness.new_id()
+    harness.propose(Restart(old, new, 1, None, e.DAY_MS, e.DAY_MS), harness.partitions[0])
+    cancel_call(harness, new, run)
+    assert harness.status(run) == "scheduled"
+    harness.check()
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_callers_leave_at_random(seed: int) -> None:
+    """Each call ends once: with the result of its run, or as cancelled."""
+    dice, harness = random.Random(seed), EngineHarness(partition_count=2)
+    gather = replace(BATCH, count=4)
+    staying: dict[int, tuple[InvocationId, InvocationId]] = {}
+    absent: set[int] = set()
+    for number in range(60):
+        if dice.random() < 0.2:
+            send(harness, b"%d" % number, gather)
+        else:
+            staying[number] = join(harness, b"%d" % number, gather, partition=dice.randrange(2))
+        if staying and dice.random() < 0.5:
+            leaving = dice.choice([*staying])
+            caller, run = staying.pop(leaving)
+            if harness.status(run) == "scheduled":
+                absent.add(leaving)
+            cancel_call(harness, caller, run)
+            is_last = harness.status(run) == "invoked" and count_cancels(harness, run)
+            assert is_last or harness.last(caller) == "failure 409 canceled"
+        harness.advance(dice.randrange(900))
+    harness.advance(2_000)
+    inputs: list[int] = []
+    for run, _ in invoked(harness):
+        if harness.started(run).spec.target == e.SERVICE and (body := input_of(harness, run)):
+            inputs += json.loads(body)
+            harness.end(run, e.output(b"%d" % len(inputs)))
+    assert sorted(inputs) == sorted({*range(60)} - absent)
+    assert all(harness.last(caller).startswith("value") for caller, _ in staying.values())
+    harness.check()
+
+
+def test_batch_from_before_callers_could_leave_keeps_its_inputs() -> None:
+    """Its rows have fewer fields, and not all of its callers have one."""
+    harness = EngineHarness()
+    run = send(harness, b"1", BATCH)
+    store = harness.partitions[0].store
+    (found,) = store.coalescing_groups.scan(b"", 9)
+    group = msgspec.msgpack.decode(msgspec.msgpack.encode([*astuple(found[1])[:4]]), type=OpenGroup)
+    store.coalescing_groups.put(BATCH.group, group)
+    store.attachers.clear(run)
+    ((suffix, _),) = store.coalesced_inputs.scan(run)
+    item = msgspec.msgpack.decode(msgspec.msgpack.encode([b"1"]), type=CoalescedInput)
+    store.coalesced_inputs.put(run, suffix, item)
+    leaving, _ = join(harness, b"2", BATCH)
+    cancel_call(harness, leaving, run)
+    send(harness, b"3", BATCH)
+    harness.advance(2_000)
+    assert input_of(harness, run) == b"[1,3]"
+    harness.check()
+
+
+def test_killed_callers_leave_the_run() -> None:
+    harness = EngineHarness()
+    (first, run), (second, _) = join(harness, b"1", BATCH), join(harness, b"2", BATCH)
+    harness.operate(Kill, first)
+    harness.advance(2_000)
+    assert input_of(harness, run) == b"[2]"
+    harness.operate(Kill, second)
+    assert harness.result(run) == KILLED
+    harness.check()
+
+
+def test_cancelled_run_ends_for_all_callers() -> None:
+    harness = EngineHarness()
+    caller, run = harness.invoke(), send(harness, b"1", BATCH)
+    harness.effects(caller, joining(e.call(2, harness.new_id(), e.SERVICE, b"2"), BATCH))
+    harness.operate(Cancel, run)
+    assert harness.last(caller).startswith("failure 409")
+    assert harness.status(run) == "free"
+    after = send(harness, b"3", BATCH)
+    assert after != run
+    harness.advance(2_000)
+    assert input_of(harness, after) == b"[3]"
+    harness.check()
+
+
+def test_result_is_kept_as_long_as_any_caller_wants() -> None:
+    harness = EngineHarness()
+    short = replace(make(harness, b"1", BATCH), completion_retention_ms=0)
+    submit(harness, short)
+    send(harness, b"2", BATCH)
+    harness.advance(2_000)
+    harness.end(short.id, e.output(b"kept"))
+    assert harness.result(short.id) == Success(b"kept")
+    harness.check()
+
+
+def test_gathered_calls_need_their_version() -> None:
+    harness = EngineHarness()
+    assert needed_version(make(harness, b"1", BATCH)) == COALESCING
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_each_input_is_in_one_run(seed: int) -> None:
+    """Random calls, repeats, times and cancellations in three groups."""
+    dice = random.Random(seed)
+    harness = EngineHarness()
+    groups = [replace(BATCH, group=b"%d" % each, count=4, repeatable_ms=1_000) for each in range(3)]
+    sent: dict[int, tuple[Invoke, InvocationId]] = {}
+    for number in range(120):
+        command = make(harness, b"%d" % number, dice.choice(groups))
+        outcome = submit(harness, command)
+        assert isinstance(outcome, Accepted)
+        assert outcome.run is not None
+        sent[number] = command, outcome.run
+        if dice.random() < 0.3:
+            repeated = submit(harness, command)
+            assert isinstance(repeated, Existing)
+            assert repeated.run in (outcome.run, None)
+        if dice.random() < 0.2:
+            harness.advance(dice.randrange(1_500))
+    harness.advance(2_000)
+    found: dict[int, InvocationId] = {}
+    for id, row in harness.partitions[0].store.invocations.scan(b"", 1_000):
+        assert not isinstance(row, Scheduled)
+        for number in json.loads(input_of(harness, InvocationId(id))):
+            assert number not in found
+            found[number] = InvocationId(id)
+    assert found == {number: run for number, (_, run) in sent.items()}
+    harness.check()
+
+
+def test_records_of_subscriptions_join() -> None:
+    """Open invocations are counted by samples, and several samples may be in one run."""
+    harness = Subscribed(2)
+    calls = [replace(harness.call(number, 0), coalescing=BATCH) for number in range(3)]
+    assert harness.ingest(b"", b"3", *calls)
+    assert harness.part is not None
+    assert harness.part.open_count == 1
+    run = harness.id(0)
+    assert input_of(harness, run) == b"[null,null,null]"
+    harness.end(run, e.output())
+    assert harness.part.open_count == 0
+    harness.check()
