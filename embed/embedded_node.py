@@ -93,16 +93,18 @@ class EmbeddedNode:
     async def _register_services(self) -> None:
         is_in_turns = self._services.on_head is None
         endpoint = Endpoint(uri=normalize_uri(URL), use_http_11=is_in_turns)
-        found = await self.node.components.discovery.discover(endpoint)
-        check_discovered(found.discovered)
+        discovery = await self.node.components.discovery.discover(endpoint)
+        check_discovered(discovery.discovered)
         if not self._has_schedules:
-            discovered = without_declarations(found.discovered)
-            found = msgspec.structs.replace(found, discovered=discovered)
+            discovered = without_declarations(discovery.discovered)
+            discovery = msgspec.structs.replace(discovery, discovered=discovered)
         if self._allows_private:
-            found = msgspec.structs.replace(found, discovered=_as_public(found.discovered))
+            discovery = msgspec.structs.replace(
+                discovery, discovered=_as_public(discovery.discovered)
+            )
         candidate = make_candidate(
             endpoint,
-            found,
+            discovery,
             self._clock.now_ms(),
             SystemEntropy(),
             overwrites=True,

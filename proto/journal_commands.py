@@ -1,8 +1,8 @@
 """Properties of each journal command: its message, which handlers may send it, and how it is shown.
 
 The invoker checks commands with this table. The engine gets their completion ids from it, and SQL
-and the admin API their columns. ``engine/invocations/journal_commands.py`` has what a command does to the
-tables.
+and the admin API their columns. ``engine/invocations/journal_commands.py`` applies each command
+to the tables.
 """
 
 from collections.abc import Callable

@@ -36,16 +36,20 @@ BELOW = {
 # The folders and loose modules of a room, top to bottom: each may import those below it.
 LAYERS = {
     "server": (
-        *("workers", "process", "lock_wait", "process_signals", "handler_processes"),
-        *("node", "startup", "shutdown", "first_start", "administration", "ready_info"),
+        *("engine_processes", "process", "lock_wait", "process_signals", "local_workers"),
+        *("node", "startup", "shutdown", "setup", "first_start", "administration", "ready_info"),
         *("host_process", "engine_process", "machine_config", "machine_status"),
         *("listeners", "admin_socket", "preloading"),
     ),
     "admin": ("metrics", "api", "ui", "maintenance", "sql", "invocation_status"),
+    "admin/api": (
+        *("application", "unsupported", "dashboard", "erasure", "auth", "cluster", "triggers"),
+        *("objects", "flow_control", "deployments", "invocations", "http"),
+    ),
     "node": (
         *("node_storage", "bootstrap", "runtime", "ingress"),
         *("streams", "snapshots", "schedules", "sources", "webhooks", "builtin"),
-        "connected",
+        "workers",
         *("partition", "invoker", "config", "tracing", "registry", "ruleset", "access"),
         "process_setup",
     ),
@@ -200,18 +204,20 @@ def test_django_app_needs_only_the_sdk() -> None:
 
 @pytest.mark.parametrize("room", LAYERS)
 def test_folders_import_downwards_only(room: str) -> None:
-    layers = LAYERS[room]
+    layers, package = LAYERS[room], f"perdure.{room.replace('/', '.')}."
     for path in _modules(room):
         if path.parent == ROOT / room and path.name == "__init__.py":
             continue
         if path.parent == ROOT / "node/cli" or path.relative_to(ROOT).as_posix() in FORMER_NAMES:
             continue
         folder = path.relative_to(ROOT / room).parts[0].removesuffix(".py")
+        if folder == "openapi":  # it describes all routes, and one route serves a document
+            continue
         assert folder in layers, f"{path}: add {folder} to LAYERS"
         below = layers[layers.index(folder) :]
         for name in _imports(path):
-            if name.startswith(f"perdure.{room}."):
-                target = name.split(".")[2]
+            if name.startswith(package) and not name.startswith(f"{package}openapi"):
+                target = name.removeprefix(package).partition(".")[0]
                 assert target in below, f"{path}: {folder} is below {target}, yet imports {name}"
 
 

@@ -108,7 +108,7 @@ class MaintenanceResults(msgspec.Struct, frozen=True):
     sending wrong credentials to this node, and how often they did. ``recorded_credentials``:
     headers with credentials that this node has recorded in journals. ``handlers``: of programs that
     connect to this node. ``failing``: what doesn't work in the parts of this node
-    (``part_problems``).
+    (``component_problems``).
     """
 
     metadata: MetadataStatus = msgspec.field(default_factory=MetadataStatus)

@@ -89,7 +89,7 @@ class ReplicaReport(msgspec.Struct, frozen=True, array_like=True):
 class Report(msgspec.Struct, frozen=True, array_like=True):
     """Details that a node adds to some of its heartbeats.
 
-    ``apply_version``: the latest one that the node knows (``engine/commands/apply_version.py``). Releases
+    ``apply_version``: the latest one that the node knows (see ``engine/DESIGN.md``). Releases
     that report none know version 1. ``clock_ms``: the sender's wall clock. ``busy_percent``: the
     share of a core that its event loop uses. Releases that don't send these two report 0.
     """

@@ -1,6 +1,6 @@
 """Places in scopes: invocations take them when they start, and give them back when they stop.
 
-``pool_queue`` decides which invocation is next. It is asked at the end of each record that may have
+``pools/queue.py`` decides which invocation is next. It runs at the end of each record that may have
 made room, after all changes of the record.
 """
 

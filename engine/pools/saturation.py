@@ -1,5 +1,5 @@
 """Finds the pool without room that keeps invocations waiting. For display; ``apply`` asks
-``pool_queue``."""
+``queue.py``."""
 
 from collections.abc import Callable, Mapping
 from typing import NamedTuple

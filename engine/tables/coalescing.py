@@ -41,8 +41,9 @@ class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class CoalescingRow(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="gathering"):
     """Settings of a handler that gathers calls: a row of the rules, by ``Service/handler``.
 
-    ``by``: a template, which separates groups. For the other fields see ``CoalescingOptions``. Calls don't
-    gather if ``wait_ms`` is 0. ``apply`` doesn't use it: it is here so that snapshots have it.
+    ``by``: a template, which separates groups. For the other fields see ``CoalescingOptions``.
+    Calls aren't coalesced if ``wait_ms`` is 0. ``apply`` doesn't read this row: it is stored so
+    that snapshots include it.
     """
 
     by: str = ""

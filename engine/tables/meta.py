@@ -24,7 +24,7 @@ class Meta(msgspec.Struct, frozen=True, array_like=True):
 
     - ``lost_epoch``: epoch of the last segment of this partition that lost records.
     - ``may_repeat``: some partition has lost records, so results of calls may arrive twice.
-    - ``apply_version``: how records are applied (``engine/commands/apply_version.py``). ``apply_release`` is
+    - ``apply_version``: how records are applied (``apply_version.py``). ``apply_release`` is
       the first release that knows this version.
     """
 

@@ -34,7 +34,8 @@ def openapi_lines() -> Iterator[str]:
 
 
 def help_lines() -> Iterator[str]:
-    yield from _help_pages(click.Context(cli, info_name="perdure", terminal_width=100))
+    settings = {**cli.context_settings, "terminal_width": 100}
+    yield from _help_pages(click.Context(cli, info_name="perdure", **settings))
     # The layout of argparse's help differs between Python versions, so list its contents instead.
     yield "$ perdure run --help"
     for action in command_line._parser()._actions:
@@ -88,4 +89,6 @@ def _help_pages(context: click.Context) -> Iterator[str]:
         for name in command.list_commands(context):
             if context.parent or name != "run":
                 child = command.get_command(context, name)
-                yield from _help_pages(click.Context(child, context, name))
+                yield from _help_pages(
+                    click.Context(child, context, name, **child.context_settings)
+                )

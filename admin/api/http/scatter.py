@@ -97,14 +97,14 @@ async def query_partitions(
             return error
         return msgspec.convert(body, response_type)
 
-    gathered: PartitionResults[T] = PartitionResults(local if read_local is None else [], {}, {})
-    pending = [each for each in selected if each not in gathered.local]
+    responses: PartitionResults[T] = PartitionResults(local if read_local is None else [], {}, {})
+    pending = [each for each in selected if each not in responses.local]
     for partition, outcome in zip(pending, await asyncio.gather(*map(read, pending)), strict=True):
         if isinstance(outcome, PerdureError):
-            gathered.errors[partition] = outcome
+            responses.errors[partition] = outcome
         else:
-            gathered.results[partition] = outcome
-    return gathered
+            responses.results[partition] = outcome
+    return responses
 
 
 async def query_other_nodes(

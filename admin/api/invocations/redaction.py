@@ -67,8 +67,8 @@ def visible_link(link: Link, viewer: Caller) -> Link:
 def visible_objects(objects: Iterable[str], viewer: Caller) -> list[str]:
     """Returns objects, such as ``Service/key``, with one name for all that are hidden."""
     shown = dict.fromkeys(
-        each if viewer.may(Permission.LOOK, *_split_object(each)) else OTHER_SERVICE
-        for each in objects
+        name if viewer.may(Permission.LOOK, *_split_object(name)) else OTHER_SERVICE
+        for name in objects
     )
     return sorted(shown, key=lambda each: each == OTHER_SERVICE)
 

@@ -152,18 +152,18 @@ async def describe_subscription(context: Context, request: Request) -> Subscript
     id = subscription_id(request)
     row = edits.find_subscription(context.rule_store.ruleset, id)
     path, viewer = f"/perdure/subscriptions/{id}", limited_viewer(request.caller)
-    gathered = await query_partitions(context, path, Json, request.query, viewer)
-    remote = gathered.results.values()
+    responses = await query_partitions(context, path, Json, request.query, viewer)
+    remote = responses.results.values()
     problems = [str(each["problem"]) for each in remote]
     source_partitions = [
         source_partition
-        for each in remote
-        for source_partition in msgspec.convert(each["parts"], list[SourcePartitionDetail])
+        for document in remote
+        for source_partition in msgspec.convert(document["parts"], list[SourcePartitionDetail])
     ]
     source_partitions += [
-        each
-        for partition in gathered.local
-        for each in _source_partitions(context, partition, id, row)
+        source_partition
+        for partition in responses.local
+        for source_partition in _source_partitions(context, partition, id, row)
     ]
     here = (each for each in context.runtime.statistics().sources.parts if not each.part)
     problems += [each.waits_for for each in here if each.subscription == id]
@@ -176,7 +176,7 @@ async def describe_subscription(context: Context, request: Request) -> Subscript
         is_paused=row.is_paused,
         problem=rule_problem(context, row) or next(filter(None, problems), ""),
         parts=sorted(source_partitions, key=lambda each: (len(each.part), each.part)),
-        missing=gathered.missing,
+        missing=responses.missing,
     )
 
 

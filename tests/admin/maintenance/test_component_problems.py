@@ -40,7 +40,7 @@ _WITHOUT = {
     "snapshots": "problems, as snapshot_failure",
 }
 _FOLDERS = {
-    "connected": ("workers", "crash loops", "abandoned steps", "blocked slots"),
+    "workers": ("workers", "crash loops", "abandoned steps", "blocked slots"),
     "invoker": ("long journals", "slow queues"),
     "sources": ("sources", "parked"),
     "webhooks": ("hooks", "webhooks"),

@@ -32,10 +32,10 @@ from perdure.proto.cluster import session_pb2 as pb
 
 # A class of messages exists once its module is loaded.
 for _name in (
-    "admin.api.leader_forwarding",
+    "admin.api.http.forwarding",
     "admin.sql.scan_messages",
     "node.bootstrap.cluster_bootstrap",
-    "node.connected.other_nodes",
+    "node.workers.relay",
     "node.runtime.cluster_runtime",
     "node.runtime.registry_announcements",
     "node.snapshots.messages",

@@ -75,7 +75,7 @@ def test_refusal_of_another_node_reaches_the_process() -> None:
     async def check(harness: FabricHarness) -> None:
         first, second = await harness.pair()
         one = Node(first)
-        with pytest.raises(Unreachable, match="TakeProcess is not served"):  # an older release
+        with pytest.raises(Unreachable, match="RelayWorker is not served"):  # an older release
             await one.others.pass_on(TWO, PROCESS, False, pytest.fail)
         two = Node(second)
         two.knows_program = False
