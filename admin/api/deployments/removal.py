@@ -102,9 +102,12 @@ async def uses_of(context: Context, deployment_id: str, partition: int | None = 
         DeploymentNotFound: there is no such deployment.
     """
     services = _latest(context.registry.registry, deployment_id)
+    # Concurrent scans would each read a batch in the same iteration of the event loop.
+    one_scan_at_a_time = asyncio.Lock()
 
     async def count_local(partition: int) -> _PinnedCount:
-        return _PinnedCount((await count_pinned(context, partition))[deployment_id])
+        async with one_scan_at_a_time:
+            return _PinnedCount((await count_pinned(context, partition))[deployment_id])
 
     parts = await query_partitions(
         context,
