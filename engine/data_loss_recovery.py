@@ -14,12 +14,7 @@ DESIGN.md describes the protocol.
 from collections.abc import Iterable, Iterator
 
 from perdure.core.errors import CallLost
-from perdure.core.ids import (
-    InvocationId,
-    format_invocation_id,
-    partition_key_of,
-    partition_of,
-)
+from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.core.invariant import invariant
 from perdure.core.limits import OUTBOX_ERA_COUNT
 from perdure.engine.apply_context import ApplyContext

@@ -195,7 +195,7 @@ CLUSTER: tuple[Row[ClusterStatistics], ...] = (
     counter(
         "perdure_fabric_refused_total",
         "Connections between nodes that were rejected by either side.",
-        lambda c: c.transport.refused_in + c.transport.refused_out,
+        lambda c: c.transport.rejected_in + c.transport.rejected_out,
     ),
     gauge(
         "perdure_fabric_refusals",

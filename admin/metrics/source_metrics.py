@@ -2,14 +2,7 @@
 
 from collections import Counter
 
-from perdure.admin.metrics.metric_types import (
-    Row,
-    Series,
-    counter,
-    gauge,
-    metrics_of,
-    summary,
-)
+from perdure.admin.metrics.metric_types import Row, Series, counter, gauge, metrics_of, summary
 from perdure.node.sources.statistics import SourcePartitionStatistics, SourceStatistics
 
 _KAFKA = "kafka://"

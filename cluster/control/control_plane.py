@@ -18,10 +18,7 @@ import msgspec
 from perdure.cluster.control.controller import Controller, view
 from perdure.cluster.control.gossip import Gossiper
 from perdure.cluster.control.membership import Identify, Joined, Membership
-from perdure.cluster.control.partition_leadership import (
-    PartitionLeaderships,
-    Replica,
-)
+from perdure.cluster.control.partition_leadership import PartitionLeaderships, Replica
 from perdure.cluster.control.register_cache import retry_until_available
 from perdure.cluster.control.voter_moves import VoterMover
 from perdure.cluster.metadata.register_store import Registers

@@ -20,12 +20,7 @@ from perdure.cluster.protocol.membership import (
     node_key,
 )
 from perdure.cluster.protocol.message_codec import Peer, Request
-from perdure.cluster.protocol.node_start import (
-    DiskMarker,
-    NodeProfile,
-    StartPlan,
-    plan_start,
-)
+from perdure.cluster.protocol.node_start import DiskMarker, NodeProfile, StartPlan, plan_start
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.cluster.transport.interface import Directory, PeerAddress, Transport
 from perdure.core.entropy import Entropy

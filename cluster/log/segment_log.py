@@ -38,12 +38,7 @@ from perdure.cluster.protocol.sequencer import (
     Stalled,
     Stopped,
 )
-from perdure.core.errors import (
-    DiskFull,
-    OutcomeUnknown,
-    Overloaded,
-    RecordTooLarge,
-)
+from perdure.core.errors import DiskFull, OutcomeUnknown, Overloaded, RecordTooLarge
 from perdure.core.invariant import invariant
 from perdure.core.limits import MIB, RECORD_BYTES_MAX
 from perdure.core.structured_logging import logger

@@ -178,7 +178,7 @@ class Handshake:
 
         Raises:
             RejectedByPeer: close the stream.
-            PerdureError: send ``refusal``, then close the stream.
+            PerdureError: send ``rejection``, then close the stream.
         """
         message = self._unpack(frame)
         if not isinstance(message, Welcome):
@@ -203,7 +203,7 @@ class Handshake:
         """Checks the dialler's first message and returns the response.
 
         Raises:
-            PerdureError: send ``refusal``, then close the stream.
+            PerdureError: send ``rejection``, then close the stream.
         """
         hello = self._unpack(frame)
         if not isinstance(hello, Hello):
@@ -246,7 +246,7 @@ class Handshake:
 
         Raises:
             RejectedByPeer: the dialler refuses this node; close the stream.
-            PerdureError: send ``refusal``, then close the stream.
+            PerdureError: send ``rejection``, then close the stream.
         """
         hello = self._hello
         assert hello is not None, "a Hello comes first"
@@ -258,7 +258,7 @@ class Handshake:
 
     # --- Both -----------------------------------------------------------------------------------
 
-    def refusal(self, failure: PerdureError) -> bytes:
+    def rejection(self, failure: PerdureError) -> bytes:
         """Returns the message to send before closing the stream."""
         reason = failure.message.encode()[: FABRIC_HELLO_BYTES_MAX // 4]
         proof = self._prove(b"refused")
@@ -279,7 +279,7 @@ class Handshake:
         return hmac.compare_digest(self._prove(role), proof)
 
     def _unpack(self, frame: bytes) -> Message:
-        """Returns the only message of a frame, or raises the refusal that it contains."""
+        """Returns the only message of a frame, or raises the rejection that it contains."""
         if len(frame) > FABRIC_HELLO_BYTES_MAX:
             raise IncompatibleNode("the received bytes are too long for a handshake message")
         try:

@@ -12,13 +12,7 @@ import msgspec
 
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.log_types import NodeId, Writer
-from perdure.cluster.protocol.membership import (
-    MemberState,
-    NodeMeta,
-    NodeRole,
-    Nodes,
-    WorkerState,
-)
+from perdure.cluster.protocol.membership import MemberState, NodeMeta, NodeRole, Nodes, WorkerState
 
 # A voter counts as failed after it hasn't voted for this long. Most nodes return earlier.
 VOTER_REPAIR_MS = 5 * 60 * 1000

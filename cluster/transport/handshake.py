@@ -51,12 +51,12 @@ _HUNG_UP = (
 
 
 class _RepeatedRejection(msgspec.Struct):
-    """A refusal and its repetitions. Times are those of the event loop.
+    """A rejection and its repetitions. Times are those of the event loop.
 
     ``lasting_at``: from then on it is reported. ``logged_at``: None if it wasn't logged yet.
     """
 
-    refusal: Rejection
+    rejection: Rejection
     last_at: float
     lasting_at: float
     logged_at: float | None = None
@@ -118,8 +118,8 @@ class Handshaker:
         try:
             confirm, peer = side.accept_welcome(frame)
         except PerdureError as failure:
-            stream.write(side.refusal(failure))
-            await stream.read()  # until the other side has read the refusal and closes
+            stream.write(side.rejection(failure))
+            await stream.read()  # until the other side has read the rejection and closes
             raise
         stream.write(confirm)
         return peer
@@ -143,8 +143,8 @@ class Handshaker:
             return side.accept_confirm(frame)
         except PerdureError as failure:
             self.record_failure(failure, stream.remote, None)
-            stream.write(side.refusal(failure))
-            await stream.read()  # until the other side has read the refusal and closes
+            stream.write(side.rejection(failure))
+            await stream.read()  # until the other side has read the rejection and closes
             return None
 
     def check_single_call(self, certificate_names: Sequence[str] | None) -> None:
@@ -165,26 +165,28 @@ class Handshaker:
         reason = str(failure)
         words = reason.lower().replace("_", " ")
         if isinstance(failure, ConnectionBroken) and any(word in words for word in _TLS_WORDS):
-            # A side that rejects a certificate ends the TLS handshake without sending a refusal.
+            # A side that rejects a certificate ends the TLS handshake without sending a rejection.
             rejection = NotAuthenticated(reason)
             failure = rejection if _OWN_CHECK in words else RejectedByPeer(rejection)
         if isinstance(failure, RejectedByPeer):
-            self._counters.refused_out += 1
-            refusal = self._count_rejection(Rejection(address, node, failure.error.code, reason, 1))
-            if refusal is not None:
+            self._counters.rejected_out += 1
+            reported = self._count_rejection(
+                Rejection(address, node, failure.error.code, reason, 1)
+            )
+            if reported is not None:
                 log.warning(
                     "fabric.peer.refused",
                     address=address,
                     node=node,
                     reason=reason,
-                    times=refusal.times,
+                    times=reported.times,
                 )
         elif isinstance(failure, PerdureError):
-            self._counters.refused_in += 1
-            refusal = self._count_rejection(Rejection(address, node, failure.code, reason, 1))
-            if refusal is not None:
+            self._counters.rejected_in += 1
+            reported = self._count_rejection(Rejection(address, node, failure.code, reason, 1))
+            if reported is not None:
                 log.warning(
-                    "fabric.hello.refused", address=address, reason=reason, times=refusal.times
+                    "fabric.hello.refused", address=address, reason=reason, times=reported.times
                 )
         else:
             log.debug("fabric.dial.failed", address=address, node=node, reason=reason)
@@ -193,7 +195,9 @@ class Handshaker:
         """Returns the recent refusals of both directions, without those that soon pass."""
         since = self._loop.time() - FABRIC_REJECTED_ACTIVE_MS / 1000
         entries = self._rejections.values()
-        return tuple(each.refusal for each in entries if each.last_at >= since and each.is_lasting)
+        return tuple(
+            each.rejection for each in entries if each.last_at >= since and each.is_lasting
+        )
 
     def _check_names(self, certificate_names: Sequence[str] | None) -> None:
         names = certificate_names or ()
@@ -205,7 +209,7 @@ class Handshaker:
             )
 
     def _count_rejection(self, rejection: Rejection) -> Rejection | None:
-        """Counts a refusal, and returns it with its count if it is due to be logged."""
+        """Counts a rejection, and returns it with its count if it is due to be logged."""
         now = self._loop.time()
         if len(self._rejections) >= FABRIC_REJECTED_PEERS_MAX:
             self._rejections.clear()
@@ -216,7 +220,7 @@ class Handshaker:
             known = _RepeatedRejection(rejection, now, now + _grace_ms(rejection) / 1000)
             self._rejections[source, rejection.reason] = known
         else:
-            known.refusal = replace(rejection, times=known.refusal.times + 1)
+            known.rejection = replace(rejection, times=known.rejection.times + 1)
             known.last_at = now
         pause_s = FABRIC_REJECTED_LOG_INTERVAL_MS / 1000
         if known.logged_at is not None and now - known.logged_at < pause_s:
@@ -224,7 +228,7 @@ class Handshaker:
         if not known.is_lasting:
             return None
         known.logged_at = now
-        return known.refusal
+        return known.rejection
 
     def _begin(self) -> Handshake:
         nonce = self._entropy.bits(NONCE_BYTES * 8).to_bytes(NONCE_BYTES)
@@ -232,7 +236,7 @@ class Handshaker:
 
 
 def _grace_ms(rejection: Rejection) -> int:
-    """Returns how long a refusal may last until it is reported."""
+    """Returns how long a rejection may last until it is reported."""
     if STILL_STARTING in rejection.reason:
         return FABRIC_HANG_UP_GRACE_MS
     if rejection.code == UnknownMember.code:

@@ -94,8 +94,8 @@ class Counters(msgspec.Struct):
     bytes_received: int = 0
     sessions_opened: int = 0  # one per member, plus reconnects
     sessions_lost: int = 0
-    refused_in: int = 0  # handshakes that this node refused
-    refused_out: int = 0  # handshakes that others refused
+    rejected_in: int = 0  # handshakes that this node rejected
+    rejected_out: int = 0  # handshakes that others rejected
     slow_cut: int = 0  # sessions ended because the other node didn't read
     dropped: dict[DropReason, int] = msgspec.field(default_factory=dict)  # one-way messages
 

@@ -15,14 +15,7 @@ from perdure.engine.commands.erasure_commands import ErasureCommand
 from perdure.engine.commands.pool_commands import PoolMessage, RefreshPools
 from perdure.engine.commands.stream_commands import StreamCommand
 from perdure.engine.tables.coalescing import CoalescingOptions
-from perdure.engine.tables.invocations import (
-    CallerSink,
-    FlowControl,
-    Pin,
-    Result,
-    Source,
-    Target,
-)
+from perdure.engine.tables.invocations import CallerSink, FlowControl, Pin, Result, Source, Target
 from perdure.engine.tables.ruleset import RuleRow
 from perdure.engine.tables.schedules import Definition
 from perdure.engine.tables.sources import ParkedRecord

@@ -26,11 +26,7 @@ from perdure.engine.tables.invocations import (
     SinkType,
     Started,
 )
-from perdure.engine.tables.journal import (
-    completion_suffix,
-    named_signal_suffix,
-    signal_suffix,
-)
+from perdure.engine.tables.journal import completion_suffix, named_signal_suffix, signal_suffix
 from perdure.engine.tables.keys import split_timer_key
 from perdure.engine.tables.timers import TimerKind
 from perdure.proto.frames import MessageType

@@ -27,12 +27,7 @@ from perdure.engine.tables.invocations import (
     Spec,
     Success,
 )
-from perdure.engine.tables.streams import (
-    Stream,
-    StreamState,
-    invocation_streams,
-    split_stream_name,
-)
+from perdure.engine.tables.streams import Stream, StreamState, invocation_streams, split_stream_name
 
 _SCAN_COUNT = 128
 _CONFLICT = 409

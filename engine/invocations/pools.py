@@ -32,14 +32,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import sequence_suffix, timer_key
 from perdure.engine.tables.objects import Lock, WaitingMutation, WaitingQueue
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.pools import (
-    PoolTicket,
-    is_pool,
-    is_shared,
-    line_of,
-    queue_of,
-    root_of,
-)
+from perdure.engine.tables.pools import PoolTicket, is_pool, is_shared, line_of, queue_of, root_of
 from perdure.engine.tables.timers import POOLS_TO_SCAN, TimerKind
 
 _NO_INVOCATION = InvocationId(bytes(INVOCATION_ID_BYTES))

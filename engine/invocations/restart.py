@@ -31,9 +31,7 @@ from perdure.engine.tables.invocations import (
     SourceKind,
     Spec,
 )
-from perdure.engine.tables.journal import (
-    Entry,
-)
+from perdure.engine.tables.journal import Entry
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
 

@@ -6,9 +6,7 @@ Restarts, reruns and ``continue_as_new`` all start a run, and share these steps.
 from perdure.core.hashing import random_seed, random_seed_of_run
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.tables.invocations import (
-    Spec,
-)
+from perdure.engine.tables.invocations import Spec
 from perdure.engine.tables.journal import (
     Entry,
     completion_suffix,

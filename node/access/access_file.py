@@ -18,13 +18,7 @@ from perdure.core.text_files import explain_unreadable, read_text
 from perdure.node.access.keys import parse_digest
 from perdure.node.access.permissions import make_grant
 from perdure.node.access.register import Access, ApiKey, AuthMode, KeyDigest, check_name
-from perdure.node.access.rules import (
-    Issuer,
-    Proxy,
-    RuleText,
-    check_issuer,
-    read_rules,
-)
+from perdure.node.access.rules import Issuer, Proxy, RuleText, check_issuer, read_rules
 
 
 class _AuthModes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

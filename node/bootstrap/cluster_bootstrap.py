@@ -34,11 +34,7 @@ from perdure.cluster.metadata.raft.member_storage import provision as make_stora
 from perdure.cluster.metadata.raft.peer_connection import MemberIdentity
 from perdure.cluster.metadata.raft.remote_member import RemoteMember
 from perdure.cluster.metadata.register_store import Registers, Versioned
-from perdure.cluster.protocol.membership import (
-    CLUSTER_FORMAT_VERSION,
-    ClusterMeta,
-    NodeRole,
-)
+from perdure.cluster.protocol.membership import CLUSTER_FORMAT_VERSION, ClusterMeta, NodeRole
 from perdure.cluster.protocol.message_codec import GUEST, Peer
 from perdure.cluster.protocol.node_start import NodeProfile
 from perdure.cluster.transport.fabric import Fabric

@@ -19,11 +19,7 @@ from perdure.cluster.protocol.membership import (
     node_key,
 )
 from perdure.core.entropy import Entropy
-from perdure.core.errors import (
-    DataDirectoryDamaged,
-    MetadataConflict,
-    MetadataRegressed,
-)
+from perdure.core.errors import DataDirectoryDamaged, MetadataConflict, MetadataRegressed
 from perdure.node.access.store import create_access
 from perdure.node.runtime.identity import Identity
 from perdure.storage.data_directory import (

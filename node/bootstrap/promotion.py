@@ -25,11 +25,7 @@ from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.membership import CLUSTER_KEY, ClusterMeta
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.core.entropy import Entropy
-from perdure.core.errors import (
-    DataDirectoryDamaged,
-    DataDirectoryForeign,
-    InvalidConfiguration,
-)
+from perdure.core.errors import DataDirectoryDamaged, DataDirectoryForeign, InvalidConfiguration
 from perdure.core.failpoint import failpoint
 from perdure.core.ids import PartitionId
 from perdure.engine.tables.partition_store import PartitionStore

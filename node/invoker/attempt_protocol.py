@@ -31,11 +31,7 @@ from perdure.core.errors import (
     VersionRefused,
 )
 from perdure.core.labels import Labels, check_label_count, merge_labels, parse_labels
-from perdure.core.limits import (
-    EVENT_TEXT_CHARACTERS_MAX,
-    FRAME_BYTES_MAX,
-    FUTURE_DEPTH_MAX,
-)
+from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX, FRAME_BYTES_MAX, FUTURE_DEPTH_MAX
 from perdure.engine.commands.actions import Recorded
 from perdure.engine.commands.effects import Append, CompleteRun, Effect, SetLabels
 from perdure.engine.invocations.await_tree import depth, is_empty

@@ -32,13 +32,7 @@ from perdure.engine.tables.invocations import FlowControl, HandlerKind, Invoked,
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import path_of, pools_of
-from perdure.node.invoker.attempt_protocol import (
-    Attempt,
-    Failed,
-    Terminal,
-    content_type_of,
-    fail,
-)
+from perdure.node.invoker.attempt_protocol import Attempt, Failed, Terminal, content_type_of, fail
 from perdure.node.invoker.effect_batches import batches, can_wait, is_lone_sleep
 from perdure.node.invoker.interfaces import CLOSED_STREAM, Session, Stream, StreamWriters
 from perdure.node.invoker.publications import ReceivedPublication, confirm

@@ -18,14 +18,7 @@ from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partit
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import Command
 from perdure.engine.invocations.admission import expires_at_ms
-from perdure.engine.tables.invocations import (
-    Completed,
-    Inboxed,
-    Invoked,
-    Result,
-    Scheduled,
-    Target,
-)
+from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Result, Scheduled, Target
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.partition.leader import Leader

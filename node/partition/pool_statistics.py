@@ -9,14 +9,7 @@ from perdure.core.ids import InvocationId, partition_of
 from perdure.engine.pools.rules import limit_of
 from perdure.engine.tables.invocations import modified_at_ms
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.pools import (
-    Pool,
-    is_queue,
-    is_shared,
-    member_key,
-    root_of,
-    turn_key,
-)
+from perdure.engine.tables.pools import Pool, is_queue, is_shared, member_key, root_of, turn_key
 from perdure.node.partition.gateway import LocalPartition
 
 # Scopes and limit keys with metrics.

@@ -23,12 +23,7 @@ from perdure.core.errors import (
     PerdureError,
     ResponseLost,
 )
-from perdure.core.ids import (
-    InvocationId,
-    PartitionId,
-    partition_key_of,
-    partition_of,
-)
+from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
 from perdure.core.limits import (
     CONCURRENT_INVOCATIONS_MAX,
     FABRIC_QUEUE_BYTES_HIGH,
@@ -101,12 +96,12 @@ class _Sent(NamedTuple):
 
 
 class _Awaited(NamedTuple):
-    """A caller that waits for a pushed result. ``ask`` requests the result instead."""
+    """A caller that waits for a pushed result. ``fetch`` requests the result instead."""
 
     partition: PartitionId
     node: NodeId
     on_result: Callable[[Result], None]
-    ask: Cancel
+    fetch: Cancel
     timer: asyncio.TimerHandle
 
 
@@ -269,7 +264,7 @@ class RoutedGateway:
                 sent.resend()
         for awaited in [*self._awaited.values()]:
             if awaited.partition == partition:
-                awaited.ask()
+                awaited.fetch()
 
     async def aclose(self) -> None:
         """Cancels all requests that wait for another node."""
@@ -403,7 +398,7 @@ class RoutedGateway:
             stop()
             waiter(result)
 
-        def ask() -> None:
+        def fetch() -> None:
             nonlocal cancel_request
             stop()
             cancel_request = self._start(self._wait(id, partition, waiter, ticket))
@@ -414,15 +409,15 @@ class RoutedGateway:
             elif stop():
                 self._transport.send(node, UnwatchInvocation(ticket))
 
-        timer = self._loop.call_later(ROUTE_PUSHED_RESULT_MS / 1000, ask)
-        self._awaited[ticket] = _Awaited(partition, node, on_result, ask, timer)
+        timer = self._loop.call_later(ROUTE_PUSHED_RESULT_MS / 1000, fetch)
+        self._awaited[ticket] = _Awaited(partition, node, on_result, fetch, timer)
         return cancel
 
     def _on_session(self, peer: Peer, is_up: bool) -> None:
         if not is_up:
             for awaited in [*self._awaited.values()]:
                 if awaited.node == peer.node:
-                    awaited.ask()
+                    awaited.fetch()
 
     def _on_pushed(self, _: Peer, message: ResultPushed, __: Respond) -> None:
         if (sent := self._sent.get(message.ticket)) is not None:
@@ -430,7 +425,7 @@ class RoutedGateway:
         elif (awaited := self._awaited.get(message.ticket)) is None:
             return  # the caller has left, or has asked for the result
         elif message.result is None:
-            awaited.ask()
+            awaited.fetch()
         else:
             awaited.on_result(message.result)
 

@@ -15,11 +15,7 @@ from functools import partial
 from perdure.cluster.control.control_plane import ControlPlane
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.table_digests import (
-    TablesComparison,
-    compare_replicas,
-    live_replicas,
-)
+from perdure.cluster.protocol.table_digests import TablesComparison, compare_replicas, live_replicas
 from perdure.core.clock import Clock
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.ids import first_partition_key

@@ -80,13 +80,7 @@ from perdure.node.snapshots.snapshot_format import (
 )
 from perdure.node.snapshots.store_self_test import StoreSelfTest
 from perdure.node.snapshots.table_backup import TableImage
-from perdure.storage.object_store import (
-    ABSENT,
-    ConditionFailed,
-    Contended,
-    Match,
-    ObjectStore,
-)
+from perdure.storage.object_store import ABSENT, ConditionFailed, Contended, Match, ObjectStore
 
 log = logger("snapshots")
 

@@ -13,11 +13,7 @@ from perdure.cluster.protocol.membership import CLUSTER_KEY, ClusterMeta
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.structured_logging import logger
 from perdure.node.snapshots.restore import check_members, find_set, partition_registers
-from perdure.node.snapshots.saved_registers import (
-    ORIGIN_KEY,
-    PORTS_CLOSED,
-    registers_to_restore,
-)
+from perdure.node.snapshots.saved_registers import ORIGIN_KEY, PORTS_CLOSED, registers_to_restore
 from perdure.node.snapshots.snapshot_format import SnapshotSet
 from perdure.storage.object_store import ObjectStore
 

@@ -6,11 +6,7 @@ from collections.abc import Mapping
 import msgspec
 
 from perdure.core.errors import BadRequest, SubscriptionInvalid
-from perdure.core.limits import (
-    SOURCE_OPTION_CHARACTERS_MAX,
-    SOURCE_OPTIONS_MAX,
-    SOURCE_PENDING_MAX,
-)
+from perdure.core.limits import SOURCE_OPTION_CHARACTERS_MAX, SOURCE_OPTIONS_MAX, SOURCE_PENDING_MAX
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.webhooks.secrets import check_reference, read_secret
 

@@ -25,10 +25,7 @@ from perdure.engine.tables.streams import (
     stream_partition_key,
 )
 from perdure.node.partition.gateway import LocalPartition
-from perdure.node.streams.partition_streams import (
-    PartitionStreams,
-    StreamLimits,
-)
+from perdure.node.streams.partition_streams import PartitionStreams, StreamLimits
 from perdure.node.streams.requests import (
     Create,
     Delete,

@@ -27,13 +27,7 @@ from perdure.engine.tables.streams import (
 )
 from perdure.node.streams.expiry import StreamLifetimes
 from perdure.node.streams.item_reader import read_items
-from perdure.node.streams.requests import (
-    List,
-    Read,
-    ReadInherited,
-    StreamResponse,
-    StreamSummary,
-)
+from perdure.node.streams.requests import List, Read, ReadInherited, StreamResponse, StreamSummary
 
 Respond = Callable[[StreamResponse | PerdureError], None]
 Cancel = Callable[[], None]

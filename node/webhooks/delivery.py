@@ -25,14 +25,7 @@ from perdure.core.limits import (
 from perdure.engine.hooks import HOOK_HEADER
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.engine.tables.ruleset import Hook
-from perdure.node.builtin.call import (
-    Call,
-    PauseInvocation,
-    Reply,
-    RetryLater,
-    Send,
-    TerminalError,
-)
+from perdure.node.builtin.call import Call, PauseInvocation, Reply, RetryLater, Send, TerminalError
 from perdure.node.builtin.services import Access, BuiltinHandler, BuiltinServices
 from perdure.node.config.model import Config
 from perdure.node.invoker.link_local import without_link_local

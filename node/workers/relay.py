@@ -26,6 +26,8 @@ NODE, NODES = b"x-perdure-node", b"x-perdure-nodes"
 class RelayWorker(Request[PipeExpected], frozen=True, tag=0x0423):
     """Asks a node to use a connection of a process, whose credentials the sender has checked.
 
+    Its protobuf message is called ``TakeProcess``.
+
     ``is_local``: the process runs as the user of the sender's node, and has none. ``is_reserve``:
     as for ``WorkerInfo``.
     """

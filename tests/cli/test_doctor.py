@@ -28,13 +28,7 @@ from perdure.core.entropy import SystemEntropy
 from perdure.node.config.model import Config
 from perdure.node.config.resolution import resolve
 from perdure.server.engine_processes.config import prepare_engine_processes
-from perdure.storage.data_directory import (
-    Marker,
-    lock_folder,
-    no_access,
-    open_disk,
-    write_marker,
-)
+from perdure.storage.data_directory import Marker, lock_folder, no_access, open_disk, write_marker
 
 FREE = {
     "PERDURE_INGRESS__BIND_ADDRESS": "127.0.0.1:0",

@@ -2,16 +2,7 @@
 
 import pytest
 from tests.engine.engine_harness import FIRST_MS, PIN, EngineHarness, Partition, outgoing_count
-from tests.engine.entries import (
-    DAY_MS,
-    OTHER,
-    SERVICE,
-    call,
-    exclusive,
-    output,
-    send,
-    send_signal,
-)
+from tests.engine.entries import DAY_MS, OTHER, SERVICE, call, exclusive, output, send, send_signal
 
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import FRAME_BYTES_MAX, MIB, RECORD_BYTES_MAX

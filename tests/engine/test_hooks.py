@@ -13,12 +13,7 @@ from perdure.engine.commands.commands import AdoptRules, Cancel, Kill, RaiseAppl
 from perdure.engine.commands.effects import Attempted, Fail, PauseAttempt
 from perdure.engine.hook_events import EVENTS
 from perdure.engine.hooks import covers
-from perdure.engine.tables.invocations import (
-    Failure,
-    HandlerKind,
-    SourceKind,
-    Target,
-)
+from perdure.engine.tables.invocations import Failure, HandlerKind, SourceKind, Target
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.ruleset import Hook, hook_key

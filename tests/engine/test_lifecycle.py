@@ -32,13 +32,7 @@ from perdure.engine.commands.actions import (
 from perdure.engine.commands.commands import Cancel, Kill, Pause, Purge, PurgeJournal, Resume
 from perdure.engine.commands.effects import AttemptFailed, Fail, PauseAttempt, Yield
 from perdure.engine.tables.futures import Combinator
-from perdure.engine.tables.invocations import (
-    Failure,
-    Invoked,
-    Paused,
-    Success,
-    split_target_key,
-)
+from perdure.engine.tables.invocations import Failure, Invoked, Paused, Success, split_target_key
 from perdure.engine.tables.journal import AttemptFailure, EventKind
 from perdure.engine.tables.partition_store import TableId
 

@@ -10,11 +10,7 @@ from typing import Annotated, cast
 import msgspec
 
 from perdure.admin.api.http.context import Context, Routes
-from perdure.admin.api.http.forwarding import (
-    ONE_PARTITION,
-    ForwardRequest,
-    by_partition_parameter,
-)
+from perdure.admin.api.http.forwarding import ONE_PARTITION, ForwardRequest, by_partition_parameter
 from perdure.admin.api.http.job_registry import FITTING, Job, JobStatus, Matches, Verb
 from perdure.admin.api.http.json_types import Count, format_time
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation

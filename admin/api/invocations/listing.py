@@ -23,22 +23,13 @@ from msgspec import UNSET
 
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
-from perdure.admin.api.http.forwarding import (
-    ONE_PARTITION,
-    ForwardRequest,
-    by_partition_parameter,
-)
+from perdure.admin.api.http.forwarding import ONE_PARTITION, ForwardRequest, by_partition_parameter
 from perdure.admin.api.http.json_types import format_time, given
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.http.table_scan import Position, behind, scan, store_of
 from perdure.admin.api.invocations import invocation_json
-from perdure.admin.api.invocations.filters import (
-    FILTERS,
-    Filter,
-    filter_of,
-    is_visible,
-)
+from perdure.admin.api.invocations.filters import FILTERS, Filter, filter_of, is_visible
 from perdure.admin.api.invocations.index_merge import (
     START_SORT_KEY,
     Index,

@@ -13,11 +13,7 @@ from tests.cluster.transport.fabric_harness import FabricHarness, on_tls
 from perdure.admin.api.application import ROUTES
 from perdure.admin.api.http import forwarding
 from perdure.admin.api.http.context import respond
-from perdure.admin.api.http.forwarding import (
-    ForwardRequest,
-    LeaderForwarder,
-    by_invocation,
-)
+from perdure.admin.api.http.forwarding import ForwardRequest, LeaderForwarder, by_invocation
 from perdure.admin.api.http.permissions import names_invocation
 from perdure.admin.api.http.requests import Request, Response
 from perdure.admin.api.http.routes import Route, Router
@@ -27,12 +23,7 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.clock import SystemClock
 from perdure.core.errors import NotFound, PartitionUnavailable, Unprocessable
 from perdure.core.hashing import key_partition_key
-from perdure.core.ids import (
-    PartitionId,
-    format_invocation_id,
-    make_invocation_id,
-    partition_of,
-)
+from perdure.core.ids import PartitionId, format_invocation_id, make_invocation_id, partition_of
 from perdure.node.partition.leader_directory import LeaderDirectory
 
 COUNT = 4

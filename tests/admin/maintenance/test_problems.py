@@ -23,12 +23,7 @@ from perdure.cluster.protocol import membership
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.log_types import NodeId, Writer
-from perdure.cluster.protocol.membership import (
-    MemberState,
-    NodeMeta,
-    StorageState,
-    WorkerState,
-)
+from perdure.cluster.protocol.membership import MemberState, NodeMeta, StorageState, WorkerState
 from perdure.cluster.protocol.segment_chain import SegmentMeta
 from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.table_digests import TablesComparison

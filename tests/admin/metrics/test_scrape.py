@@ -14,11 +14,7 @@ from tests.admin.metrics.metrics_harness import (
     ask,
 )
 
-from perdure.admin.metrics import (
-    cluster_metrics,
-    maintenance_metrics,
-    source_metrics,
-)
+from perdure.admin.metrics import cluster_metrics, maintenance_metrics, source_metrics
 from perdure.admin.metrics.collector import HANDLERS, HOOKS, METRICS, POOLS
 from perdure.admin.metrics.metric_types import Kind, metrics_of
 from perdure.storage.kv_store import LmdbStore

@@ -63,12 +63,12 @@ def perform_handshake(
     try:
         welcome = listening.accept_hello(hello)
     except PerdureError as failure:
-        dialling.accept_welcome(listening.refusal(failure))
+        dialling.accept_welcome(listening.rejection(failure))
         raise
     try:
         confirm, found = dialling.accept_welcome(changes[1](welcome))
     except PerdureError as failure:
-        listening.accept_confirm(dialling.refusal(failure))
+        listening.accept_confirm(dialling.rejection(failure))
         raise
     dialled_by, purpose = listening.accept_confirm(changes[2](confirm))
     assert purpose is Purpose.SESSION
@@ -174,7 +174,7 @@ def test_errors_round_trip_by_code() -> None:
 
 def test_long_refusal_is_shortened() -> None:
     listening = Handshake(CLUSTER, NodeSide(B).admission(), nonce=b"n" * 32)
-    assert len(listening.refusal(UnknownMember("ü" * 10_000))) < 4096
+    assert len(listening.rejection(UnknownMember("ü" * 10_000))) < 4096
 
 
 _MARKED = Secret(b"\xef\xbb\xbf" + SECRET.reveal())

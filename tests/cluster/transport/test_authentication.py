@@ -32,25 +32,14 @@ from tests.cluster.transport.fabric_harness import SECRET as TLS_SECRET
 from perdure.admin.maintenance.connection_problems import certificate_advice
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import GUEST, Peer
-from perdure.cluster.transport.authentication import (
-    TlsFiles,
-)
+from perdure.cluster.transport.authentication import TlsFiles
 from perdure.cluster.transport.certificates import make_certificates
 from perdure.cluster.transport.grpc_network import GrpcNetwork
-from perdure.cluster.transport.network import (
-    FrameStream,
-    Listener,
-    Network,
-)
+from perdure.cluster.transport.network import FrameStream, Listener, Network
 from perdure.core import limits
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
-from perdure.core.errors import (
-    InvalidConfiguration,
-    NotAuthenticated,
-    PerdureError,
-    Unreachable,
-)
+from perdure.core.errors import InvalidConfiguration, NotAuthenticated, PerdureError, Unreachable
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import FABRIC_REJECTED_ACTIVE_MS, FABRIC_REJECTED_LOG_INTERVAL_MS
 
@@ -312,7 +301,7 @@ def test_secret_makes_the_certificates() -> None:
             guest = harness.make(Peer(GUEST, 0, 3, b""), network=network)
             with pytest.raises(NotAuthenticated, match="same cluster secret"):
                 await guest.fabric.request_at(one.peer_address.address, Echo("let me in"), 5)
-        await until(lambda: one.fabric.statistics().refused_in == 2)
+        await until(lambda: one.fabric.statistics().rejected_in == 2)
 
     on_tls(check)
 

@@ -23,13 +23,7 @@ from perdure.cluster.transport.deferred_responses import DeferredResponses
 from perdure.cluster.transport.interface import Respond
 from perdure.cluster.transport.streaming import FABRIC_STREAM_CREDIT_BYTES
 from perdure.core import limits
-from perdure.core.errors import (
-    NotFound,
-    OutcomeUnknown,
-    PerdureError,
-    ResponseLost,
-    Unreachable,
-)
+from perdure.core.errors import NotFound, OutcomeUnknown, PerdureError, ResponseLost, Unreachable
 
 ONE, TWO = NodeId(1), NodeId(2)
 Run = Callable[[Check], None]
@@ -281,7 +275,7 @@ def test_removed_member_loses_its_sessions(on: Run) -> None:
         with pytest.raises(Unreachable):
             await two.fabric.request(ONE, Echo("let me in"), 5)
         assert one.fabric.statistics().sessions_in == 0
-        assert one.fabric.statistics().refused_in > 0
+        assert one.fabric.statistics().rejected_in > 0
 
         harness.connect(one, two)
         await until(lambda: is_up(one, two) and is_up(two, one))

@@ -23,7 +23,7 @@ def test_refusals_of_a_new_member_are_logged_only_if_they_last(
         two.fabric.set_directory({NodeId(1): one.peer_address, TWO: two.peer_address})
         with caplog.at_level("WARNING", logger="perdure"):
             await asyncio.sleep(4)
-            assert one.fabric.statistics().refused_in > 1
+            assert one.fabric.statistics().rejected_in > 1
             assert caplog.records == []
             await asyncio.sleep(8)
         logged = [record.getMessage() for record in caplog.records]

@@ -12,12 +12,7 @@ from tests.web.loopback import run, until
 
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
-from perdure.core.errors import (
-    CredentialsRefused,
-    IssuerUnavailable,
-    NoRuleFits,
-    TooManyRequests,
-)
+from perdure.core.errors import CredentialsRefused, IssuerUnavailable, NoRuleFits, TooManyRequests
 from perdure.node.access.issuers import (
     ISSUER_KEYS_USED_MS,
     ISSUER_RETRY_MS,

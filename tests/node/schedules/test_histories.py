@@ -26,13 +26,7 @@ from perdure.engine.commands.commands import (
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.schedules import run_sink
 from perdure.engine.tables.invocations import Source, SourceKind
-from perdure.engine.tables.schedules import (
-    Definition,
-    Overlap,
-    Schedule,
-    Times,
-    schedule_key,
-)
+from perdure.engine.tables.schedules import Definition, Overlap, Schedule, Times, schedule_key
 from perdure.node.schedules.planning import decide, needs_check
 
 EVERY_MS = 10_000

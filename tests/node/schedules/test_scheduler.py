@@ -14,13 +14,7 @@ from tests.sim.registered_service import DEFAULTS, MANIFEST
 
 from perdure.core.errors import BadRequest, Overloaded
 from perdure.engine.commands.commands import PutSchedule, ScheduleCommand
-from perdure.engine.tables.schedules import (
-    Definition,
-    RunStatus,
-    Schedule,
-    Times,
-    schedule_key,
-)
+from perdure.engine.tables.schedules import Definition, RunStatus, Schedule, Times, schedule_key
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.edits import Candidate, register
 from perdure.node.registry.manifest import Discovered, parse_manifest

@@ -29,9 +29,7 @@ from perdure.node.snapshots import snapshot_files
 from perdure.node.snapshots.restore import Target, find_set, restore, verify_set
 from perdure.node.snapshots.saved_registers import LEFT_OUT, registers_to_save
 from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.snapshot_format import (
-    CLUSTER_KEY as OWNER_KEY,
-)
+from perdure.node.snapshots.snapshot_format import CLUSTER_KEY as OWNER_KEY
 from perdure.node.snapshots.snapshot_format import (
     SetMember,
     SnapshotSet,

@@ -4,13 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from tests.cluster.transport.fabric_harness import (
-    FabricHarness,
-    Member,
-    on_grpc,
-    on_tls,
-    until,
-)
+from tests.cluster.transport.fabric_harness import FabricHarness, Member, on_grpc, on_tls, until
 from tests.web.tcp_pair import tcp_pair
 
 from perdure.cluster.protocol.log_types import NodeId
