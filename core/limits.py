@@ -433,6 +433,7 @@ RECEIVE_PENDING_BYTES_HIGH = 4 * MIB
 UNFINISHED_BYTES_MAX = 256 * MIB
 
 # --- Invoker: connections to services -----------------------------------------------------------
+# Timeout for opening a connection to a service.
 CONNECT_TIMEOUT_MS = 10_000
 # If an address of a host is silent for this long, the next one is tried as well (RFC 8305).
 CONNECT_NEXT_ADDRESS_MS = 250

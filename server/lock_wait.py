@@ -12,7 +12,7 @@ from perdure.storage.disk import LOCK
 
 log = logger("node")
 
-# How often it tries the lock in the meantime.
+# How often a starting node retries the lock on its data directory.
 LOCK_POLL_MS = 50
 
 

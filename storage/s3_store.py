@@ -32,6 +32,7 @@ from perdure.storage.object_store import (
     StoredObject,
 )
 
+# Timeouts of requests to the object store.
 OBJECT_CONNECT_TIMEOUT_MS = 5_000
 OBJECT_READ_TIMEOUT_MS = 60_000
 

@@ -19,7 +19,8 @@ VOTER_REPAIR_MS = 5 * 60 * 1000
 # The metadata moves automatically only after the same move has been the best one for this long,
 # with none of its nodes restarting. This is also the shortest time between two automatic moves.
 VOTER_SETTLE_MS = 2 * 60 * 1000
-# How long the controller prefers other nodes after a new voter has failed that check.
+# How long the controller prefers other nodes after a new voter has failed to connect to the other
+# members.
 VOTER_RETRY_MS = 30 * 60 * 1000
 
 

@@ -18,7 +18,7 @@ from perdure.core.structured_logging import logger
 from perdure.node.bootstrap.own_certificate import find_certificate_fault
 from perdure.node.config.model import Config
 
-# The interval between log messages doubles up to this value.
+# The interval at which a waiting node logs its reason doubles up to this value.
 FORMATION_LOG_INTERVAL_MS_MAX = 60_000
 
 

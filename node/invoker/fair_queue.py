@@ -8,8 +8,8 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-# Each handler may always run this fraction (1/n) of them, even if that exceeds the limit. Otherwise
-# a handler that hangs could block all others, also those that it waits for.
+# Each handler may always use this fraction (1/n) of a partition's slots, even if that exceeds the
+# limit. Otherwise a handler that hangs could block all others, including those that it waits for.
 HANDLER_SHARE = 10
 
 

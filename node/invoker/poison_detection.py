@@ -26,7 +26,7 @@ CULPRIT_DEATHS = 3
 CULPRITS_REMEMBERED_MAX = 10_000
 # Isolated workers that a node uses at a time, per deployment and machine. Each loads the program.
 ISOLATED_WORKERS_MAX = 4
-# How long a node waits for the parent to report that.
+# How long a node waits for the exit status of an isolated worker that has died.
 ISOLATED_EXIT_WAIT_MS = 30_000
 
 

@@ -74,8 +74,8 @@ from perdure.node.runtime.leader_requests import (
     run_of,
 )
 
-# After that, the leader pushes the result. The caller waits this long for it before it asks,
-# because a pushed result is lost if the session ends.
+# A leader pushes a result that wasn't ready in time for its response. The caller waits this long
+# before it fetches the result instead, because a push is lost if the session ends.
 ROUTE_PUSHED_RESULT_MS = 2_000
 
 

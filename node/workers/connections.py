@@ -25,7 +25,8 @@ from perdure.web.reverse_pool import Arrival
 
 log = logger("handlers")
 
-# How often such a service has to show its credentials again. A revoked key ends within a minute.
+# How often a connected worker's credentials are checked, so that revoking a key takes effect within
+# a minute.
 CONNECTED_CHECK_MS = 45_000
 
 
