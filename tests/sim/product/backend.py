@@ -1,0 +1,55 @@
+"""The interface through which the player reaches the system under test."""
+
+import random
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, Protocol, TypeVar
+
+from perdure import App, Client, PayloadCodec
+from perdure.core.clock import Clock
+from perdure.engine.tables.partition_store import PartitionStore
+
+T = TypeVar("T")
+
+
+class Backend(Protocol):
+    """A perdure installation with its workers, in virtual time.
+
+    After ``disrupt``, requests may be slow or fail with an unknown outcome, and steps may repeat.
+    """
+
+    @property
+    def clock(self) -> Clock: ...
+
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Runs a coroutine on the virtual event loop, and cleans up afterwards."""
+        ...
+
+    async def start(self, app: App) -> None:
+        """Starts the servers, and workers for the first version of the program."""
+
+    async def deploy(self, app: App, version: str) -> None:
+        """Replaces the workers. The version may be the current one."""
+
+    def client(self, codec: PayloadCodec | None = None) -> Client:
+        """Returns a client with admin access, which remains usable after faults."""
+        ...
+
+    async def admin(self, method: str, path: str, body: Any = None) -> tuple[int, Any]:
+        """Sends a request to the admin API, and returns the status and the decoded JSON."""
+        ...
+
+    async def disrupt(self) -> None:
+        """Injects one fault."""
+
+    async def heal(self) -> None:
+        """Ends all faults."""
+
+    def stores(self) -> Iterable[PartitionStore]:
+        """Returns the tables of all partitions."""
+        ...
+
+    async def stop(self) -> None: ...
+
+
+BackendFactory = Callable[[random.Random, int], Backend]
+"""Creates a backend from a source of randomness and the default retention in seconds."""

@@ -1,0 +1,467 @@
+"""The invariants: sentences from the manual, checked against the history of a run.
+
+An invariant yields a verdict for each case to which its sentence applies, and skips the cases that
+the manual excuses. The number of verdicts shows how often a run really put it to the test.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from itertools import combinations
+from math import inf
+from typing import NamedTuple
+
+from tests.sim.product import scenario as s
+from tests.sim.product.call_tree import Site
+from tests.sim.product.history import History
+from tests.sim.product.ledger import Event, Execution, Kind
+from tests.sim.product.program import (
+    METERED_BURST,
+    METERED_INTERVAL_S,
+    SCHEDULED_TOKEN,
+    Release,
+)
+
+Verdicts = Iterator[tuple[bool, object]]
+"""For each case: whether the invariant holds, and the evidence."""
+
+Check = Callable[[History], Verdicts]
+_SLACK_S = 1  # for a message to reach another partition or a worker
+
+
+class Invariant(NamedTuple):
+    """A guarantee, in plain words, and the function that checks it."""
+
+    sentence: str
+    check: Check
+
+
+INVARIANTS: dict[str, Invariant] = {}
+"""All invariants by name. Other files refer to these names, so they must not change."""
+
+
+def invariant(sentence: str) -> Callable[[Check], Check]:
+    """Registers a function as the invariant of the same name."""
+
+    def register(check: Check) -> Check:
+        INVARIANTS[check.__name__.replace("_", "-")] = Invariant(sentence, check)
+        return check
+
+    return register
+
+
+# --- Calls ----------------------------------------------------------------------------------------
+
+
+@invariant("Once a call has been accepted, its invocation can be looked up.")
+def accepted_calls_exist(history: History) -> Verdicts:
+    for event in history.find(Kind.LOOKED_UP):
+        if not history.has_unknown_outcome(history.site_of(event.token)):
+            yield event.detail, event
+
+
+@invariant("An accepted call runs to its end, unless it is cancelled, killed or erased.")
+def accepted_calls_run(history: History) -> Verdicts:
+    accepted = {event.token for event in history.find(Kind.ACCEPTED, Kind.SENT, Kind.ENTERED)}
+    for site in map(history.site_of, sorted(accepted)):
+        if history.has_ended and not history.may_be_stopped(site):
+            yield bool(history.find(Kind.RETURNED, Kind.RAISED, token=site.token)), site.call
+
+
+@invariant(
+    "An invocation stays listed for its retention period, unless it is purged or erased, or its "
+    "first run is cancelled or killed before it starts."
+)
+def records_are_retained(history: History) -> Verdicts:
+    started = {event.invocation for event in history.find(Kind.ENTERED, Kind.RERUN)}
+    for id, sites in history.sites_by_invocation.items():
+        is_removable = id not in started and any(
+            history.requests(site, "cancel")
+            or history.may_be_killed(site)
+            or history.may_be_cancelled_by_caller(site)
+            for site in sites
+        )
+        if not is_removable and not any(map(history.is_deleted, sites)):
+            yield id in history.records, (id, sites[0].token)
+
+
+@invariant("Once every question is answered and nothing is paused, every invocation ends.")
+def everything_ends(history: History) -> Verdicts:
+    # An awakeable's id refers to the invocation that created it, so that one has to be retained.
+    orphaned = [
+        site.story
+        for site in history.tree.sites
+        if site.contains(s.Ask)
+        and history.single(site, "rerun")
+        and (history.is_deleted(site) or history.has_unknown_outcome(site))
+    ]
+    for record in history.records.values():
+        if not any(site.story in orphaned for site in history.sites_by_invocation.get(record.id, ())):
+            yield record.outcome is not None, record
+
+
+@invariant("A delayed call doesn't start early, unless an operator starts it.")
+def delays_are_respected(history: History) -> Verdicts:
+    for site in history.tree.sites:
+        sent = history.find(Kind.SENDING, token=site.token)
+        entered = history.find(Kind.ENTERED, token=site.token)
+        is_excused = history.single(site, "start", "rerun") or history.has_faults  # clocks may jump
+        if site.call.delay and sent and entered and not is_excused:
+            yield entered[0].at >= sent[0].at + site.call.delay - 0.01, entered[0]
+
+
+@invariant("Without faults, the server responds to every request, and never with status 500.")
+def requests_are_served(history: History) -> Verdicts:
+    if history.has_faults:
+        return
+    for event in history.find(Kind.SERVED, Kind.REJECTED, Kind.NO_RESPONSE):
+        is_refusal = event.kind is Kind.REJECTED and event.detail[0] < 500
+        yield event.kind is Kind.SERVED or is_refusal, event
+
+
+# --- Steps ----------------------------------------------------------------------------------------
+
+
+@invariant("Without faults, a step that succeeds is executed only once.")
+def steps_run_once(history: History) -> Verdicts:
+    counts = Counter((step.token, step.idempotency_key) for step in history.steps if step.is_complete)
+    for (token, key), count in counts.items():
+        if not history.has_faults and not history.is_deleted(history.site_of(token)):
+            yield count == 1, (token, key)
+
+
+@invariant("When an invocation ends, its running steps are asked to stop.")
+def steps_stop_with_their_invocation(history: History) -> Verdicts:
+    for step in [] if history.has_faults else history.steps:
+        if record := history.records.get(step.invocation):
+            yield min(step.interrupted, step.ended) <= record.completed + _SLACK_S, step
+
+
+@invariant(
+    "The next invocation or rerun of an object, workflow or unique key doesn't start a step until "
+    "the steps of the previous one have stopped."
+)
+def keys_are_exclusive(history: History) -> Verdicts:
+    for site in [] if history.has_faults else history.tree.sites:
+        has_key = site.call.unique or site.call.target in s.KEYED
+        if not has_key or (site.call.target == "workflow" and history.is_deleted(site)):
+            continue
+        reruns = [event.detail for event in history.find(Kind.RERUN, token=site.token)]
+        for first, second in combinations(history.steps_of(site), 2):
+            is_rerun = any(first.began < at < second.began for at in reruns)
+            if first.invocation != second.invocation or is_rerun:
+                yield first.ended <= second.began, (first, second)
+
+
+# --- Cancellation ---------------------------------------------------------------------------------
+
+
+@invariant(
+    "A saga that fails or is cancelled runs all its compensations. Only a kill, an erasure, a "
+    "timeout or an explicit cancellation that follows another cancellation interrupts them."
+)
+def compensations_finish(history: History) -> Verdicts:
+    ended = {(event.token, event.invocation) for event in history.find(Kind.SAGA_ENDED)}
+    began = {(event.token, event.invocation) for event in history.find(Kind.SAGA_BEGAN)}
+    for token, id in sorted(began) if history.has_ended else ():
+        site = history.site_of(token)
+        explicit = sum(event.invocation == id for event in history.single(site, "cancel"))
+        is_cancelled_twice = explicit + history.may_be_cancelled_implicitly(site) > 1
+        if not (is_cancelled_twice or history.may_be_killed(site) or history.may_time_out(token)):
+            yield (token, id) in ended, (token, id)
+
+
+@invariant("After its deadline, an invocation starts no more work, unless it catches the error.")
+def deadlines_stop_work(history: History) -> Verdicts:
+    for step in [] if history.has_faults else history.steps:
+        record, site = history.records.get(step.invocation), history.site_of(step.token)
+        is_work = isinstance(history.tree.operations[step.token], s.Work)
+        is_caught = any(getattr(each, "catches_cancellation", False) for each in site.operations)
+        if record and record.deadline < inf and is_work and not is_caught:
+            yield step.began <= record.deadline + _SLACK_S, step
+
+
+@invariant("A replacement starts only after the calls that the old invocation awaited have ended.")
+def replacements_wait_for_children(history: History) -> Verdicts:
+    for site in [] if history.has_faults else history.tree.sites:
+        parent = site.parent
+        if parent is None or parent.call.unique != "replace" or not site.call.is_awaited:
+            continue
+        ends_otherwise = (
+            parent.call.deadline
+            or history.requests(parent, "cancel")
+            or history.may_be_cancelled_by_caller(parent)
+            or history.may_be_killed(site)
+            or site.token in history.tree.under_timeout
+        )
+        if ends_otherwise or history.is_rerun(site) or site.call.target in s.GATHERED:
+            continue
+        starts = _first_entries(history, parent)
+        for step in history.steps_of(site):
+            if not getattr(history.tree.operations[step.token], "in_background", False):
+                for start in (each for each in starts if step.began < each.at < history.retried_at):
+                    yield step.ended <= start.at, (step, start)
+
+
+def _first_entries(history: History, *sites: Site) -> list[Event]:
+    """Returns the event with which each invocation of some calls started, in order."""
+    tokens = {site.token for site in sites}
+    first: dict[str, Event] = {}
+    for event in history.find(Kind.ENTERED):
+        if event.token in tokens:
+            first.setdefault(event.invocation, event)
+    return [*first.values()]
+
+
+@invariant(
+    "An invocation is listed as cancelled or killed only if that was done to it. One that fails "
+    "because its child was stopped has failed."
+)
+def outcomes_are_truthful(history: History) -> Verdicts:
+    returned = {event.invocation for event in history.find(Kind.RETURNED)}
+    for id, sites in history.sites_by_invocation.items():
+        record = history.records.get(id)
+        match record and record.outcome:
+            case "succeeded":
+                yield id in returned, record
+            case "cancelled" | "killed" if sites[0].call.target in s.GATHERED:
+                yield any(map(history.may_be_stopped, sites)), record  # it lost its last caller
+            case "cancelled":
+                yield history.may_be_cancelled(sites[0]), record
+            case "killed":
+                yield history.may_be_killed(sites[0]), record
+
+
+@invariant("A hook for failures is notified of every invocation that is listed as failed.")
+def hooks_report_failures(history: History) -> Verdicts:
+    notified = {event.invocation for event in history.find(Kind.NOTIFIED)}
+    for id, sites in history.sites_by_invocation.items() if history.setup.has_hook else ():
+        # The hook's invocation inherits the labels, so bulk operations select it too.
+        is_excused = any(
+            history.bulk(site, "cancel", "kill") or history.is_erased(site) for site in sites
+        )
+        record = history.records.get(id)
+        if history.has_ended and record and record.outcome == "failed" and not is_excused:
+            yield id in notified, record
+
+
+# --- Reruns ---------------------------------------------------------------------------------------
+
+
+@invariant("A rerun has no deadline, and isn't cancelled by what cancelled the original run.")
+def reruns_start_afresh(history: History) -> Verdicts:
+    for id, event in {event.invocation: event for event in history.find(Kind.RERUN)}.items():
+        site, record = history.site_of(event.token), history.records.get(id)
+        is_excused = (
+            any(cancel.at >= event.detail for cancel in history.requests(site, "cancel"))
+            or site.call.unique == "replace"
+            or history.may_be_cancelled_by_caller(site)
+            or history.has_unknown_outcome(site)
+        )
+        if record and record.is_rerun and not is_excused:
+            yield record.outcome != "cancelled" and record.deadline == inf, record
+
+
+@invariant(
+    "A workflow's state and promises hold what its earlier runs and the kept steps of a rerun have "
+    "put there."
+)
+def workflows_remember(history: History) -> Verdicts:
+    for event in history.find(Kind.READ):
+        expected, actual = event.detail
+        if not history.is_erased(history.site_of(event.token)):
+            yield actual == expected, event
+
+
+@invariant(
+    "An invocation's stream contains its messages in order, once each. A workflow's rerun keeps the "
+    "messages of the steps that it keeps."
+)
+def streams_are_complete(history: History) -> Verdicts:
+    published = {event.invocation: event.detail for event in history.find(Kind.RETURNED)}
+    for event in history.find(Kind.STREAM):
+        site, is_rerun = history.site_of(event.token), history.records[event.invocation].is_rerun
+        has_new_stream = is_rerun and site.call.target != "workflow"
+        if has_new_stream or history.is_brief(site) or history.requests(site, "purge-journal"):
+            continue
+        remaining = iter(event.detail)
+        is_in_order = all(message in remaining for message in published[event.invocation])
+        yield is_in_order and (is_rerun or len(set(event.detail)) == len(event.detail)), event
+
+
+@invariant("A rerun of a parent attaches to the child workflows that its earlier runs started.")
+def reruns_attach_to_child_workflows(history: History) -> Verdicts:
+    for site in history.tree.sites:
+        parent = site.parent
+        if parent is None or parent.parent or site.call.target != "workflow":
+            continue
+        is_started_once = len(history.find(Kind.SENDING, token=parent.token)) == 1
+        if is_started_once and site.call.is_awaited and not history.is_deleted(parent):
+            for event in history.find(Kind.RETURNED, Kind.RAISED, token=parent.token):
+                yield "already" not in str(event.detail), event
+
+
+@invariant("A bulk retry repeats every failed call, either directly or by retrying its caller.")
+def retries_repeat_every_failure(history: History) -> Verdicts:
+    for id, record in history.ledger.before_retry.items() if history.has_ended else ():
+        for site in history.sites_by_invocation.get(id, ()) if record.outcome == "failed" else ():
+            was_dropped = not any(
+                event.invocation == id for event in history.find(Kind.ENTERED, token=site.token)
+            )
+            is_excused = site.call.unique == "replace" or any(
+                history.is_rerun(each)
+                or history.is_brief(each)
+                or history.requests(each, "purge-journal")
+                for each in site.lineage()
+            )
+            if not (was_dropped or is_excused or _caller_fell_short(history, site)):
+                yield bool(_since_retry(history, Kind.ENTERED, site)), (site.token, record)
+
+
+def _since_retry(history: History, kind: Kind, site: Site) -> list[Event]:
+    events = history.find(kind, token=site.token)
+    return [event for event in events if event.at >= history.retried_at]
+
+
+def _caller_fell_short(history: History, site: Site) -> bool:
+    """Returns whether an ancestor was retried, but might not have got as far as the call."""
+    _, *ancestors = lineage = [*site.lineage()]
+    retried = [each for each in ancestors if _since_retry(history, Kind.ENTERED, each)]
+    has_time_limit = any(
+        each.call.deadline or each.call.unique or each.token in history.tree.under_timeout
+        for each in lineage
+    )
+    return any(has_time_limit or _since_retry(history, Kind.RAISED, each) for each in retried)
+
+
+@invariant("A bulk retry doesn't repeat a failed call twice, even if its caller has failed too.")
+def retries_repeat_only_once(history: History) -> Verdicts:
+    for token, failures in Counter(event.token for event in history.find(Kind.GATE_FAILED)).items():
+        site = history.site_of(token)
+        is_repeated_anyway = len(history.find(Kind.SENDING, token=site.story.call.token)) > 1 or any(
+            history.is_rerun(each) or _since_retry(history, Kind.RAISED, each)
+            for each in site.lineage()
+        )
+        if failures == 1 and not is_repeated_anyway:
+            passes = {event.detail for event in history.find(Kind.GATE_PASSED, token=token)}
+            yield len(passes) <= 1, (token, sorted(passes))
+
+
+# --- Declarations ---------------------------------------------------------------------------------
+
+
+def _releases(history: History) -> Iterator[tuple[Release, float, float]]:
+    """Yields each release that was deployed, and the period in which it alone was current."""
+    for event in [] if history.has_faults else history.find(Kind.DEPLOYED):
+        later = (each.at for each in history.find(Kind.DEPLOYING)[event.detail.number :])
+        yield event.detail, event.at + _SLACK_S, min(later, default=inf)
+
+
+@invariant("After a deploy, new calls get the declared options, even if the source is unchanged.")
+def declarations_take_effect(history: History) -> Verdicts:
+    for release, start, end in _releases(history):
+        for record in history.records.values():
+            is_new_call = start < record.created < end and not record.is_rerun
+            if record.handler == "Jobs/tuned" and is_new_call:
+                yield record.labels.get("release") == str(release.number), record
+
+
+@invariant("A pool never runs more invocations than its concurrency allows, including reruns.")
+def pools_limit_concurrency(history: History) -> Verdicts:
+    def steps_in(*targets: str) -> list[Execution]:
+        return [
+            step
+            for step in history.steps
+            if history.site_of(step.token).call.target in targets
+            and not getattr(history.tree.operations[step.token], "in_background", False)
+        ]
+
+    if not history.has_faults:
+        workflows = ["workflow"] * history.setup.has_pooled_workflows
+        yield from _check_concurrency(steps_in("pooled", *workflows), 1)
+    for release, start, end in _releases(history):
+        members = {id for id, record in history.records.items() if start < record.created < end}
+        steps = [step for step in steps_in("tuned") if step.invocation in members]
+        yield from _check_concurrency(
+            [step for step in steps if step.began < end], release.concurrency or 0
+        )
+
+
+def _check_concurrency(steps: Iterable[Execution], limit: int) -> Verdicts:
+    running: list[Execution] = []
+    for step in steps:
+        running = [each for each in running if min(each.interrupted, each.ended) > step.began + 0.01]
+        running.append(step)
+        yield len({each.invocation for each in running}) <= limit, running
+
+
+@invariant("A tenant's invocations start no faster than the rate limit of its pool allows.")
+def pools_limit_rates(history: History) -> Verdicts:
+    for story in [] if history.has_faults else history.tree.scenario.stories:
+        sites = [
+            site
+            for site in history.tree.sites_of(story)
+            if site.call.target == "metered" and not site.call.is_shared
+        ]
+        # A worker that restarts holds up invocations that the pool has already admitted.
+        starts = [] if history.find(Kind.DEPLOYING) else _first_entries(history, *sites)
+        for (first, earlier), (last, later) in combinations(enumerate(starts), 2):
+            allowed = METERED_BURST + (later.at - earlier.at + _SLACK_S) / METERED_INTERVAL_S
+            yield last - first + 1 <= allowed, (earlier, later)
+
+
+@invariant("A backfill starts its runs one at a time, and each gets the handler's whole deadline.")
+def backfills_run_in_turn(history: History) -> Verdicts:
+    steps = [step for step in history.ledger.executions if step.token == SCHEDULED_TOKEN]
+    is_interrupted = history.has_faults or history.find(Kind.DEPLOYING)  # deadlines may then pass
+    for event in [] if is_interrupted else history.find(Kind.BACKFILLED):
+        is_in_turn = all(first.ended <= second.began for first, second in combinations(steps, 2))
+        yield is_in_turn and sum(step.is_complete for step in steps) == event.detail, steps
+
+
+# --- Stored data ----------------------------------------------------------------------------------
+
+
+@invariant("After an erasure, no row mentions the tenant, except for what the report lists.")
+def erasure_leaves_nothing(history: History) -> Verdicts:
+    for event in [] if history.has_faults else history.find(Kind.ERASED):
+        (report, tables), story = event.detail, history.site_of(event.token).story
+        sites = history.tree.sites_of(story)
+        by_key = history.find(Kind.ERASING, token=event.token)[-1].detail
+        is_out_of_reach = any(
+            site.call.target == "batch" or (by_key and _hides_descendants(history, site))
+            for site in sites
+        )
+        if not (is_out_of_reach or report.warnings or report.failures or report.kept_callers):
+            reported = {"STATE", "PROMISES"} if report.kept_objects else set()
+            yield not set(tables) - reported, (story.tenant, tables)
+
+
+def _hides_descendants(history: History, site: Site) -> bool:
+    """Returns whether the manual says that erasing a key can't find everything at a site."""
+    return bool(
+        site.contains(s.Continue)
+        or site.call.unique
+        or site.call.target in s.GATHERED
+        or history.requests(site, "rerun", "retry", "purge", "purge-journal")
+        or history.setup.has_hook
+    )
+
+
+@invariant("With a codec, no row contains a payload in plain text.")
+def codecs_hide_payloads(history: History) -> Verdicts:
+    for event in history.find(Kind.PLAINTEXT):
+        yield not event.detail, event.detail
+
+
+# Objects, promises of workflows that never ran, configuration and bookkeeping don't expire.
+_PERMANENT_TABLES = frozenset(
+    {"STATE", "PROMISES", "NAMES", "SCHEDULES", "SCHEDULE_RUNS", "SCHEDULE_TIMES", "BOOK"}
+    | {"META", "SEQUENCES", "SCRUBS"}
+)
+
+
+@invariant("When all retention periods have ended, nothing remains of completed invocations.")
+def everything_expires(history: History) -> Verdicts:
+    for event in history.find(Kind.EXPIRED):
+        remaining = sorted(set(event.detail) - _PERMANENT_TABLES)
+        yield not remaining, remaining

@@ -1,0 +1,231 @@
+"""The scenario model: what handlers do, and what clients and operators do to them.
+
+A scenario is plain data. Its ``repr`` is the Python expression that rebuilds it, so a shrunk
+scenario can be pasted into a regression test. Every default is the simplest choice, which is what
+the shrinker tries.
+
+A *token* is a number that identifies a call or an operation within its scenario.
+"""
+
+from typing import Literal
+
+import msgspec
+
+
+class Value(msgspec.Struct, frozen=True, tag=True, omit_defaults=True, repr_omit_defaults=True):
+    """The base class of everything in a scenario."""
+
+
+# --- Operations, which handlers interpret ---------------------------------------------------------
+
+
+class Work(Value):
+    """Runs a step that takes ``seconds``, and another ``stop_seconds`` if it is interrupted."""
+
+    token: int
+    seconds: int = 0
+    stop_seconds: int = 0
+    is_flaky: bool = False  # its first attempt fails
+    in_background: bool = False  # the handler doesn't await it
+
+
+class Gate(Value):
+    """Runs a step that fails with a terminal error until the operator has fixed its bug."""
+
+    token: int
+
+
+class Sleep(Value):
+    """Sleeps, and optionally ignores a cancellation that arrives meanwhile."""
+
+    seconds: int
+    catches_cancellation: bool = False
+
+
+class Ask(Value):
+    """Hands out an awakeable's id in a step. The handler awaits it at the end of its run."""
+
+    token: int
+
+
+class Receive(Value):
+    """Waits for a signal."""
+
+    token: int
+
+
+class Approval(Value):
+    """Waits for the workflow's promise."""
+
+    token: int
+
+
+class Store(Value):
+    """Assigns the state of the object or workflow."""
+
+    token: int
+
+
+class Publish(Value):
+    """Appends a message to the invocation's stream."""
+
+    token: int
+
+
+class Continue(Value):
+    """Continues as new with the remaining operations."""
+
+
+class Timeout(Value):
+    """Runs operations under ``asyncio.timeout``, and carries on if it expires."""
+
+    seconds: int
+    body: "Operations" = ()
+
+
+class Compensated(Value):
+    """Runs operations in a saga, whose compensation takes a few seconds."""
+
+    token: int
+    body: "Operations" = ()
+
+
+Target = Literal[
+    "plain",
+    "pooled",  # has a pool with one slot and a queue of one
+    "metered",  # has a rate-limited pool for each tenant
+    "tuned",  # has options that change with each release
+    "batch",
+    "debounced",
+    "object",
+    "workflow",
+]
+GATHERED: tuple[Target, ...] = ("batch", "debounced")
+KEYED: tuple[Target, ...] = ("object", "workflow")
+
+
+class Call(Value):
+    """Calls a handler, which interprets ``body``. The token also serves as each of its keys."""
+
+    token: int
+    target: Target = "plain"
+    body: "Operations" = ()
+    is_awaited: bool = False
+    unique: Literal["join", "replace"] | None = None
+    deadline: int | None = None
+    delay: int = 0
+    is_idempotent: bool = False
+    is_scoped: bool = False
+    is_shared: bool = False  # the work belongs to all tenants, and is labelled accordingly
+    is_elsewhere: bool = False  # the caller knows only the handler's signature
+
+
+Operation = (
+    Work | Gate | Sleep | Ask | Receive | Approval | Store | Publish | Continue | Timeout
+    | Compensated | Call
+)  # fmt: skip
+Operations = tuple[Operation, ...]
+
+
+# --- Actions, which clients and operators perform -------------------------------------------------
+
+
+class Action(Value, kw_only=True):
+    """Something that happens ``after`` seconds after the previous action has finished."""
+
+    after: float = 0
+
+
+class Start(Action):
+    """Sends the story's call, several times at once if there are ``copies``."""
+
+    copies: int = 1
+
+
+class Manage(Action):
+    """Applies an admin verb to the latest invocation of a call."""
+
+    verb: str
+    call: int
+
+
+class Bulk(Action):
+    """Applies an admin verb to all invocations with the tenant's label."""
+
+    verb: str
+
+
+class Rerun(Action):
+    """Reruns the latest invocation of a call, from a step or from the start."""
+
+    call: int
+    from_step: str | None = None
+    after_fix: bool = False  # the tenant's gates pass from now on
+
+
+class Answer(Action):
+    """Answers the questions that the tenant's handlers have asked so far."""
+
+    in_bulk: bool = False
+
+
+class Approve(Action):
+    """Resolves the promise of a workflow, whether or not it has started."""
+
+    call: int
+
+
+class Erase(Action):
+    """Erases the tenant's label, or only the object or workflow of the story's call."""
+
+    by_key: bool = False
+
+
+class Deploy(Action):
+    """Deploys the next release, in which the pool of ``tuned`` has this concurrency."""
+
+    concurrency: int = 1
+    keeps_version: bool = False  # the source is unchanged, as when options come from variables
+
+
+class Backfill(Action):
+    """Backfills past runs of the program's schedule."""
+
+    runs: int = 1
+
+
+class Disrupt(Action):
+    """Injects a fault."""
+
+
+# --- Scenarios ------------------------------------------------------------------------------------
+
+
+class Story(Value):
+    """One tenant's call, and the actions that concern it. Stories are played concurrently."""
+
+    call: Call
+    actions: tuple[Action, ...] = ()
+
+    @property
+    def tenant(self) -> str:
+        return f"tenant-{self.call.token:03}"
+
+
+class Setup(Value):
+    """The choices that apply to a whole scenario."""
+
+    has_codec: bool = False
+    has_hook: bool = False
+    has_lazy_state: bool = False
+    has_pooled_workflows: bool = False
+    has_brief_journals: bool = False  # for objects only
+    awaits_expiry: bool = False  # the run goes on until all retention periods have ended
+
+
+class Scenario(Value):
+    """Stories, and the actions that concern the whole system."""
+
+    stories: tuple[Story, ...] = ()
+    actions: tuple[Action, ...] = ()
+    setup: Setup = Setup()
