@@ -63,7 +63,11 @@ def _shrink(seed: int, only: str | None, backend: BackendFactory) -> int:
             scenario, lambda each, name=name: name in simulate(each, seed, backend).violations
         )
         report = simulate(small, seed, backend)
-        print(report.ledger.format(), f"\nviolated: {name}\n  {report.violations[name][0]}\n", sep="\n")
+        print(
+            report.ledger.format(),
+            f"\nviolated: {name}\n  {report.violations[name][0]}\n",
+            sep="\n",
+        )
         print(f"def test_{name.replace('-', '_')}() -> None:")
         print(f"    scenario = {small!r}")
         print(f"    assert not simulate(scenario, seed={seed}).violations\n", flush=True)
@@ -80,14 +84,18 @@ def _survey(seeds: range, jobs: int, backend: BackendFactory) -> int:
     failing, cases, cpu_s = defaultdict[str, list[int]](list), Counter[str](), 0.0
     with ProcessPoolExecutor(jobs, initializer=_tune_collector) as pool:
         results = pool.map(partial(_run_seed, backend), seeds, chunksize=10)
-        for done, (seed, (violated, reached, seconds)) in enumerate(zip(seeds, results, strict=True), 1):
+        for done, (seed, (violated, reached, seconds)) in enumerate(
+            zip(seeds, results, strict=True), 1
+        ):
             for name in violated:
                 failing[name].append(seed)
             cases += reached
             cpu_s += seconds
             if done % _PROGRESS_SEEDS == 0 or done == len(seeds):
                 count = len(set().union(*failing.values()))
-                print(f"{done} seeds, {count} failing, {cpu_s / done:.3f} s of CPU each", flush=True)
+                print(
+                    f"{done} seeds, {count} failing, {cpu_s / done:.3f} s of CPU each", flush=True
+                )
     print(f"\n{'invariant':36}{'cases':>9}{'failing':>9}  seeds")
     for name in (*INVARIANTS, CRASHED, OUT_OF_TIME):
         failed = failing.get(name, [])

@@ -9,7 +9,7 @@ To add a feature, name it in ``FEATURES`` and add a row to the table of the thin
 import random
 from collections.abc import Callable, Iterator
 from itertools import count
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar, get_args
 
 from tests.sim.product import scenario as s
 
@@ -18,53 +18,66 @@ T = TypeVar("T")
 SINGLE_VERBS = ("cancel", "kill", "pause", "resume", "purge", "purge-journal", "start")
 BULK_VERBS = ("cancel", "kill", "pause", "resume", "purge", "retry")
 
-FEATURES: dict[str, tuple[str, ...]] = {
-    # Each feature, and the features without which it would have little effect.
-    "call": (),
-    "send": (),
-    "gate": (),
-    "saga": (),
-    "timeout": (),
-    "continue": (),
-    "catch": ("deadline",),
-    "background": (),
-    "awakeable": (),
-    "signal": (),
-    "stream": (),
-    "object": ("state",),
-    "workflow": (),
-    "state": ("workflow",),
-    "promise": ("workflow",),
-    "pooled": (),
-    "metered": (),
-    "batch": ("send",),
-    "debounced": (),
-    "join": (),
-    "replace": (),
-    "deadline": (),
-    "delay": ("send",),
-    "idempotency": ("purge",),
-    "scope": (),
-    "shared": ("send", "erase"),
-    "burst": (),
-    "cancel": (),
-    "kill": (),
-    "pause": ("cancel",),
-    "purge": (),
-    "bulk": ("cancel",),
-    "rerun": ("gate",),
-    "erase": (),
-    "deploy": (),
-    "backfill": (),
-    "codec": (),
-    "hook": ("gate",),
-    "brief journals": ("object",),
-    "expiry": (),
-    "faults": (),
+
+class Feature(NamedTuple):
+    """How likely a seed is to enable a feature, and the features that it needs to matter."""
+
+    probability: float = 0.15
+    needs: tuple[str, ...] = ()
+
+
+FEATURES = {
+    # Operations
+    "call": Feature(0.3),
+    "send": Feature(),
+    "gate": Feature(0.25),
+    "saga": Feature(0.25),
+    "timeout": Feature(),
+    "continue": Feature(0.4),
+    "catch": Feature(needs=("deadline",)),
+    "background": Feature(),
+    "awakeable": Feature(0.2),
+    "signal": Feature(0.1),
+    "stream": Feature(0.2),
+    "state": Feature(needs=("workflow",)),
+    "promise": Feature(needs=("workflow",)),
+    # Handlers
+    "object": Feature(0.1),
+    "workflow": Feature(),
+    "pooled": Feature(0.3),
+    "metered": Feature(0.1),
+    "batch": Feature(needs=("send",)),
+    "debounced": Feature(0.1),
+    # Calls
+    "join": Feature(0.3),
+    "replace": Feature(0.2),
+    "deadline": Feature(),
+    "delay": Feature(0.1, needs=("send",)),
+    "idempotency": Feature(needs=("purge",)),
+    "scope": Feature(0.1),
+    "shared": Feature(0.07, needs=("send", "erase")),
+    "burst": Feature(0.3),
+    # Actions
+    "cancel": Feature(0.25),
+    "kill": Feature(0.35),
+    "pause": Feature(needs=("cancel",)),
+    "purge": Feature(0.1),
+    "bulk": Feature(needs=("cancel",)),
+    "rerun": Feature(0.4),
+    "erase": Feature(),
+    "deploy": Feature(0.2),
+    "backfill": Feature(0.03),
+    "faults": Feature(),
+    # Setup
+    "codec": Feature(),
+    "hook": Feature(0.05, needs=("gate",)),
+    "brief journals": Feature(0.07, needs=("object", "delay", "send")),
+    "expiry": Feature(),
 }
 
-_STORIES = 5
+_STORIES = 3
 _DEPTH_MAX = 2
+_OPERATIONS_MAX = 6  # in one story, after which nothing is nested any more
 _SECONDS = (0, 1, 3, 8)
 _STEP_NAMES = {s.Work: "work", s.Gate: "gate"}
 
@@ -85,8 +98,14 @@ def generate(seed: int) -> s.Scenario:
 class _Generator:
     def __init__(self, dice: random.Random) -> None:
         self._dice = dice
-        chosen = dice.sample([*FEATURES], dice.randint(5, 13))
-        self._features = {*chosen, *(implied for name in chosen for implied in FEATURES[name])}
+        self._features = set[str]()
+        for name, feature in FEATURES.items():
+            if dice.random() < feature.probability:
+                self._features.update((name, *feature.needs))
+        self._targets: list[s.Target] = ["plain", *filter(self._has, get_args(s.Target))]
+        self._targets += ["tuned"] * self._has("deploy")
+        self._targets += [dice.choice(self._targets)] * 4  # so that calls compete for one handler
+        self._operations_left = 0
         self._token = count(1).__next__
 
     def scenario(self) -> s.Scenario:
@@ -118,8 +137,7 @@ class _Generator:
 
     def _call(self, depth: int, *, is_awaited: bool = False) -> s.Call:
         dice, maybe, token = self._dice, self._maybe, self._token()
-        targets = ("pooled", "metered", "batch", "debounced", "object", "workflow", "workflow")
-        target = dice.choice(["plain", *filter(self._has, targets), *["tuned"] * self._has("deploy")])
+        target = dice.choice(self._targets)
         is_gathered, is_from_client = target in s.GATHERED, depth == 0
         has_own_key = is_gathered or target == "workflow"
         is_sent = not is_awaited and not is_gathered
@@ -130,7 +148,7 @@ class _Generator:
         return s.Call(
             token,
             target,
-            self._leaf() if is_leaf else self._body(_Position(target, depth), 5 - depth),
+            self._leaf() if is_leaf else self._body(_Position(target, depth), 2 if depth else 5),
             is_awaited=is_awaited,
             unique=dice.choice(modes) if modes else None,
             deadline=dice.randint(1, 8) if maybe("deadline") else None,
@@ -152,11 +170,12 @@ class _Generator:
     def _operation(self, position: _Position) -> s.Operation:
         dice, has, token = self._dice, self._has, self._token
         target, depth, is_top_level = position
-        nesting = 1.5 if depth < _DEPTH_MAX else 0
+        self._operations_left -= 1
+        nesting = 1.5 if depth < _DEPTH_MAX and self._operations_left > 0 else 0
         block = _Position(target, depth + 1, is_top_level=False)
         return self._pick(
-            (1.5, self._work),
-            (0.5, lambda: s.Sleep(dice.choice(_SECONDS))),
+            (1.3, self._work),
+            (0.3, lambda: s.Sleep(dice.choice(_SECONDS))),
             (has("catch"), lambda: s.Sleep(8, catches_cancellation=True)),
             (has("gate"), lambda: s.Gate(token())),
             (has("awakeable"), lambda: s.Ask(token())),
@@ -183,55 +202,69 @@ class _Generator:
     # --- Actions ----------------------------------------------------------------------------------
 
     def _story(self) -> s.Story:
+        self._operations_left = _OPERATIONS_MAX
         call = self._call(depth=0)
         actions = [self._start(round(self._dice.uniform(0, 3), 2))]
-        actions += (self._action(call) for _ in range(self._dice.randint(0, 4)))
-        if self._maybe("erase", 0.4):  # the manual says to stop a tenant's traffic first
+        for _ in range(self._dice.randint(0, 3)):
+            actions += self._episode(call)
+        if self._maybe("erase"):  # last, because the manual says to stop a tenant's traffic first
             by_key = call.target in s.KEYED and self._dice.random() < 0.5
             actions.append(s.Erase(by_key, after=self._pause()))
         return s.Story(call, tuple(actions))
 
     def _pause(self) -> float:
         """Returns the time between two actions, which is often too short for anything to settle."""
-        return round(self._dice.uniform(0, self._dice.choice((0.2, 2, 6))), 2)
+        return round(self._dice.uniform(0, self._dice.choice((0.3, 3, 8))), 2)
 
     def _start(self, after: float) -> s.Action:
-        return s.Start(3 if self._maybe("burst") else 1, after=after)
+        return s.Start(2 if self._maybe("burst", 0.7) else 1, after=after)
 
-    def _action(self, root: s.Call) -> s.Action:
-        dice, has, after = self._dice, self._has, self._pause()
+    def _episode(self, root: s.Call) -> list[s.Action]:
+        """Returns an action, or a few that an operator would perform one after the other."""
+        dice, has, pause = self._dice, self._has, self._pause
         calls = [call for call in _calls_in((root,)) if call.target not in s.GATHERED]
         call = dice.choice(calls) if calls and dice.random() < 0.3 else root
+        has_own_id, is_workflow = call.target not in s.GATHERED, call.target == "workflow"
 
-        def manage(*verbs: str) -> Callable[[], s.Action]:
-            verb = dice.choice(verbs)
-            in_bulk = verb in BULK_VERBS and (call.target in s.GATHERED or self._maybe("bulk"))
-            if in_bulk or verb not in SINGLE_VERBS:
-                return lambda: s.Bulk(verb, after=after)
-            return lambda: s.Manage(verb, call.token, after=after)
+        def apply(*verbs: str) -> list[s.Action]:
+            return [self._apply(dice.choice(verbs), call)]
 
-        is_single = call.target not in s.GATHERED
         return self._pick(
-            (1, lambda: self._start(after)),
-            (has("cancel"), manage("cancel")),
-            (has("kill"), manage("kill")),
-            (has("pause") * is_single, manage("pause", "pause", "resume")),
-            (has("purge") * is_single, manage("purge", "purge", "purge", "purge-journal")),
-            (has("delay") * is_single / 4, manage("start")),
-            (has("bulk") * has("gate") / 2, manage("retry")),
-            (has("rerun") * is_single * 2, lambda: self._rerun(call, after)),
-            (has("signal") or has("awakeable"), lambda: s.Answer(self._maybe("bulk"), after=after)),
+            (0.7, lambda: [self._start(pause())]),
+            (has("cancel"), lambda: apply("cancel")),
+            (has("kill"), lambda: apply("kill")),
+            (has("pause") * has_own_id, lambda: apply("pause", "pause", "resume")),
+            (has("purge"), lambda: [*apply("purge"), self._start(pause())]),
+            (has("purge") * has_own_id / 3, lambda: apply("purge", "purge-journal")),
+            (has("delay") * has_own_id / 4, lambda: apply("start")),
+            (has("bulk") * has("gate") / 2, lambda: apply("retry")),
+            (has("rerun") * has_own_id * 3, lambda: self._rerun(call)),
+            (has("promise") * is_workflow / 2, lambda: [s.Approve(call.token, after=pause())]),
             (
-                has("promise") and call.target == "workflow",
-                lambda: s.Approve(call.token, after=after),
+                has("signal") or has("awakeable") / 3,
+                lambda: [s.Answer(self._maybe("bulk"), after=pause())],
             ),
         )
 
-    def _rerun(self, call: s.Call, after: float) -> s.Action:
+    def _apply(self, verb: str, call: s.Call) -> s.Action:
+        prefers_bulk = call.target in s.GATHERED or self._maybe("bulk")
+        if verb not in SINGLE_VERBS or (verb in BULK_VERBS and prefers_bulk):
+            return s.Bulk(verb, after=self._pause())
+        return s.Manage(verb, call.token, after=self._pause())
+
+    def _rerun(self, call: s.Call) -> list[s.Action]:
+        """Perhaps stops the invocation first, and perhaps has second thoughts about the rerun."""
+        dice = self._dice
         names = [_STEP_NAMES[type(each)] for each in call.body if type(each) in _STEP_NAMES]
-        steps = [f"{name}#{occurrence}" for name in names for occurrence in ("1", "last")]
-        from_step = self._dice.choice([None, *steps])
-        return s.Rerun(call.token, from_step, after_fix=self._dice.random() < 0.7, after=after)
+        steps = [f"{name}#{occurrence}" for name in names for occurrence in ("1", "last", "last")]
+        before = [verb for verb in ("pause", "cancel", "kill") if self._maybe(verb, 0.6)]
+        after = [verb for verb in ("cancel", "kill") if self._maybe(verb, 0.25)]
+        from_step, after_fix = dice.choice([None, *steps]), dice.random() < 0.7
+        return [
+            *(self._apply(verb, call) for verb in before),
+            s.Rerun(call.token, from_step, after_fix, after=self._pause()),
+            *(self._apply(verb, call) for verb in after),
+        ]
 
     def _system_actions(self) -> tuple[s.Action, ...]:
         dice, actions = self._dice, list[s.Action]()

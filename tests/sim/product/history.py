@@ -32,6 +32,9 @@ class History:
     def steps_of(self, site: Site) -> list[Execution]:
         return [step for step in self.steps if self.site_of(step.token) is site]
 
+    def is_in_background(self, step: Execution) -> bool:
+        return getattr(self.tree.operations[step.token], "in_background", False)
+
     # --- What the operator did --------------------------------------------------------------------
 
     def single(self, site: Site, *verbs: str) -> list[Event]:

@@ -25,6 +25,7 @@ Verdicts = Iterator[tuple[bool, object]]
 """For each case: whether the invariant holds, and the evidence."""
 
 Check = Callable[[History], Verdicts]
+Precondition = Callable[[History], bool]
 _SLACK_S = 1  # for a message to reach another partition or a worker
 
 
@@ -33,17 +34,32 @@ class Invariant(NamedTuple):
 
     sentence: str
     check: Check
+    applies: Precondition
 
 
 INVARIANTS: dict[str, Invariant] = {}
 """All invariants by name. Other files refer to these names, so they must not change."""
 
 
-def invariant(sentence: str) -> Callable[[Check], Check]:
+def _always(history: History) -> bool:
+    return True
+
+
+def _without_faults(history: History) -> bool:
+    """After a fault, steps may repeat, messages may be late, and clocks may disagree."""
+    return not history.has_faults
+
+
+def _after_the_end(history: History) -> bool:
+    """An invocation that never ends is reported once, and not again for all that it left undone."""
+    return history.has_ended
+
+
+def invariant(sentence: str, applies: Precondition = _always) -> Callable[[Check], Check]:
     """Registers a function as the invariant of the same name."""
 
     def register(check: Check) -> Check:
-        INVARIANTS[check.__name__.replace("_", "-")] = Invariant(sentence, check)
+        INVARIANTS[check.__name__.replace("_", "-")] = Invariant(sentence, check, applies)
         return check
 
     return register
@@ -59,11 +75,13 @@ def accepted_calls_exist(history: History) -> Verdicts:
             yield event.detail, event
 
 
-@invariant("An accepted call runs to its end, unless it is cancelled, killed or erased.")
+@invariant(
+    "An accepted call runs to its end, unless it is cancelled, killed or erased.", _after_the_end
+)
 def accepted_calls_run(history: History) -> Verdicts:
     accepted = {event.token for event in history.find(Kind.ACCEPTED, Kind.SENT, Kind.ENTERED)}
     for site in map(history.site_of, sorted(accepted)):
-        if history.has_ended and not history.may_be_stopped(site):
+        if not history.may_be_stopped(site):
             yield bool(history.find(Kind.RETURNED, Kind.RAISED, token=site.token)), site.call
 
 
@@ -95,24 +113,27 @@ def everything_ends(history: History) -> Verdicts:
         and (history.is_deleted(site) or history.has_unknown_outcome(site))
     ]
     for record in history.records.values():
-        if not any(site.story in orphaned for site in history.sites_by_invocation.get(record.id, ())):
+        if not any(
+            site.story in orphaned for site in history.sites_by_invocation.get(record.id, ())
+        ):
             yield record.outcome is not None, record
 
 
-@invariant("A delayed call doesn't start early, unless an operator starts it.")
+@invariant("A delayed call doesn't start early, unless an operator starts it.", _without_faults)
 def delays_are_respected(history: History) -> Verdicts:
     for site in history.tree.sites:
         sent = history.find(Kind.SENDING, token=site.token)
         entered = history.find(Kind.ENTERED, token=site.token)
-        is_excused = history.single(site, "start", "rerun") or history.has_faults  # clocks may jump
+        is_excused = history.single(site, "start", "rerun")
         if site.call.delay and sent and entered and not is_excused:
             yield entered[0].at >= sent[0].at + site.call.delay - 0.01, entered[0]
 
 
-@invariant("Without faults, the server responds to every request, and never with status 500.")
+@invariant(
+    "Without faults, the server responds to every request, and never with status 500.",
+    _without_faults,
+)
 def requests_are_served(history: History) -> Verdicts:
-    if history.has_faults:
-        return
     for event in history.find(Kind.SERVED, Kind.REJECTED, Kind.NO_RESPONSE):
         is_refusal = event.kind is Kind.REJECTED and event.detail[0] < 500
         yield event.kind is Kind.SERVED or is_refusal, event
@@ -121,34 +142,51 @@ def requests_are_served(history: History) -> Verdicts:
 # --- Steps ----------------------------------------------------------------------------------------
 
 
-@invariant("Without faults, a step that succeeds is executed only once.")
+@invariant("Without faults, a step that succeeds is executed only once.", _without_faults)
 def steps_run_once(history: History) -> Verdicts:
-    counts = Counter((step.token, step.idempotency_key) for step in history.steps if step.is_complete)
+    counts = Counter(
+        (step.token, step.idempotency_key) for step in history.steps if step.is_complete
+    )
     for (token, key), count in counts.items():
-        if not history.has_faults and not history.is_deleted(history.site_of(token)):
+        if not history.is_deleted(history.site_of(token)):
             yield count == 1, (token, key)
 
 
-@invariant("When an invocation ends, its running steps are asked to stop.")
+@invariant(
+    "When an invocation is cancelled or killed, the steps of all its runs are asked to stop.",
+    _without_faults,
+)
 def steps_stop_with_their_invocation(history: History) -> Verdicts:
-    for step in [] if history.has_faults else history.steps:
-        if record := history.records.get(step.invocation):
+    for step in history.steps:
+        record = history.records.get(step.invocation)
+        outcomes = ("killed",) if history.is_in_background(step) else ("killed", "cancelled")
+        if record and record.outcome in outcomes:
+            yield min(step.interrupted, step.ended) <= record.completed + _SLACK_S, step
+
+
+@invariant("When a handler ends, the steps of its remaining tasks are stopped.", _without_faults)
+def background_steps_stop(history: History) -> Verdicts:
+    for step in filter(history.is_in_background, history.steps):
+        record = history.records.get(step.invocation)
+        if record and record.outcome != "killed":
             yield min(step.interrupted, step.ended) <= record.completed + _SLACK_S, step
 
 
 @invariant(
     "The next invocation or rerun of an object, workflow or unique key doesn't start a step until "
-    "the steps of the previous one have stopped."
+    "the steps of the previous one have stopped.",
+    _without_faults,
 )
 def keys_are_exclusive(history: History) -> Verdicts:
-    for site in [] if history.has_faults else history.tree.sites:
+    for site in history.tree.sites:
         has_key = site.call.unique or site.call.target in s.KEYED
         if not has_key or (site.call.target == "workflow" and history.is_deleted(site)):
             continue
         reruns = [event.detail for event in history.find(Kind.RERUN, token=site.token)]
         for first, second in combinations(history.steps_of(site), 2):
             is_rerun = any(first.began < at < second.began for at in reruns)
-            if first.invocation != second.invocation or is_rerun:
+            is_left_running = history.is_in_background(first) and first.is_complete
+            if (first.invocation != second.invocation or is_rerun) and not is_left_running:
                 yield first.ended <= second.began, (first, second)
 
 
@@ -157,12 +195,13 @@ def keys_are_exclusive(history: History) -> Verdicts:
 
 @invariant(
     "A saga that fails or is cancelled runs all its compensations. Only a kill, an erasure, a "
-    "timeout or an explicit cancellation that follows another cancellation interrupts them."
+    "timeout or an explicit cancellation that follows another cancellation interrupts them.",
+    _after_the_end,
 )
 def compensations_finish(history: History) -> Verdicts:
     ended = {(event.token, event.invocation) for event in history.find(Kind.SAGA_ENDED)}
     began = {(event.token, event.invocation) for event in history.find(Kind.SAGA_BEGAN)}
-    for token, id in sorted(began) if history.has_ended else ():
+    for token, id in sorted(began):
         site = history.site_of(token)
         explicit = sum(event.invocation == id for event in history.single(site, "cancel"))
         is_cancelled_twice = explicit + history.may_be_cancelled_implicitly(site) > 1
@@ -170,9 +209,12 @@ def compensations_finish(history: History) -> Verdicts:
             yield (token, id) in ended, (token, id)
 
 
-@invariant("After its deadline, an invocation starts no more work, unless it catches the error.")
+@invariant(
+    "After its deadline, an invocation starts no more work, unless it catches the error.",
+    _without_faults,
+)
 def deadlines_stop_work(history: History) -> Verdicts:
-    for step in [] if history.has_faults else history.steps:
+    for step in history.steps:
         record, site = history.records.get(step.invocation), history.site_of(step.token)
         is_work = isinstance(history.tree.operations[step.token], s.Work)
         is_caught = any(getattr(each, "catches_cancellation", False) for each in site.operations)
@@ -180,9 +222,12 @@ def deadlines_stop_work(history: History) -> Verdicts:
             yield step.began <= record.deadline + _SLACK_S, step
 
 
-@invariant("A replacement starts only after the calls that the old invocation awaited have ended.")
+@invariant(
+    "A replacement starts only after the calls that the old invocation awaited have ended.",
+    _without_faults,
+)
 def replacements_wait_for_children(history: History) -> Verdicts:
-    for site in [] if history.has_faults else history.tree.sites:
+    for site in history.tree.sites:
         parent = site.parent
         if parent is None or parent.call.unique != "replace" or not site.call.is_awaited:
             continue
@@ -197,7 +242,7 @@ def replacements_wait_for_children(history: History) -> Verdicts:
             continue
         starts = _first_entries(history, parent)
         for step in history.steps_of(site):
-            if not getattr(history.tree.operations[step.token], "in_background", False):
+            if not history.is_in_background(step):
                 for start in (each for each in starts if step.began < each.at < history.retried_at):
                     yield step.ended <= start.at, (step, start)
 
@@ -231,7 +276,9 @@ def outcomes_are_truthful(history: History) -> Verdicts:
                 yield history.may_be_killed(sites[0]), record
 
 
-@invariant("A hook for failures is notified of every invocation that is listed as failed.")
+@invariant(
+    "A hook for failures is notified of every invocation that is listed as failed.", _after_the_end
+)
 def hooks_report_failures(history: History) -> Verdicts:
     notified = {event.invocation for event in history.find(Kind.NOTIFIED)}
     for id, sites in history.sites_by_invocation.items() if history.setup.has_hook else ():
@@ -240,7 +287,7 @@ def hooks_report_failures(history: History) -> Verdicts:
             history.bulk(site, "cancel", "kill") or history.is_erased(site) for site in sites
         )
         record = history.records.get(id)
-        if history.has_ended and record and record.outcome == "failed" and not is_excused:
+        if record and record.outcome == "failed" and not is_excused:
             yield id in notified, record
 
 
@@ -300,9 +347,12 @@ def reruns_attach_to_child_workflows(history: History) -> Verdicts:
                 yield "already" not in str(event.detail), event
 
 
-@invariant("A bulk retry repeats every failed call, either directly or by retrying its caller.")
+@invariant(
+    "A bulk retry repeats every failed call, either directly or by retrying its caller.",
+    _after_the_end,
+)
 def retries_repeat_every_failure(history: History) -> Verdicts:
-    for id, record in history.ledger.before_retry.items() if history.has_ended else ():
+    for id, record in history.ledger.before_retry.items():
         for site in history.sites_by_invocation.get(id, ()) if record.outcome == "failed" else ():
             was_dropped = not any(
                 event.invocation == id for event in history.find(Kind.ENTERED, token=site.token)
@@ -337,7 +387,9 @@ def _caller_fell_short(history: History, site: Site) -> bool:
 def retries_repeat_only_once(history: History) -> Verdicts:
     for token, failures in Counter(event.token for event in history.find(Kind.GATE_FAILED)).items():
         site = history.site_of(token)
-        is_repeated_anyway = len(history.find(Kind.SENDING, token=site.story.call.token)) > 1 or any(
+        is_repeated_anyway = len(
+            history.find(Kind.SENDING, token=site.story.call.token)
+        ) > 1 or any(
             history.is_rerun(each) or _since_retry(history, Kind.RAISED, each)
             for each in site.lineage()
         )
@@ -351,12 +403,15 @@ def retries_repeat_only_once(history: History) -> Verdicts:
 
 def _releases(history: History) -> Iterator[tuple[Release, float, float]]:
     """Yields each release that was deployed, and the period in which it alone was current."""
-    for event in [] if history.has_faults else history.find(Kind.DEPLOYED):
+    for event in history.find(Kind.DEPLOYED):
         later = (each.at for each in history.find(Kind.DEPLOYING)[event.detail.number :])
         yield event.detail, event.at + _SLACK_S, min(later, default=inf)
 
 
-@invariant("After a deploy, new calls get the declared options, even if the source is unchanged.")
+@invariant(
+    "After a deploy, new calls get the declared options, even if the source is unchanged.",
+    _without_faults,
+)
 def declarations_take_effect(history: History) -> Verdicts:
     for release, start, end in _releases(history):
         for record in history.records.values():
@@ -365,19 +420,21 @@ def declarations_take_effect(history: History) -> Verdicts:
                 yield record.labels.get("release") == str(release.number), record
 
 
-@invariant("A pool never runs more invocations than its concurrency allows, including reruns.")
+@invariant(
+    "A pool never runs more invocations than its concurrency allows, including reruns.",
+    _without_faults,
+)
 def pools_limit_concurrency(history: History) -> Verdicts:
     def steps_in(*targets: str) -> list[Execution]:
         return [
             step
             for step in history.steps
             if history.site_of(step.token).call.target in targets
-            and not getattr(history.tree.operations[step.token], "in_background", False)
+            and not history.is_in_background(step)
         ]
 
-    if not history.has_faults:
-        workflows = ["workflow"] * history.setup.has_pooled_workflows
-        yield from _check_concurrency(steps_in("pooled", *workflows), 1)
+    workflows = ["workflow"] * history.setup.has_pooled_workflows
+    yield from _check_concurrency(steps_in("pooled", *workflows), 1)
     for release, start, end in _releases(history):
         members = {id for id, record in history.records.items() if start < record.created < end}
         steps = [step for step in steps_in("tuned") if step.invocation in members]
@@ -389,14 +446,19 @@ def pools_limit_concurrency(history: History) -> Verdicts:
 def _check_concurrency(steps: Iterable[Execution], limit: int) -> Verdicts:
     running: list[Execution] = []
     for step in steps:
-        running = [each for each in running if min(each.interrupted, each.ended) > step.began + 0.01]
+        running = [
+            each for each in running if min(each.interrupted, each.ended) > step.began + 0.01
+        ]
         running.append(step)
         yield len({each.invocation for each in running}) <= limit, running
 
 
-@invariant("A tenant's invocations start no faster than the rate limit of its pool allows.")
+@invariant(
+    "A tenant's invocations start no faster than the rate limit of its pool allows.",
+    _without_faults,
+)
 def pools_limit_rates(history: History) -> Verdicts:
-    for story in [] if history.has_faults else history.tree.scenario.stories:
+    for story in history.tree.scenario.stories:
         sites = [
             site
             for site in history.tree.sites_of(story)
@@ -409,10 +471,13 @@ def pools_limit_rates(history: History) -> Verdicts:
             yield last - first + 1 <= allowed, (earlier, later)
 
 
-@invariant("A backfill starts its runs one at a time, and each gets the handler's whole deadline.")
+@invariant(
+    "A backfill starts its runs one at a time, and each gets the handler's whole deadline.",
+    _without_faults,
+)
 def backfills_run_in_turn(history: History) -> Verdicts:
     steps = [step for step in history.ledger.executions if step.token == SCHEDULED_TOKEN]
-    is_interrupted = history.has_faults or history.find(Kind.DEPLOYING)  # deadlines may then pass
+    is_interrupted = history.find(Kind.DEPLOYING)  # deadlines may then pass
     for event in [] if is_interrupted else history.find(Kind.BACKFILLED):
         is_in_turn = all(first.ended <= second.began for first, second in combinations(steps, 2))
         yield is_in_turn and sum(step.is_complete for step in steps) == event.detail, steps
@@ -421,9 +486,12 @@ def backfills_run_in_turn(history: History) -> Verdicts:
 # --- Stored data ----------------------------------------------------------------------------------
 
 
-@invariant("After an erasure, no row mentions the tenant, except for what the report lists.")
+@invariant(
+    "After an erasure, no row mentions the tenant, except for what the report lists.",
+    _without_faults,
+)
 def erasure_leaves_nothing(history: History) -> Verdicts:
-    for event in [] if history.has_faults else history.find(Kind.ERASED):
+    for event in history.find(Kind.ERASED):
         (report, tables), story = event.detail, history.site_of(event.token).story
         sites = history.tree.sites_of(story)
         by_key = history.find(Kind.ERASING, token=event.token)[-1].detail

@@ -87,6 +87,7 @@ class Record(NamedTuple):
 
     id: str
     handler: str
+    status: str
     outcome: str | None
     reason: str
     is_rerun: bool

@@ -100,6 +100,7 @@ class Operator:
         return Record(
             id=row["id"],
             handler=row["target"],
+            status=row["status"],
             outcome=row["reason"]["code"] if "completed_at" in row else None,
             reason=row["reason"]["short"],
             is_rerun=row["invoked_by"] == "restart_as_new",
@@ -118,7 +119,10 @@ class Operator:
                 case s.Deploy():
                     await self._deploy(action)
                 case s.Backfill(runs):
-                    period = {"from": "2010-01-01T00:00:00Z", "to": f"{2010 + runs}-01-01T00:00:00Z"}
+                    period = {
+                        "from": "2010-01-01T00:00:00Z",
+                        "to": f"{2010 + runs}-01-01T00:00:00Z",
+                    }
                     path = f"/perdure/schedules/{quote(SCHEDULE, safe='')}/backfill"
                     response = await self.admin("POST", path, period)
                     self.ledger.record(Kind.BACKFILLED, detail=len(response["runs"]))
@@ -202,7 +206,9 @@ class Operator:
 
     async def _approve(self, key: str, story: s.Story) -> None:
         approve = self._program.classes["workflow"](key).approve
-        await self.client.using(labels={"tenant": story.tenant}).send(approve, SECRET + story.tenant)
+        await self.client.using(labels={"tenant": story.tenant}).send(
+            approve, SECRET + story.tenant
+        )
 
     async def _erase(self, story: s.Story, by_key: bool) -> None:
         call = story.call

@@ -119,7 +119,7 @@ class _Repair:
     async def _help(self, records: dict[str, Record], listed_at: float) -> bool:
         """Resumes paused invocations and answers new questions. Returns whether there were any."""
         operator = self._operator
-        if any(record.reason == "by an operator" for record in records.values()):
+        if any(record.status == "paused" for record in records.values()):
             with operator.request():
                 await operator.client.list(status="paused").resume()
         questions = [each for each in self._ledger.find(*QUESTIONS) if each not in self._answered]

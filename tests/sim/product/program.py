@@ -121,7 +121,9 @@ async def work(operation: s.Work, secret: str) -> str:
 async def gate(token: int, tenant: str, secret: str) -> None:
     world = _worlds[-1]
     is_fixed = tenant in world.fixed_tenants
-    world.ledger.record(Kind.GATE_PASSED if is_fixed else Kind.GATE_FAILED, token, *_identify_step())
+    world.ledger.record(
+        Kind.GATE_PASSED if is_fixed else Kind.GATE_FAILED, token, *_identify_step()
+    )
     if not is_fixed:
         raise TerminalError(secret, code=422)
 
@@ -285,7 +287,7 @@ def handler_options(setup: s.Setup, release: Release) -> dict[str, dict[str, Any
         "metered": {"labels": _LABELS, "pools": metered},
         "tuned": {"labels": {**_LABELS, "release": str(release.number)}, "pools": tuned},
         "debounced": {"gather": Gather(quiet="2s", at_most="6s", by="{header:group}")},
-        "batch": {"gather": Gather(count=3, within="3s")},
+        "batch": {"gather": Gather(count=3, within="6s")},
         "yearly": {"schedule": "0 2 1 6 *", "deadline": 5},
         "object": {**keyed, "journal_retention": 1 if setup.has_brief_journals else None},
         "workflow": {**keyed, "pools": [one_slot] * setup.has_pooled_workflows},
@@ -302,7 +304,9 @@ class Program:
         self.handlers = self._declare_jobs(options)
         self.classes = self._declare_classes(options)
         self._elsewhere = Service("Jobs", elsewhere=True).handler(name="plain")(self._interpreter())
-        self._discover = cache(perdure.App(self._jobs, *self.classes.values(), codec=self.codec).discover)
+        self._discover = cache(
+            perdure.App(self._jobs, *self.classes.values(), codec=self.codec).discover
+        )
 
     def make_app(self) -> perdure.App:
         app = perdure.App(self._jobs, *self.classes.values(), codec=self.codec)

@@ -33,7 +33,9 @@ class Report(NamedTuple):
     ledger: Ledger
 
 
-def simulate(scenario: Scenario, seed: int = 0, make_backend: BackendFactory = SingleNode) -> Report:
+def simulate(
+    scenario: Scenario, seed: int = 0, make_backend: BackendFactory = SingleNode
+) -> Report:
     """Plays a scenario. The seed determines ids, jitter and the details of faults."""
     backend = make_backend(random.Random(seed), RETENTION_S)
     world = World(Ledger(backend.clock))
@@ -49,7 +51,7 @@ def simulate(scenario: Scenario, seed: int = 0, make_backend: BackendFactory = S
         return report
     history = History(scenario, world.ledger)
     for name, invariant in INVARIANTS.items():
-        for holds, evidence in invariant.check(history):
+        for holds, evidence in invariant.check(history) if invariant.applies(history) else ():
             report.cases[name] += 1
             if not holds:
                 report.violations.setdefault(name, []).append(str(evidence))

@@ -99,7 +99,9 @@ class _Worker:
         self._endpoint._attempts = _OrderedSet()
         self.is_connected = asyncio.Event()
         program = connecting.Program(name="program", version=version)
-        connector = connecting.Connector(app, self._endpoint, program, "http://node", lambda *_: None)
+        connector = connecting.Connector(
+            app, self._endpoint, program, "http://node", lambda *_: None
+        )
         connector._id, connector._route, connector.on_connected = name, self, self.is_connected.set
         self._connecting = asyncio.create_task(connector.run())
 
@@ -140,7 +142,7 @@ class SingleNode:
         self._storage = MemoryStorage()
         self._config = Config(
             shutdown_timeout_ms=0,
-            worker=WorkerConfig(partition_count=3),
+            worker=WorkerConfig(partition_count=2),
             retention=RetentionConfig(
                 journal_ms=retention_s * 1000, idempotency_ms=retention_s * 1000
             ),
