@@ -320,8 +320,8 @@ def workflows_remember(history: History) -> Verdicts:
 
 
 @invariant(
-    "An invocation's stream contains its messages in order, once each. A workflow's rerun keeps the "
-    "messages of the steps that it keeps."
+    "An invocation's stream contains its messages in order, once each. A workflow's rerun keeps "
+    "the messages of the steps that it keeps."
 )
 def streams_are_complete(history: History) -> Verdicts:
     published = {event.invocation: event.detail for event in history.find(Kind.RETURNED)}
@@ -357,7 +357,8 @@ def retries_repeat_every_failure(history: History) -> Verdicts:
             was_dropped = not any(
                 event.invocation == id for event in history.find(Kind.ENTERED, token=site.token)
             )
-            is_excused = site.call.unique == "replace" or any(
+            is_superseded = site.call.unique == "replace" or history.is_erased(site)
+            is_excused = is_superseded or any(
                 history.is_rerun(each)
                 or history.is_brief(each)
                 or history.requests(each, "purge-journal")

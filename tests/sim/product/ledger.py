@@ -133,10 +133,10 @@ class Ledger:
         for step in self.executions:
             result = "complete" if step.is_complete else f"interrupted at {step.interrupted}"
             rows.append((step.began, "step", step.token, step.invocation, (step.ended, result)))
-        lines = [
-            f"{at:8.3f}  {kind:14} {token or '':>3}  {id[-6:]:6}  {'' if detail is None else detail}"
-            for at, kind, token, id, detail in sorted(rows, key=lambda row: row[0])
-        ]
+        lines = []
+        for at, kind, token, id, detail in sorted(rows, key=lambda row: row[0]):
+            text = "" if detail is None else detail
+            lines.append(f"{at:8.3f}  {kind:14} {token or '':>3}  {id[-6:]:6}  {text}")
         lines += (
             f"{'':8}  {'listed':14} {'':3}  {record.id[-6:]}  {record.handler}: {record.reason}"
             for record in self.at_end.values()

@@ -107,7 +107,7 @@ async def _take_time(token: int, seconds: int, stop_seconds: int = 0) -> None:
         execution.ended = ledger.now()
 
 
-@step
+@step(stop_grace=10)
 async def work(operation: s.Work, secret: str) -> str:
     tried, (_, key) = _worlds[-1].flaky_steps_tried, _identify_step()
     if operation.is_flaky and key not in tried:

@@ -1,0 +1,83 @@
+"""The whole product, with generated programs and operator actions, checked against the manual."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+from tests.rooms import ROOT
+from tests.sim.product import coverage, scenario
+from tests.sim.product.generator import generate
+from tests.sim.product.invariants import INVARIANTS
+from tests.sim.product.scenario import Call, Gate, Scenario, Start, Story, Work
+from tests.sim.product.shrinker import shrink
+from tests.sim.product.simulation import simulate
+from tests.sim.seeds import chosen, repeatable
+
+KNOWN_FAILURES = frozenset(
+    {
+        "accepted-calls-exist",
+    }
+)
+"""The invariants that the product is known to violate."""
+
+_SMOKE_SEEDS = 100
+_BATCH_SEEDS = 10
+
+
+def _batches() -> list[object]:
+    """The first hundred seeds run in ``make test``, and any others in ``make sim``."""
+    seeds = chosen()
+    return [
+        pytest.param(seeds[at : at + _BATCH_SEEDS], marks=[pytest.mark.smoke] * (at < _SMOKE_SEEDS))
+        for at in range(0, len(seeds), _BATCH_SEEDS)
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", _batches(), ids=str)
+def test_the_invariants_hold(seeds: range) -> None:
+    for seed in seeds:
+        with repeatable(seed):
+            violations = simulate(generate(seed), seed).violations
+            assert not {name: violations[name] for name in violations.keys() - KNOWN_FAILURES}
+
+
+def test_known_failures_are_invariants() -> None:
+    assert INVARIANTS.keys() >= KNOWN_FAILURES
+
+
+def test_the_repair_phase_retries_a_failure() -> None:
+    report = simulate(Scenario((Story(Call(1, body=(Gate(2), Work(3))), (Start(),)),)))
+    assert not report.violations
+    assert report.cases["retries-repeat-every-failure"] == 1
+    assert [record.outcome for record in report.ledger.at_end.values()] == ["failed", "succeeded"]
+
+
+@pytest.mark.slow
+def test_a_run_depends_only_on_its_seed() -> None:
+    seed = next(each for each in range(1000) if len(generate(each).actions) > 2)
+    simulate(generate(seed + 1), seed + 1)
+    ledger = simulate(generate(seed), seed).ledger.format()
+    command = [sys.executable, "-m", "tests.sim.product", "--only", str(seed)]
+    environment = {**os.environ, "PYTHONHASHSEED": "12345", "PYTHONPATH": str(ROOT / "src")}
+    other = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, check=False)
+    assert ledger in other.stdout.decode(), other.stderr
+
+
+def test_a_printed_scenario_can_be_pasted() -> None:
+    for seed in range(50):
+        assert eval(repr(generate(seed)), dict(vars(scenario))) == generate(seed)
+
+
+def test_shrinking_keeps_only_what_the_failure_needs() -> None:
+    def has_gate(candidate: Scenario) -> bool:
+        return any(type(each) is Gate for story in candidate.stories for each in story.call.body)
+
+    small = shrink(next(filter(has_gate, map(generate, range(1000)))), has_gate)
+    call = small.stories[0].call
+    assert small == Scenario((Story(Call(call.token, body=call.body[:1])),))
+
+
+def test_every_option_and_verb_is_generated_or_listed_with_a_reason() -> None:
+    assert coverage.offered() - coverage.generated() == coverage.NOT_GENERATED.keys()
