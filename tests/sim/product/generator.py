@@ -28,14 +28,14 @@ class Feature(NamedTuple):
 
 FEATURES = {
     # Operations
-    "call": Feature(0.3),
+    "call": Feature(0.2),
     "send": Feature(),
     "gate": Feature(0.25),
     "saga": Feature(0.25),
     "timeout": Feature(),
     "continue": Feature(0.4),
     "catch": Feature(needs=("deadline",)),
-    "background": Feature(),
+    "background": Feature(0.12, needs=("continue",)),
     "awakeable": Feature(0.2),
     "signal": Feature(0.1),
     "stream": Feature(0.2),
@@ -46,20 +46,20 @@ FEATURES = {
     "workflow": Feature(),
     "pooled": Feature(0.3),
     "metered": Feature(0.1),
-    "batch": Feature(needs=("send",)),
+    "batch": Feature(0.2, needs=("send",)),
     "debounced": Feature(0.1),
     # Calls
     "join": Feature(0.3),
-    "replace": Feature(0.2),
+    "replace": Feature(needs=("call",)),
     "deadline": Feature(),
     "delay": Feature(0.1, needs=("send",)),
     "idempotency": Feature(needs=("purge",)),
     "scope": Feature(0.1),
-    "shared": Feature(0.07, needs=("send", "erase")),
+    "shared": Feature(0.08, needs=("send", "erase")),
     "burst": Feature(0.3),
     # Actions
     "cancel": Feature(0.25),
-    "kill": Feature(0.35),
+    "kill": Feature(0.4),
     "pause": Feature(needs=("cancel",)),
     "purge": Feature(0.1),
     "bulk": Feature(needs=("cancel",)),
@@ -138,6 +138,8 @@ class _Generator:
     def _call(self, depth: int, *, is_awaited: bool = False) -> s.Call:
         dice, maybe, token = self._dice, self._maybe, self._token()
         target = dice.choice(self._targets)
+        if target in s.GATHERED and depth == 0 and dice.random() < 0.7:
+            target = "plain"  # a gathered call has no children, so its story would be short
         is_gathered, is_from_client = target in s.GATHERED, depth == 0
         has_own_key = is_gathered or target == "workflow"
         is_sent = not is_awaited and not is_gathered
@@ -148,7 +150,7 @@ class _Generator:
         return s.Call(
             token,
             target,
-            self._leaf() if is_leaf else self._body(_Position(target, depth), 2 if depth else 5),
+            self._leaf() if is_leaf else self._handler_body(_Position(target, depth)),
             is_awaited=is_awaited,
             unique=dice.choice(modes) if modes else None,
             deadline=dice.randint(1, 8) if maybe("deadline") else None,
@@ -163,6 +165,16 @@ class _Generator:
         if self._maybe("gate"):
             return (s.Gate(self._token()),)
         return (s.Work(self._token(), self._dice.choice(_SECONDS)),)
+
+    def _handler_body(self, position: _Position) -> s.Operations:
+        if position.depth:
+            return self._body(position, 2)
+        if self._maybe("continue"):
+            body = (*self._body(position, 2), s.Continue(), *self._body(position, 2))
+        else:
+            body = self._body(position, 4)
+        lingers = self._dice.random() < 0.4  # so that more actions find it unfinished
+        return (*body, s.Sleep(8)) if lingers else body
 
     def _body(self, position: _Position, length_max: int) -> s.Operations:
         return tuple(self._operation(position) for _ in range(self._dice.randint(1, length_max)))
@@ -183,7 +195,7 @@ class _Generator:
             (has("stream"), lambda: s.Publish(token())),
             (2 * (has("state") and target in s.KEYED), lambda: s.Store(token())),
             (2 * (has("promise") and target == "workflow"), lambda: s.Approval(token())),
-            (1.5 * (has("continue") and is_top_level), s.Continue),
+            (0.7 * (has("continue") and is_top_level), s.Continue),
             (has("call") * nesting, lambda: self._call(depth + 1, is_awaited=True)),
             (has("send") * nesting, lambda: self._call(depth + 1)),
             (has("saga") * nesting, lambda: s.Compensated(token(), self._body(block, 2))),
@@ -230,9 +242,9 @@ class _Generator:
             return [self._apply(dice.choice(verbs), call)]
 
         return self._pick(
-            (0.7, lambda: [self._start(pause())]),
+            (2 if root.unique else 0.6, lambda: [self._start(pause())]),
             (has("cancel"), lambda: apply("cancel")),
-            (has("kill"), lambda: apply("kill")),
+            (has("kill") * 1.5, lambda: apply("kill")),
             (has("pause") * has_own_id, lambda: apply("pause", "pause", "resume")),
             (has("purge"), lambda: [*apply("purge"), self._start(pause())]),
             (has("purge") * has_own_id / 3, lambda: apply("purge", "purge-journal")),

@@ -501,8 +501,14 @@ def erasure_leaves_nothing(history: History) -> Verdicts:
             for site in sites
         )
         if not (is_out_of_reach or report.warnings or report.failures or report.kept_callers):
-            reported = {"STATE", "PROMISES"} if report.kept_objects else set()
-            yield not set(tables) - reported, (story.tenant, tables)
+            excused = {"STATE", "PROMISES"} if report.kept_objects else set()
+            if any(_stream_may_outlive(history, site) for site in sites):
+                excused |= {"STREAMS", "STREAM_ITEMS"}
+            yield not set(tables) - excused, (story.tenant, tables)
+
+
+def _stream_may_outlive(history: History, site: Site) -> bool:
+    return site.contains(s.Publish) and history.is_brief(site)
 
 
 def _hides_descendants(history: History, site: Site) -> bool:

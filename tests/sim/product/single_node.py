@@ -41,6 +41,7 @@ T = TypeVar("T")
 
 _EPOCH_MS = 1_800_000_000_000
 _FIRST_VERSION = "first"
+_LINGER_S = 0.05  # the kernel still delivers what a process has sent before it exits
 _NODE = "node"
 _TICK_S = 1e-6
 
@@ -125,7 +126,9 @@ class _Worker:
     async def drain(self) -> None:
         """Lets running steps finish, and then exits."""
         await self._endpoint.aclose(grace_s=inf)
+        await asyncio.sleep(_LINGER_S)
         self.exit()
+        await self._endpoint._cancel_steps()  # of attempts that arrived during the shutdown
 
     def exit(self) -> None:
         self._connecting.cancel()
