@@ -13,7 +13,7 @@ from typing import NamedTuple
 from tests.sim.product import scenario as s
 from tests.sim.product.call_tree import Site
 from tests.sim.product.history import History
-from tests.sim.product.ledger import Event, Execution, Kind
+from tests.sim.product.ledger import Event, Execution, Kind, Record
 from tests.sim.product.program import (
     METERED_BURST,
     METERED_INTERVAL_S,
@@ -113,9 +113,8 @@ def everything_ends(history: History) -> Verdicts:
         and (history.is_deleted(site) or history.has_unknown_outcome(site))
     ]
     for record in history.records.values():
-        if not any(
-            site.story in orphaned for site in history.sites_by_invocation.get(record.id, ())
-        ):
+        sites = history.sites_by_invocation.get(record.id, ())
+        if not any(site.story in orphaned for site in sites):
             yield record.outcome is not None, record
 
 
@@ -159,6 +158,7 @@ def steps_run_once(history: History) -> Verdicts:
 def steps_stop_with_their_invocation(history: History) -> Verdicts:
     for step in history.steps:
         record = history.records.get(step.invocation)
+        # A cancellation reaches other tasks only by ending the handler: see the next invariant.
         outcomes = ("killed",) if history.is_in_background(step) else ("killed", "cancelled")
         if record and record.outcome in outcomes:
             yield min(step.interrupted, step.ended) <= record.completed + _SLACK_S, step
@@ -281,14 +281,18 @@ def outcomes_are_truthful(history: History) -> Verdicts:
 )
 def hooks_report_failures(history: History) -> Verdicts:
     notified = {event.invocation for event in history.find(Kind.NOTIFIED)}
-    for id, sites in history.sites_by_invocation.items() if history.setup.has_hook else ():
+    for record, site in _failed_calls(history, history.records):
         # The hook's invocation inherits the labels, so bulk operations select it too.
-        is_excused = any(
-            history.bulk(site, "cancel", "kill") or history.is_erased(site) for site in sites
-        )
-        record = history.records.get(id)
-        if record and record.outcome == "failed" and not is_excused:
-            yield id in notified, record
+        is_excused = history.bulk(site, "cancel", "kill") or history.is_erased(site)
+        if history.setup.has_hook and not is_excused:
+            yield record.id in notified, record
+
+
+def _failed_calls(history: History, records: dict[str, Record]) -> Iterator[tuple[Record, Site]]:
+    """Yields each failed invocation with its call, or with each call that its batch received."""
+    for id, token in dict.fromkeys((e.invocation, e.token) for e in history.find(Kind.ENTERED)):
+        if id in records and records[id].outcome == "failed":
+            yield records[id], history.site_of(token)
 
 
 # --- Reruns ---------------------------------------------------------------------------------------
@@ -331,6 +335,7 @@ def streams_are_complete(history: History) -> Verdicts:
         if has_new_stream or history.is_brief(site) or history.requests(site, "purge-journal"):
             continue
         remaining = iter(event.detail)
+        # Repeated or interrupted operations may have published further messages in between.
         is_in_order = all(message in remaining for message in published[event.invocation])
         yield is_in_order and (is_rerun or len(set(event.detail)) == len(event.detail)), event
 
@@ -352,20 +357,16 @@ def reruns_attach_to_child_workflows(history: History) -> Verdicts:
     _after_the_end,
 )
 def retries_repeat_every_failure(history: History) -> Verdicts:
-    for id, record in history.ledger.before_retry.items():
-        for site in history.sites_by_invocation.get(id, ()) if record.outcome == "failed" else ():
-            was_dropped = not any(
-                event.invocation == id for event in history.find(Kind.ENTERED, token=site.token)
-            )
-            is_superseded = site.call.unique == "replace" or history.is_erased(site)
-            is_excused = is_superseded or any(
-                history.is_rerun(each)
-                or history.is_brief(each)
-                or history.requests(each, "purge-journal")
-                for each in site.lineage()
-            )
-            if not (was_dropped or is_excused or _caller_fell_short(history, site)):
-                yield bool(_since_retry(history, Kind.ENTERED, site)), (site.token, record)
+    for record, site in _failed_calls(history, history.ledger.before_retry):
+        is_superseded = site.call.unique == "replace" or history.is_erased(site)
+        is_excused = is_superseded or any(
+            history.is_rerun(each)
+            or history.is_brief(each)
+            or history.requests(each, "purge-journal")
+            for each in site.lineage()
+        )
+        if not is_excused and not _caller_fell_short(history, site):
+            yield bool(_since_retry(history, Kind.ENTERED, site)), (site.token, record)
 
 
 def _since_retry(history: History, kind: Kind, site: Site) -> list[Event]:
@@ -388,9 +389,8 @@ def _caller_fell_short(history: History, site: Site) -> bool:
 def retries_repeat_only_once(history: History) -> Verdicts:
     for token, failures in Counter(event.token for event in history.find(Kind.GATE_FAILED)).items():
         site = history.site_of(token)
-        is_repeated_anyway = len(
-            history.find(Kind.SENDING, token=site.story.call.token)
-        ) > 1 or any(
+        starts = history.find(Kind.SENDING, token=site.story.call.token)
+        is_repeated_anyway = len(starts) > 1 or any(
             history.is_rerun(each) or _since_retry(history, Kind.RAISED, each)
             for each in site.lineage()
         )
@@ -459,14 +459,15 @@ def _check_concurrency(steps: Iterable[Execution], limit: int) -> Verdicts:
     _without_faults,
 )
 def pools_limit_rates(history: History) -> Verdicts:
+    if history.find(Kind.DEPLOYING):  # a restart holds up invocations that were already admitted
+        return
     for story in history.tree.scenario.stories:
         sites = [
             site
             for site in history.tree.sites_of(story)
             if site.call.target == "metered" and not site.call.is_shared
         ]
-        # A worker that restarts holds up invocations that the pool has already admitted.
-        starts = [] if history.find(Kind.DEPLOYING) else _first_entries(history, *sites)
+        starts = _first_entries(history, *sites)
         for (first, earlier), (last, later) in combinations(enumerate(starts), 2):
             allowed = METERED_BURST + (later.at - earlier.at + _SLACK_S) / METERED_INTERVAL_S
             yield last - first + 1 <= allowed, (earlier, later)
@@ -478,8 +479,9 @@ def pools_limit_rates(history: History) -> Verdicts:
 )
 def backfills_run_in_turn(history: History) -> Verdicts:
     steps = [step for step in history.ledger.executions if step.token == SCHEDULED_TOKEN]
-    is_interrupted = history.find(Kind.DEPLOYING)  # deadlines may then pass
-    for event in [] if is_interrupted else history.find(Kind.BACKFILLED):
+    if history.find(Kind.DEPLOYING):  # a deadline may pass while the worker restarts
+        return
+    for event in history.find(Kind.BACKFILLED):
         is_in_turn = all(first.ended <= second.began for first, second in combinations(steps, 2))
         yield is_in_turn and sum(step.is_complete for step in steps) == event.detail, steps
 

@@ -304,12 +304,11 @@ class Program:
         self.handlers = self._declare_jobs(options)
         self.classes = self._declare_classes(options)
         self._elsewhere = Service("Jobs", elsewhere=True).handler(name="plain")(self._interpreter())
-        self._discover = cache(
-            perdure.App(self._jobs, *self.classes.values(), codec=self.codec).discover
-        )
+        self._services = self._jobs, *self.classes.values()
+        self._discover = cache(perdure.App(*self._services, codec=self.codec).discover)
 
     def make_app(self) -> perdure.App:
-        app = perdure.App(self._jobs, *self.classes.values(), codec=self.codec)
+        app = perdure.App(*self._services, codec=self.codec)
         app.discover = self._discover  # building the manifest takes as long as half a run
         return app
 

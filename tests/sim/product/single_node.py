@@ -10,7 +10,7 @@ from collections.abc import Coroutine, Iterator, MutableSet
 from contextlib import contextmanager
 from math import inf
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 from unittest.mock import patch
 from urllib.parse import parse_qs, urlsplit
 
@@ -191,7 +191,7 @@ class SingleNode:
             storage=self._storage,
             wal_sizes=WalSizes(first_file=1 << 20),
         )
-        unused = InProcessServer(Endpoint(App(), self.clock))
+        unused = InProcessServer(cast(Any, None))  # no service is embedded
         self._node = embedded_node.EmbeddedNode(self._config, unused, host_process=process)
         await self._node.start(has_new_services=False)
         for listener in (Listener.INGRESS, Listener.ADMIN):
