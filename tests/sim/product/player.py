@@ -22,7 +22,8 @@ _POLL_S = 6
 _PATIENCE_S = 70  # without any progress; longer than all sleeps, delays and backoffs
 _REPAIR_S_MAX = RETENTION_S - 60  # records must not expire before the final inspection
 _RETRIES_MAX = 2  # some failures are permanent, such as a child that always misses its deadline
-_STREAM_RETENTION_S = 600
+# Streams last for at least ten minutes, and some keys a few minutes longer than their invocations.
+_EXPIRY_S = max(RETENTION_S, 600) + 300
 
 
 class OutOfTime(Exception):
@@ -159,7 +160,7 @@ async def _inspect(operator: Operator) -> None:
             with operator.request(event.token):
                 ledger.record(Kind.STREAM, event.token, id, await _read_stream(operator, id))
     if operator.tree.scenario.setup.awaits_expiry and _have_ended(ledger.at_end):
-        await asyncio.sleep(max(RETENTION_S, _STREAM_RETENTION_S) + 30)
+        await asyncio.sleep(_EXPIRY_S)
         ledger.record(Kind.EXPIRED, detail=tables_containing(operator.backend.stores()))
 
 
