@@ -57,7 +57,13 @@ class History:
     def is_erased(self, site: Site) -> bool:
         """Erasing a label skips work with another value. Erasing a key reaches all descendants."""
         erasures = self.find(Kind.ERASING, token=site.story.call.token)
-        return any(event.detail or not site.call.is_shared for event in erasures)
+        is_skipped = site.call.is_shared and not self._may_lose_label(site)
+        return any(event.detail or not is_skipped for event in erasures)
+
+    def _may_lose_label(self, site: Site) -> bool:
+        """A batch has only the labels that all its calls share."""
+        batched = [each.call for each in self.tree.sites if each.call.target == "batch"]
+        return site.call in batched and not all(call.is_shared for call in batched)
 
     def is_deleted(self, site: Site) -> bool:
         """Returns whether a record of the call may be gone before the usual retention ends."""

@@ -22,8 +22,8 @@ _POLL_S = 6
 _PATIENCE_S = 70  # without any progress; longer than all sleeps, delays and backoffs
 _REPAIR_S_MAX = RETENTION_S - 60  # records must not expire before the final inspection
 _RETRIES_MAX = 2  # some failures are permanent, such as a child that always misses its deadline
-# Streams last for at least ten minutes, and some keys a few minutes longer than their invocations.
-_EXPIRY_S = max(RETENTION_S, 600) + 300
+# Streams last for at least ten minutes, and some keys are only checked once per retention period.
+_EXPIRY_S = max(2 * RETENTION_S, 600) + 60
 
 
 class OutOfTime(Exception):
