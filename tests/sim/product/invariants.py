@@ -535,15 +535,7 @@ def codecs_hide_payloads(history: History) -> Verdicts:
         yield not event.detail, event.detail
 
 
-# Objects, promises of workflows that never ran, configuration and bookkeeping don't expire.
-_PERMANENT_TABLES = frozenset(
-    {"STATE", "PROMISES", "NAMES", "SCHEDULES", "SCHEDULE_RUNS", "SCHEDULE_TIMES", "BOOK"}
-    | {"META", "SEQUENCES", "SCRUBS"}
-)
-
-
 @invariant("When all retention periods have ended, nothing remains of completed invocations.")
 def everything_expires(history: History) -> Verdicts:
     for event in history.find(Kind.EXPIRED):
-        remaining = sorted(set(event.detail) - _PERMANENT_TABLES)
-        yield not remaining, remaining
+        yield not event.detail, event.detail

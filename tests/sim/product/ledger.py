@@ -53,7 +53,7 @@ class Kind(StrEnum):
     NO_RESPONSE = auto()
     STREAM = auto()  # the messages that a reader received
     PLAINTEXT = auto()  # the tables that contain a payload's secret
-    EXPIRED = auto()  # the tables that have rows after all retention periods
+    EXPIRED = auto()  # the tables that should be empty but aren't, after all retention periods
 
 
 class Event(NamedTuple):

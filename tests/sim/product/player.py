@@ -22,8 +22,12 @@ _POLL_S = 6
 _PATIENCE_S = 70  # without any progress; longer than all sleeps, delays and backoffs
 _REPAIR_S_MAX = RETENTION_S - 60  # records must not expire before the final inspection
 _RETRIES_MAX = 2  # some failures are permanent, such as a child that always misses its deadline
-# Streams last for at least ten minutes, and some keys are only checked once per retention period.
-_EXPIRY_S = max(2 * RETENTION_S, 600) + 60
+_EXPIRY_PERIODS_MAX = 3  # some keys are checked only once in each retention period
+# Objects, promises of workflows that never ran, configuration and bookkeeping don't expire.
+_PERMANENT_TABLES = frozenset(
+    {"STATE", "PROMISES", "NAMES", "SCHEDULES", "SCHEDULE_RUNS", "SCHEDULE_TIMES", "BOOK"}
+    | {"META", "SEQUENCES", "SCRUBS"}
+)
 
 
 class OutOfTime(Exception):
@@ -160,8 +164,17 @@ async def _inspect(operator: Operator) -> None:
             with operator.request(event.token):
                 ledger.record(Kind.STREAM, event.token, id, await _read_stream(operator, id))
     if operator.tree.scenario.setup.awaits_expiry and _have_ended(ledger.at_end):
-        await asyncio.sleep(_EXPIRY_S)
-        ledger.record(Kind.EXPIRED, detail=tables_containing(operator.backend.stores()))
+        ledger.record(Kind.EXPIRED, detail=await _await_expiry(operator.backend))
+
+
+async def _await_expiry(backend: Backend) -> list[str]:
+    """Waits for all rows to expire, and returns the tables in which some never did."""
+    for _ in range(_EXPIRY_PERIODS_MAX):
+        await asyncio.sleep(RETENTION_S + 30)
+        remaining = sorted(set(tables_containing(backend.stores())) - _PERMANENT_TABLES)
+        if not remaining:
+            break
+    return remaining
 
 
 async def _read_stream(operator: Operator, invocation_id: str) -> list[str]:
