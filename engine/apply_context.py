@@ -17,10 +17,10 @@ from perdure.engine.commands.commands import (
     PeerDataLoss,
     RequestResult,
     Signal,
-    encode_stored_command,
 )
 from perdure.engine.commands.erasure_commands import Erase
 from perdure.engine.commands.pool_commands import PoolMessage, ReleaseSlot
+from perdure.engine.commands.stored_commands import encode_stored_command
 from perdure.engine.commands.stream_commands import StreamMessage
 from perdure.engine.pools.queue import PoolTree
 from perdure.engine.tables.invocations import FlowControl, Spec, filed_service

@@ -43,8 +43,8 @@ from perdure.engine.commands.commands import (
     Signal,
     StartRuns,
     decode_command,
-    encode_stored_command,
 )
+from perdure.engine.commands.stored_commands import encode_stored_command
 from perdure.engine.invocations import notifications
 from perdure.engine.tables.invocations import CallerSink, SinkType
 from perdure.engine.tables.schedules import (

@@ -23,6 +23,7 @@ FEATURES = {
         "reruns",
         "continue_as_new",
     ),
+    7: ("reruns of unfinished invocations", "reusable workflow keys"),
 }
 """What began with each apply version, as users know it."""
 

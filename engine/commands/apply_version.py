@@ -16,6 +16,7 @@ VERSIONS = {
     4: "0.4.0",
     5: "0.5.0",
     6: "0.6.0",
+    7: "0.7.0",
 }
 """The first release that supports each version. A released version must never change."""
 
@@ -82,6 +83,17 @@ ERASURE = 6
 """Invocations can be erased, and all nodes scrub their files afterwards."""
 INCREMENTAL_SNAPSHOTS = 6
 """All nodes read and prune snapshots that share packs of rows."""
+
+LIFECYCLE = 7
+"""Cancellations and outcomes are stored, and runs hand over their resources by one table."""
+ACCOUNTED_CALLS = 7
+"""A call that shares an invocation can be repeated for exactly as long as that is retained."""
+REUSABLE_WORKFLOWS = 7
+"""A workflow can declare that its keys may be used again."""
+COMPLETE_ERASURE = 7
+"""Erasure reaches every table that holds users' data."""
+TRIGGER_OPTIONS = 7
+"""Schedules and hooks apply their handler's deadline from the moment that they call it."""
 
 
 def version_of_release(release: str) -> int:

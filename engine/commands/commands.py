@@ -9,7 +9,6 @@ import msgspec
 
 from perdure.core.ids import InvocationId
 from perdure.core.labels import Labels
-from perdure.engine.commands.apply_version import LABELS
 from perdure.engine.commands.effects import Effect
 from perdure.engine.commands.erasure_commands import ErasureCommand
 from perdure.engine.commands.pool_commands import PoolMessage, RefreshPools
@@ -445,32 +444,6 @@ _DECODER: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 def encode_command(command: Command) -> bytes:
     """Returns the payload of a log record."""
     return _ENCODER.encode(command)
-
-
-def encode_stored_command(command: Command, apply_version: int) -> bytes:
-    """Encodes a command that is stored in a row.
-
-    Until the apply version is raised, replicas must store the same bytes as release 0.5.0, whose
-    ``Invoke`` has fewer fields.
-    """
-    if apply_version >= LABELS:
-        return _ENCODER.encode(command)
-    if isinstance(command, Invoke):
-        return _ENCODER.encode(_former_fields(command))
-    if isinstance(command, RequestResult) and command.call is not None:
-        call = _former_fields(command.call)
-        tag = RequestResult.__struct_config__.tag
-        return _ENCODER.encode((tag, command.id, command.sink, command.wait, call))
-    return _ENCODER.encode(command)
-
-
-def _former_fields(call: Invoke) -> tuple[object, ...]:
-    fields = msgspec.structs.astuple(call)[: Invoke.__struct_fields__.index("coalescing")]
-    count = CoalescingOptions.__struct_fields__.index("takes_lists") + 1
-    coalescing = (
-        None if call.coalescing is None else msgspec.structs.astuple(call.coalescing)[:count]
-    )
-    return Invoke.__struct_config__.tag, *fields, coalescing
 
 
 def decode_command(payload: bytes) -> Command:

@@ -17,9 +17,9 @@ from perdure.engine.commands.commands import (
     RaiseApplyVersion,
     Restart,
     decode_command,
-    encode_stored_command,
 )
 from perdure.engine.commands.effects import SetLabels
+from perdure.engine.commands.stored_commands import encode_stored_command
 from perdure.engine.tables.keys import after_prefix
 from perdure.engine.tables.labels import label_prefix
 

@@ -26,8 +26,8 @@ from perdure.engine.commands.commands import (
     Kill,
     RaiseApplyVersion,
     Restart,
-    encode_stored_command,
 )
+from perdure.engine.commands.stored_commands import encode_stored_command
 from perdure.engine.outcomes import CANCELED
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import Success

@@ -1,0 +1,43 @@
+"""Encodes commands that are stored in rows, such as messages in the outbox.
+
+Replicas must store identical bytes, but a newer release appends fields to its structs. Until the
+apply version is raised, it therefore leaves out the fields that older releases don't have.
+"""
+
+import msgspec
+
+from perdure.engine.commands.apply_version import APPLY_VERSION
+from perdure.engine.commands.commands import Command, Invoke, LeaveRun, encode_command
+from perdure.engine.commands.erasure_commands import Erase
+from perdure.engine.tables.coalescing import CoalescingOptions
+from perdure.engine.tables.invocations import FlowControl, Source
+
+# The last field that each struct had, up to and including an apply version.
+_LAST_FIELDS: dict[type, dict[int, str]] = {
+    Invoke: {5: "coalescing", 6: "deadline_ms"},
+    CoalescingOptions: {5: "takes_lists", 6: "on_conflict"},
+    Source: {6: "request"},
+    FlowControl: {6: "pools"},
+    LeaveRun: {6: "cancel_count"},
+    Erase: {6: "object"},
+}
+
+
+def encode_stored_command(command: Command, apply_version: int) -> bytes:
+    """Encodes a command with the fields that it has in an apply version."""
+    if apply_version == APPLY_VERSION:
+        return encode_command(command)
+    return msgspec.msgpack.encode(_as_of(command, apply_version))
+
+
+def _as_of(value: object, apply_version: int) -> object:
+    if not isinstance(value, msgspec.Struct) or not value.__struct_config__.array_like:
+        return value
+    fields = msgspec.structs.astuple(value)
+    for version, last in _LAST_FIELDS.get(type(value), {}).items():
+        if apply_version <= version:
+            fields = fields[: value.__struct_fields__.index(last) + 1]
+            break
+    tag = value.__struct_config__.tag
+    items = [_as_of(field, apply_version) for field in fields]
+    return items if tag is None else [tag, *items]
