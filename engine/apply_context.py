@@ -9,6 +9,7 @@ from perdure.core.invariant import invariant
 from perdure.engine.commands.actions import Action, Rejected, SendMessage, SetTimer
 from perdure.engine.commands.commands import (
     Attach,
+    Cancel,
     Complete,
     Effects,
     Invoke,
@@ -38,6 +39,7 @@ Message = (
     | Signal
     | Complete
     | Attach
+    | Cancel
     | Kill
     | Erase
     | RequestResult

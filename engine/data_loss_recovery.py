@@ -19,6 +19,7 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import OUTBOX_ERA_COUNT
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import ScanLostCalls
+from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.engine.commands.commands import (
     Attach,
     Complete,
@@ -31,11 +32,11 @@ from perdure.engine.commands.commands import (
 )
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.accept import accept_call
-from perdure.engine.invocations.admission import ALREADY_INVOKED, add_attacher
+from perdure.engine.invocations.admission import ALREADY_INVOKED, add_attacher, is_second_start
+from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.coalesced_callers import reported_callee, run_of_call
 from perdure.engine.invocations.completions import awaits_results
 from perdure.engine.invocations.journal_commands import attach_target, make_child
-from perdure.engine.invocations.lifecycle import encode_completion
 from perdure.engine.pools.ticket_renewal import report_members
 from perdure.engine.schedules import request_run_results
 from perdure.engine.sources import forget_samples
@@ -185,7 +186,7 @@ def handle_result_request(context: ApplyContext, command: RequestResult) -> None
             accept_call(context, command.call)
         case None:
             context.send(sink.caller, encode_completion(sink, LOST))
-        case _ if is_call and _is_run_of_another(row.spec, sink):
+        case _ if is_call and _is_run_of_another(row.spec, command):
             context.send(sink.caller, encode_completion(sink, ALREADY_INVOKED))
         case Completed():
             result = context.store.results.get(command.id)
@@ -206,13 +207,17 @@ def _has_input(context: ApplyContext, call: Invoke, run: InvocationId) -> bool:
     """Returns whether a run has the input of a call. If it was lost, it may have restarted."""
     if call.coalescing is None or call.sink is None:
         return True
+    if context.store.apply_version >= LIFECYCLE:  # the caller's earlier runs have their own rows
+        return any(sink == call.sink for _, sink in context.store.attachers.scan(run))
     suffix = attacher_suffix(call.sink.caller, call.sink.completion_id)
     return context.store.attachers.get(run, suffix) is not None
 
 
-def _is_run_of_another(spec: Spec, sink: CallerSink) -> bool:
+def _is_run_of_another(spec: Spec, request: RequestResult) -> bool:
     """Returns whether another caller has started this workflow run."""
-    return spec.target.kind == HandlerKind.WORKFLOW_RUN and spec.sink != sink
+    if spec.target.kind != HandlerKind.WORKFLOW_RUN or spec.sink == request.sink:
+        return False
+    return request.call is None or is_second_start(spec, request.call.source)
 
 
 def _missing_results(

@@ -11,10 +11,8 @@ from perdure.engine.commands.erasure_commands import (
     ErasureCommand,
     ScheduleScrub,
 )
-from perdure.engine.invocations import lifecycle
-from perdure.engine.invocations.invocation_streams import drop_streams
+from perdure.engine.invocations import cancellation, children
 from perdure.engine.objects import drop_object
-from perdure.engine.outcomes import ERASED
 from perdure.engine.tables.invocations import (
     FROM_SERVICES,
     HandlerKind,
@@ -78,13 +76,11 @@ def _erase(context: ApplyContext, command: Erase) -> None:
         # This arrives before the failure, so a selected caller never gets to handle that.
         context.send(caller, erase(caller))
     if not isinstance(row, Scheduled | Inboxed):
-        for child in lifecycle.children(context, target, row.progress):
+        for child in children.children(context, target, row.progress):
             context.send(child, erase(child, parent=target))
-        for run in lifecycle.joined_runs(context, target):
+        for run in children.joined_runs(context, target):
             context.send(run, erase(run, parent=target, is_joined=True))
-    lifecycle.kill(context, target, ERASED)
-    lifecycle.purge(context, target)
-    drop_streams(context, target)
+    cancellation.erase(context, target, row)
     if spec.target.kind == HandlerKind.WORKFLOW_RUN:
         _erase_workflow(context, spec, command)
 
@@ -96,7 +92,6 @@ def _lacks(spec: Spec, label: str) -> bool:
 def _erase_workflow(context: ApplyContext, spec: Spec, command: Erase) -> None:
     """Erases a workflow's state, and the calls of its other handlers, except other customers'."""
     group, selector, label = context.object_of(spec), command.selector, command.label
-    drop_object(context.store, group)
     prefix = object_group(spec.target.service, spec.target.key or "")
     for key in list(context.store.targets.keys_back(prefix, after_prefix(prefix))):
         other = split_target_key(key)[2]

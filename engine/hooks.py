@@ -35,10 +35,10 @@ from perdure.engine.hook_events import (
     with_payload,
 )
 from perdure.engine.invocations.notifications import input_entry
-from perdure.engine.outcomes import outcome_of
 from perdure.engine.tables.invocations import (
     FROM_HOOKS,
     Failure,
+    InvocationOutcome,
     Result,
     Source,
     SourceKind,
@@ -53,16 +53,25 @@ from perdure.proto import service_pb2 as pb
 
 HOOK_HEADER = "x-perdure-hook"
 _JSON = ("content-type", "application/cloudevents+json")
-_OUTCOMES = {"failed": FAILED, "cancelled": CANCELED, "killed": KILLED}
+_EVENTS = {
+    InvocationOutcome.FAILED: FAILED,
+    InvocationOutcome.CANCELLED: CANCELED,
+    InvocationOutcome.KILLED: KILLED,
+}
 
 
-def on_ended(context: ApplyContext, invocation: InvocationId, spec: Spec, result: Result) -> None:
+def on_ended(
+    context: ApplyContext,
+    invocation: InvocationId,
+    spec: Spec,
+    result: Result,
+    outcome: InvocationOutcome,
+) -> None:
     """Calls hooks for the end of an invocation. Its journal still exists."""
     if isinstance(result, Success):
         _call_hooks(context, invocation, spec, COMPLETED, None, result.value)
     else:
-        event = _OUTCOMES[outcome_of(result.code, result.message)]
-        _call_hooks(context, invocation, spec, event, result, None)
+        _call_hooks(context, invocation, spec, _EVENTS[outcome], result, None)
 
 
 def on_paused(

@@ -5,6 +5,7 @@ import hashlib
 
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import OperatorResult
+from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.engine.commands.commands import Complete, CompletePromise, PatchState
 from perdure.engine.invocations import notifications
 from perdure.engine.tables.invocations import (
@@ -126,7 +127,8 @@ def complete_promise(context: ApplyContext, group: bytes, name: str, result: Res
     promise = context.store.promises.get(group, suffix)
     if promise is not None and promise.result is not None:
         return False
-    context.store.promises.put(group, suffix, Promise(name, result), result_bytes(result))
+    lsn = context.lsn if context.store.apply_version >= LIFECYCLE else 0
+    context.store.promises.put(group, suffix, Promise(name, result, lsn), result_bytes(result))
     if promise is not None:
         listeners = listeners_group(group, suffix)
         for _, sink in context.store.listeners.scan(listeners):

@@ -1,9 +1,24 @@
-"""Failures of invocations: their own, and those that an operator causes."""
+"""How invocations end: their outcome, the cancellation behind it, and the failures callers see."""
 
 from typing import Literal
 
+from perdure.core.ids import InvocationId
 from perdure.core.labels import DEADLINE_MESSAGE
-from perdure.engine.tables.invocations import Failure
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL
+from perdure.engine.tables.invocations import (
+    Cancellation,
+    CancelReason,
+    Completed,
+    Failure,
+    InvocationOutcome,
+    Progress,
+    Result,
+    Spec,
+    Success,
+)
+from perdure.engine.tables.journal import signal_suffix
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.timers import deadline_key
 
 CANCELED = Failure(409, "canceled")
 DEADLINE_EXCEEDED = Failure(409, DEADLINE_MESSAGE)
@@ -13,12 +28,62 @@ ERASED = Failure(409, "killed")
 QUEUE_FULL = Failure(429, "too many calls wait for a limit")
 """The call never ran, and counts as one that never existed."""
 
+OutcomeName = Literal["succeeded", "failed", "cancelled", "killed"]
+OUTCOME_NAMES: dict[InvocationOutcome, OutcomeName] = {
+    InvocationOutcome.SUCCEEDED: "succeeded",
+    InvocationOutcome.FAILED: "failed",
+    InvocationOutcome.CANCELLED: "cancelled",
+    InvocationOutcome.KILLED: "killed",
+}
+"""The outcomes as SQL and the admin API show them."""
+
 # Handlers and SDKs spell the failure of a cancelled invocation in both ways.
 _CANCELLED = ("canceled", "cancelled", DEADLINE_MESSAGE)
 
 
-def outcome_of(code: int, message: str) -> Literal["failed", "cancelled", "killed"]:
-    """Returns how an invocation ended, from the code and message of its failure."""
-    if code == CANCELED.code and message.lower() in _CANCELLED:
-        return "cancelled"
-    return "killed" if (code, message) == (KILLED.code, KILLED.message) else "failed"
+def outcome_of(row: Completed, result: Result | None) -> InvocationOutcome:
+    """Returns how a completed invocation ended. ``result`` matters only for older records."""
+    if row.outcome:
+        return InvocationOutcome(row.outcome)
+    if row.is_success:
+        return InvocationOutcome.SUCCEEDED
+    return InvocationOutcome.FAILED if result is None else guess_outcome(result)
+
+
+def guess_outcome(result: Result) -> InvocationOutcome:
+    """Infers an outcome from the text of an error, where none was stored.
+
+    This can't tell a cancelled invocation from one that failed because its child was cancelled.
+    """
+    if isinstance(result, Success):
+        return InvocationOutcome.SUCCEEDED
+    if result.code == CANCELED.code and result.message.lower() in _CANCELLED:
+        return InvocationOutcome.CANCELLED
+    if (result.code, result.message) == (KILLED.code, KILLED.message):
+        return InvocationOutcome.KILLED
+    return InvocationOutcome.FAILED
+
+
+def cancellation_of(
+    store: PartitionStore, invocation: InvocationId, spec: Spec, progress: Progress
+) -> Cancellation | None:
+    """Returns the cancellation of an unfinished invocation, or None if nobody has requested one."""
+    if progress.cancellation is not None:
+        return progress.cancellation
+    # A cancellation from before apply version 7 has left only its signal.
+    if store.notifications.get(invocation, signal_suffix(CANCEL_SIGNAL)) is None:
+        return None
+    reason = (
+        CancelReason.DEADLINE if is_expired(store, invocation, spec) else CancelReason.REQUESTED
+    )
+    return Cancellation(reason, progress.modified_at_ms)
+
+
+def is_expired(store: PartitionStore, invocation: InvocationId, spec: Spec) -> bool:
+    """Returns whether an unfinished invocation's deadline has passed.
+
+    The deadline's timer exists from acceptance until it fires or the invocation ends.
+    """
+    if not spec.deadline_ms:
+        return False
+    return store.timers.get(deadline_key(spec.deadline_ms, invocation)) is None

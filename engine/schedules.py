@@ -28,7 +28,9 @@ from perdure.engine.commands.actions import (
     ScheduleChanged,
     ScheduleDue,
 )
+from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.engine.commands.commands import (
+    Cancel,
     Complete,
     Invoke,
     Kill,
@@ -46,7 +48,7 @@ from perdure.engine.commands.commands import (
 )
 from perdure.engine.commands.stored_commands import encode_stored_command
 from perdure.engine.invocations import notifications
-from perdure.engine.tables.invocations import CallerSink, SinkType
+from perdure.engine.tables.invocations import CallerSink, CancelReason, SinkType
 from perdure.engine.tables.schedules import (
     SCHEDULE_COUNTER,
     Overlap,
@@ -408,9 +410,13 @@ class Runs:
             if run is None or run.status == RunStatus.CANCELING:
                 continue
             self._put(planned_ms, msgspec.structs.replace(run, status=RunStatus.CANCELING))
-            signal = notifications.CANCEL_SIGNAL, "", notifications.cancel_signal(), False
-            message = Kill(run.id) if overlap == Overlap.KILL else Signal(run.id, *signal)
-            self._context.send(run.id, message)
+            if overlap == Overlap.KILL:
+                self._context.send(run.id, Kill(run.id))
+            elif self._context.store.apply_version >= LIFECYCLE:
+                self._context.send(run.id, Cancel(run.id, CancelReason.SCHEDULE, is_awaited=True))
+            else:
+                signal = notifications.CANCEL_SIGNAL, "", notifications.cancel_signal(), False
+                self._context.send(run.id, Signal(run.id, *signal))
 
     def _start_next(self) -> None:
         if not self._queued or self._running or self._row.paused_at_ms:

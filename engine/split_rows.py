@@ -43,6 +43,7 @@ from perdure.engine.tables.timers import (
     POOL_TICKET_COUNTER,
     POOLS_TO_SCAN,
     RESULT_REQUESTS,
+    UNINDEXED_OUTCOMES,
     TimerKind,
     inbound_counter,
     outbox_counter,
@@ -56,7 +57,7 @@ ChildRow = tuple[int, bytes, bytes]
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE_STREAM = msgspec.msgpack.Decoder(Stream).decode
 _NUMBER_BYTES = 4  # of a partition, at the end of a counter's key
-_COPIED_COUNTERS = (POOL_TICKET_COUNTER, POOLS_TO_SCAN, STREAM_COUNTER)
+_COPIED_COUNTERS = (POOL_TICKET_COUNTER, POOLS_TO_SCAN, STREAM_COUNTER, UNINDEXED_OUTCOMES)
 _CHANNEL_COUNTERS = (inbound_counter(0)[:-_NUMBER_BYTES], outbox_counter(0)[:-_NUMBER_BYTES])
 
 
@@ -293,4 +294,8 @@ DIVISIONS: dict[int, Division] = {
     TableId.CHUNKS: _by(_leading_partition_key),
     TableId.CHUNK_COUNTS: _by(_leading_partition_key),
     TableId.CHUNK_ROOTS: _by(_leading_invocation),
+    TableId.OUTCOMES: _by(_trailing_invocation),
+    TableId.LATE_AWAKEABLES: _by(_leading_invocation),
+    TableId.AWAKEABLE_FORWARDS: _by(_leading_invocation),
+    TableId.INITIAL_STATE: _by(_leading_invocation),
 }

@@ -17,6 +17,7 @@ from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
     FLOW_CONTROL,
     INVOKED_INDEX,
+    LIFECYCLE,
     check_known,
 )
 from perdure.engine.commands.commands import (
@@ -75,14 +76,14 @@ from perdure.engine.commands.stream_commands import (
     ReleaseFork,
     TrimStream,
 )
-from perdure.engine.invocations import completions, lifecycle, pools
-from perdure.engine.invocations.accept import accept_call
+from perdure.engine.invocations import cancellation, completions, ending, pausing, pools
+from perdure.engine.invocations.accept import accept_call, apply_slot_decision
 from perdure.engine.invocations.attempts import apply_effects
 from perdure.engine.invocations.coalesced_callers import leave_run
 from perdure.engine.invocations.invocation_streams import open_stream
 from perdure.engine.invocations.journal_writer import build_invoked_index
-from perdure.engine.invocations.rerun import rerun
-from perdure.engine.invocations.restart import restart
+from perdure.engine.invocations.records import begin_outcome_index
+from perdure.engine.invocations.rerun import rerun, restart
 from perdure.engine.pools import shared_pools, ticket_renewal
 from perdure.engine.pools.queue import PoolTree
 from perdure.engine.streams import forks, streams
@@ -214,19 +215,19 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case TrimOutbox():
             _trim_outbox(context, command)
         case Cancel():
-            return lifecycle.cancel(context, command.id)
+            return cancellation.cancel(context, command.id, command.reason, command.is_awaited)
         case Kill():
-            return lifecycle.kill(context, command.id)
+            return cancellation.kill(context, command.id)
         case Purge():
-            return lifecycle.purge(context, command.id)
+            return ending.purge(context, command.id)
         case PurgeJournal():
-            return lifecycle.purge_journal(context, command.id)
+            return ending.purge_journal(context, command.id)
         case Resume():
-            return lifecycle.resume(context, command.id, command.pin)
+            return pausing.resume(context, command.id, command.pin)
         case Move():
-            return lifecycle.move(context, command.id, command.host)
+            return pausing.move(context, command.id, command.host)
         case Pause():
-            return lifecycle.pause(context, command.id)
+            return pausing.pause(context, command.id)
         case Restart():
             return restart(context, command)
         case Rerun():
@@ -262,13 +263,13 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case ReleaseSlot():
             shared_pools.release_slot(context, command)
         case SlotDecision():
-            lifecycle.apply_slot_decision(context, command)
+            apply_slot_decision(context, command)
         case HoldPool():
             context.pool_tree().hold(command.pool.encode(), command.duration_ms)
         case ForgetMembers():
             ticket_renewal.forget_members(context, command)
         case RaiseApplyVersion():
-            _raise_apply_version(context.store, command)
+            _raise_apply_version(context, command)
         case PlanSchedules() | PutSchedule() | RemoveSchedule() | PauseSchedule() | StartRuns():
             return schedules.apply_command(context, command)
         case Ingest() | ReleaseParked():
@@ -292,7 +293,10 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
     return None
 
 
-def _raise_apply_version(store: PartitionStore, command: RaiseApplyVersion) -> None:
+def _raise_apply_version(context: ApplyContext, command: RaiseApplyVersion) -> None:
+    store = context.store
+    if store.apply_version < LIFECYCLE <= command.version:
+        begin_outcome_index(store, context.now_ms)
     if store.apply_version < INVOKED_INDEX <= command.version:
         build_invoked_index(store)
     if command.version > store.apply_version:

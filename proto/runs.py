@@ -18,12 +18,14 @@ _Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 class Retained(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A part of the journal that an earlier run recorded, and the identity that this run had.
 
-    The part ends with command number ``last_command``. The Input is number 0.
+    The part ends with command number ``last_command``. The Input is number 0. ``invocation`` is the
+    id in the part's awakeables, if it isn't that of the current invocation.
     """
 
     last_command: int
     seed: int
     last_awakeable: int
+    invocation: bytes = b""
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -33,6 +35,10 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     - ``last_awakeable``: its own awakeables have higher numbers.
     - ``retained``: the parts of its journal that earlier runs recorded, in order.
     - ``declared_input``: the declaration with which its input was encoded, if that is known.
+    - ``origin``: in a rerun, the invocation that the first rerun was made from.
+    - ``continued_lsn``: the record with which the invocation last continued as new.
+    - ``earlier_cancels``: for each cancel signal that a rerun has retained, the last command that
+      may depend on it. If the handler gets that far without the signal, it ignores it.
     """
 
     number: int
@@ -40,6 +46,9 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     last_awakeable: int = 0
     retained: tuple[Retained, ...] = ()
     declared_input: str | None = None
+    origin: bytes = b""
+    continued_lsn: int = 0
+    earlier_cancels: tuple[int, ...] = ()
 
 
 class Continuation(msgspec.Struct, frozen=True, array_like=True, gc=False):

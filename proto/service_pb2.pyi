@@ -407,7 +407,7 @@ class OneWayCallCommandMessage(_message.Message):
     def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., invoke_time: _Optional[int] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
 
 class SendSignalCommandMessage(_message.Message):
-    __slots__ = ("target_invocation_id", "idx", "name", "void", "value", "failure", "entry_name")
+    __slots__ = ("target_invocation_id", "idx", "name", "void", "value", "failure", "entry_name", "is_propagated")
     TARGET_INVOCATION_ID_FIELD_NUMBER: _ClassVar[int]
     IDX_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -415,6 +415,7 @@ class SendSignalCommandMessage(_message.Message):
     VALUE_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     ENTRY_NAME_FIELD_NUMBER: _ClassVar[int]
+    IS_PROPAGATED_FIELD_NUMBER: _ClassVar[int]
     target_invocation_id: str
     idx: int
     name: str
@@ -422,7 +423,8 @@ class SendSignalCommandMessage(_message.Message):
     value: Value
     failure: Failure
     entry_name: str
-    def __init__(self, target_invocation_id: _Optional[str] = ..., idx: _Optional[int] = ..., name: _Optional[str] = ..., void: _Optional[_Union[Void, _Mapping]] = ..., value: _Optional[_Union[Value, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., entry_name: _Optional[str] = ...) -> None: ...
+    is_propagated: bool
+    def __init__(self, target_invocation_id: _Optional[str] = ..., idx: _Optional[int] = ..., name: _Optional[str] = ..., void: _Optional[_Union[Void, _Mapping]] = ..., value: _Optional[_Union[Value, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., entry_name: _Optional[str] = ..., is_propagated: _Optional[bool] = ...) -> None: ...
 
 class RunCommandMessage(_message.Message):
     __slots__ = ("result_completion_id", "name", "called_at")

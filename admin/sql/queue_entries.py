@@ -28,7 +28,7 @@ from perdure.admin.sql.read_view import RawRow, ReadView
 from perdure.admin.sql.status_index import ranges_of_statuses
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import format_edit_id, format_invocation_id, format_queue_id
-from perdure.engine.outcomes import outcome_of
+from perdure.engine.outcomes import OUTCOME_NAMES, outcome_of
 from perdure.engine.tables.invocations import (
     Completed,
     FlowControl,
@@ -160,10 +160,9 @@ def _status(r: InvocationRow) -> str:
         return _UNSTARTED[r.status]
     if r.status is Status.QUEUED:
         return "backing-off" if r.retry_at_ms() else "started"
-    if r.status is not Status.COMPLETED:
+    if not isinstance(r.row, Completed):
         return "started"
-    failure = r.failed_with()
-    return "succeeded" if failure is None else outcome_of(failure.code, failure.message)
+    return OUTCOME_NAMES[outcome_of(r.row, r.failed_with())]
 
 
 def _has_lock(r: InvocationRow) -> bool:

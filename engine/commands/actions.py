@@ -16,7 +16,7 @@ from perdure.engine.commands.stream_commands import (
     StreamChanged,
     StreamOutcome,
 )
-from perdure.engine.tables.invocations import Result, RunningSteps, Spec, Target
+from perdure.engine.tables.invocations import InvocationOutcome, Result, RunningSteps, Spec, Target
 from perdure.engine.tables.schedules import RunStatus
 
 
@@ -65,6 +65,7 @@ class InvocationEnded(msgspec.Struct, frozen=True, eq=False):
     id: InvocationId
     result: Result
     spec: Spec | None = None
+    outcome: InvocationOutcome = InvocationOutcome.SUCCEEDED
 
     def __eq__(self, other: object) -> bool:
         """Compares what the invocation ended with, and not ``spec``."""

@@ -12,6 +12,7 @@ from perdure.engine.commands.apply_version import (
     ERASURE,
     FLOW_CONTROL,
     LABELS,
+    LIFECYCLE,
     OPERATORS_COMPLETE_PROMISES,
     POOL_HOLDS,
     RULE_SET,
@@ -70,6 +71,8 @@ def needed_version(command: Command) -> int:
             return UNIQUE_KEYS
     if isinstance(command, Invoke) and command.coalescing is not None:
         return COALESCING
+    if isinstance(command, Rerun) and command.interrupts:
+        return LIFECYCLE
     if isinstance(command, Publish) and command.extensions:
         return STREAM_WRITERS
     if isinstance(command, Invoke | PatchState) and command.flow is not None:

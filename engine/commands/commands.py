@@ -14,7 +14,15 @@ from perdure.engine.commands.erasure_commands import ErasureCommand
 from perdure.engine.commands.pool_commands import PoolMessage, RefreshPools
 from perdure.engine.commands.stream_commands import StreamCommand
 from perdure.engine.tables.coalescing import CoalescingOptions
-from perdure.engine.tables.invocations import CallerSink, FlowControl, Pin, Result, Source, Target
+from perdure.engine.tables.invocations import (
+    CallerSink,
+    CancelReason,
+    FlowControl,
+    Pin,
+    Result,
+    Source,
+    Target,
+)
 from perdure.engine.tables.ruleset import RuleRow
 from perdure.engine.tables.schedules import Definition
 from perdure.engine.tables.sources import ParkedRecord
@@ -102,9 +110,11 @@ class Attach(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
 
 
 class Cancel(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
-    """Asks an invocation to end by sending it the cancel signal."""
+    """Asks an invocation to clean up and end. The fields are those of ``Cancellation``."""
 
     id: InvocationId
+    reason: int = CancelReason.REQUESTED
+    is_awaited: bool = False
 
 
 class Kill(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
@@ -166,11 +176,18 @@ class Pause(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
     id: InvocationId
 
 
+class CurrentOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The flow and labels that an invocation would have if its call were made today."""
+
+    flow: FlowControl | None
+    labels: Labels
+
+
 class Restart(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
     """Runs a completed invocation again as ``new_id``, with its journal up to ``from_index``.
 
     Both ids are in the same partition. Without ``pin``, the new invocation keeps the old pin,
-    unless it starts with the Input only. Then it isn't pinned.
+    unless it starts with the Input only. Then it isn't pinned. See ``Rerun`` for the other fields.
     """
 
     id: InvocationId
@@ -179,14 +196,21 @@ class Restart(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
     pin: Pin | None
     completion_retention_ms: int
     journal_retention_ms: int
+    keeps_awakeables: bool = False
+    options: CurrentOptions | None = None
 
 
 class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
-    """Runs the completed run ``accepted_lsn`` again, and retains its first ``cut`` entries.
+    """Runs the run ``accepted_lsn`` again, and retains its first ``cut`` entries.
 
-    ``new_id`` is in the same partition, and equals ``id`` for a workflow. ``declared_input``: as in
-    ``Run``. ``keeps_awakeables``: the SDK gives each run its own awakeable numbers. ``is_retry``:
-    refused if the invocation has been rerun before.
+    Attributes:
+        new_id: An id in the same partition. It equals ``id`` for a workflow, and for an unfinished
+            invocation.
+        declared_input: As in ``Run``.
+        keeps_awakeables: The SDK gives each run its own awakeable numbers.
+        is_retry: The command is rejected if the invocation has been rerun before.
+        options: Replaces the old run's flow and labels.
+        interrupts: The run is unfinished, and is stopped. Otherwise it must have completed.
     """
 
     id: InvocationId
@@ -199,6 +223,8 @@ class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
     declared_input: str | None = None
     keeps_awakeables: bool = False
     is_retry: bool = False
+    options: CurrentOptions | None = None
+    interrupts: bool = False
 
 
 class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
@@ -375,13 +401,18 @@ class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=52, gc=False):
 class LeaveRun(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=False):
     """Takes calls of a caller out of a gathered run. The last one ends the run.
 
-    ``cancel_count``: so often the caller has cancelled a call with the id of the run. 0: the caller
-    was killed.
+    Attributes:
+        cancel_count: How often the caller has cancelled a call with the id of the run. 0 means that
+            it was killed, unless ``first_discarded`` is set.
+        since_lsn: Calls from runs that were accepted before this LSN stay. 0 before version 7.
+        first_discarded: The caller is rerun, and cancels its calls from this completion id on.
     """
 
     id: InvocationId
     caller: InvocationId
     cancel_count: int
+    since_lsn: int = 0
+    first_discarded: int = 0
 
 
 class ReleaseParked(msgspec.Struct, frozen=True, array_like=True, tag=53, gc=False):

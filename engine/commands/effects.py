@@ -43,10 +43,14 @@ class End(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
 
 
 class Fail(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """The invocation ends with this failure, regardless of its journal."""
+    """The invocation ends with this failure, regardless of its journal.
+
+    ``is_cancellation``: the leader carries out a cancellation that the handler can't receive.
+    """
 
     failure: Failure
     event: AttemptFailure | None = None
+    is_cancellation: bool = False
 
 
 class PauseAttempt(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):

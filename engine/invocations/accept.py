@@ -4,15 +4,22 @@ Most calls become an invocation of their own. A call with a unique key, or to a 
 debounces or batches, may share an invocation with other calls instead.
 """
 
+import msgspec
+
 from perdure.core.ids import InvocationId
+from perdure.core.invariant import invariant
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.actions import Accepted, Existing, Rejected
+from perdure.engine.commands.actions import Accepted, CallDecided, CallRejected, Existing, Rejected
 from perdure.engine.commands.apply_version import UNIQUE_KEYS
 from perdure.engine.commands.commands import Invoke
+from perdure.engine.commands.pool_commands import SlotDecision
 from perdure.engine.invocations.admission import accept, start_or_queue
 from perdure.engine.invocations.coalescing import coalesce_call, start_coalesced
+from perdure.engine.invocations.ending import end, progress_of
+from perdure.engine.invocations.pools import take_granted
 from perdure.engine.invocations.unique_keys import accept_unique_call
-from perdure.engine.tables.invocations import Scheduled, Status
+from perdure.engine.outcomes import QUEUE_FULL
+from perdure.engine.tables.invocations import Inboxed, InvocationOutcome, Queued, Scheduled, Status
 
 
 def accept_call(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
@@ -34,3 +41,23 @@ def start_scheduled(context: ApplyContext, target: InvocationId, accepted_lsn: i
         start_coalesced(context, target, row)
     else:
         start_or_queue(context, target, row.spec, row.has_attachers, Status.SCHEDULED)
+
+
+def apply_slot_decision(context: ApplyContext, command: SlotDecision) -> None:
+    """Applies a shared pool's response to an invocation's request for a slot."""
+    store, target = context.store, command.id
+    ticket, row = store.pool_tickets.get(target), store.invocations.get(target)
+    if ticket is None or ticket.number != command.ticket:
+        return  # it has already released the slot
+    invariant(isinstance(row, Inboxed | Queued), "only waiting ones get answers", id=target)
+    assert isinstance(row, Inboxed | Queued)
+    if command.is_granted:
+        take_granted(context, target, row, ticket)
+    elif not command.rejected_by:
+        store.pool_tickets.put(target, msgspec.structs.replace(ticket, may_reject=False))
+        context.actions.append(CallDecided(target, None))
+    elif isinstance(row, Inboxed):
+        rejection = Rejected(command.pool, command.rejected_by, command.retry_after_ms)
+        context.refusal = rejection
+        context.actions += (CallRejected(rejection.pattern), CallDecided(target, rejection))
+        end(context, target, row, progress_of(context, row), QUEUE_FULL, InvocationOutcome.FAILED)

@@ -24,6 +24,7 @@ from perdure.engine.tables.invocations import (
     Prefix,
     Progress,
     Scheduled,
+    Source,
     SourceKind,
     Spec,
     Status,
@@ -254,12 +255,25 @@ def describe_existing(store: PartitionStore, id: InvocationId, row: Invocation) 
     return Existing(row.spec.execute_at_ms, store.results.get(id), expires_at_ms(row))
 
 
+def is_second_start(known: Spec, call: Source) -> bool:
+    """Returns whether a call tries to start a workflow that exists already.
+
+    A rerun that repeats the call with which an earlier run started it attaches instead.
+    """
+    if known.target.kind != HandlerKind.WORKFLOW_RUN:
+        return False
+    first, again = known.source.caller_lineage(), call.lineage
+    if first is None or again is None:
+        return True
+    return first.origin != again.origin or first.accepted_lsn == again.accepted_lsn
+
+
 def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) -> Existing:
     existing = describe_existing(context.store, command.id, known)
     result = existing.result
     if command.sink is not None:
         sink = command.sink
-        if known.spec.target.kind == HandlerKind.WORKFLOW_RUN:
+        if is_second_start(known.spec, command.source):
             payload = notifications.result_for(sink, ALREADY_INVOKED)
             context.send(sink.caller, Complete(sink, payload, True))
         elif result is not None:

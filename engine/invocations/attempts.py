@@ -1,11 +1,18 @@
 """Applies the effects of an attempt in order, within one record."""
 
+from perdure.core.ids import InvocationId
+from perdure.core.invariant import InvariantViolation
 from perdure.core.labels import merge_labels
 from perdure.core.limits import WATCHED_RESULTS_MAX
 from perdure.engine import hooks
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import NoOutput, Recorded, Stale
-from perdure.engine.commands.apply_version import CONNECTED_HANDLERS, SAMPLED_AWAITS
+from perdure.engine.commands.apply_version import (
+    CONNECTED_HANDLERS,
+    RESULTS_HAVE_TYPES,
+    RUNS,
+    SAMPLED_AWAITS,
+)
 from perdure.engine.commands.commands import Effects
 from perdure.engine.commands.effects import (
     Append,
@@ -23,8 +30,11 @@ from perdure.engine.commands.effects import (
     Suspend,
     Yield,
 )
+from perdure.engine.invocations import notifications
 from perdure.engine.invocations.await_tree import evaluate, sample
+from perdure.engine.invocations.children import unfinished_cancelled_calls
 from perdure.engine.invocations.continuation import continue_as_new
+from perdure.engine.invocations.ending import end
 from perdure.engine.invocations.journal_commands import EFFECTS, CommandContext
 from perdure.engine.invocations.journal_writer import (
     JournalWriter,
@@ -33,12 +43,26 @@ from perdure.engine.invocations.journal_writer import (
     start_session,
     update_indexes,
 )
-from perdure.engine.invocations.lifecycle import end_with_output, finish, set_paused
+from perdure.engine.invocations.pausing import set_paused
 from perdure.engine.invocations.pools import back_off
+from perdure.engine.outcomes import cancellation_of, guess_outcome
 from perdure.engine.pools.shared_pools import request_hold
-from perdure.engine.tables.invocations import Invoked, Pin, Status, Suspended
+from perdure.engine.tables.futures import Combinator, Future
+from perdure.engine.tables.invocations import (
+    InvocationOutcome,
+    Invoked,
+    Pin,
+    Progress,
+    Result,
+    Spec,
+    Status,
+    Success,
+    Suspended,
+)
 from perdure.engine.tables.journal import EventKind
+from perdure.engine.tables.keys import index_suffix
 from perdure.proto.frames import MessageType
+from perdure.proto.runs import ENDING_TAG
 
 _STORED = (Append, CompleteRun)
 _RUN_COMPLETION = int(MessageType.RUN_COMPLETION)
@@ -118,44 +142,118 @@ def _terminate(
         journal.steps = None
     match effect:
         case End():
-            progress = journal.progress()
-            ended = end_with_output(context, target, spec, progress, effect)
-            if ended is False:
-                running = Invoked(spec, progress, row.session, row.is_pausing)
+            if not _end_run(context, target, row, journal, effect):
+                running = Invoked(spec, journal.progress(), row.session, row.is_pausing)
                 context.store.invocations.put(target, running)
                 return NoOutput(recorded)
-            if ended is not True:
-                continue_as_new(context, target, row, progress, *ended)
         case Fail():
             if effect.event is not None:
                 journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
-            finish(context, target, spec, journal.progress(), effect.failure)
+            outcome = InvocationOutcome.FAILED
+            if effect.is_cancellation:
+                outcome = InvocationOutcome.CANCELLED
+            end(context, target, row, journal.progress(), effect.failure, outcome)
         case PauseAttempt() | Yield():
             if isinstance(effect, PauseAttempt) and context.store.ruleset.hooks:
                 hooks.on_paused(context, target, spec, effect.event)
             set_paused(context, target, spec, journal, effect.event)
-        case Suspend() if row.is_pausing:
-            set_paused(context, target, spec, journal, None)
         case Suspend():
-            journal.modified_at_ms = context.now_ms
-            lookup = notification_lookup(context.store, target, effect.delivered)
-            pending_tree = evaluate(effect.awaiting, lookup)
-            if pending_tree is None:
-                # The awaited results arrived while the attempt was suspending, so resume it now.
-                running = Invoked(spec, journal.progress(), context.lsn)
-                start_session(context, target, running, Status.INVOKED)
-            else:
-                journal.add_event(EventKind.SUSPENDED, None, pending_tree)
-                on_failure = False
-                if context.store.apply_version >= SAMPLED_AWAITS:
-                    pending_tree, on_failure = sample(pending_tree, WATCHED_RESULTS_MAX)
-                progress = journal.progress()
-                suspended = Suspended(spec, progress, pending_tree, effect.delivered, on_failure)
-                context.store.invocations.put(target, suspended)
-                update_indexes(context.store, target, spec, Status.INVOKED, Status.SUSPENDED)
-                if spec.flow is not None:
-                    context.leave_pools(target, spec.flow)
+            _suspend(context, target, row, journal, effect)
         case BackOff():
             retry = (effect.retry_at_ms, effect.retries, effect.failures)
             back_off(context, target, spec, journal.progress(), retry)
     return recorded
+
+
+def _suspend(
+    context: ApplyContext,
+    target: InvocationId,
+    row: Invoked,
+    journal: JournalWriter,
+    effect: Suspend,
+) -> None:
+    spec = row.spec
+    if row.is_pausing:
+        set_paused(context, target, spec, journal, None)
+        return
+    journal.modified_at_ms = context.now_ms
+    lookup = notification_lookup(context.store, target, effect.delivered)
+    pending_tree = evaluate(effect.awaiting, lookup)
+    if pending_tree is None:
+        # The awaited results arrived while the attempt was suspending, so resume it now.
+        start_session(
+            context, target, Invoked(spec, journal.progress(), context.lsn), Status.INVOKED
+        )
+        return
+    journal.add_event(EventKind.SUSPENDED, None, pending_tree)
+    on_failure = False
+    if context.store.apply_version >= SAMPLED_AWAITS:
+        pending_tree, on_failure = sample(pending_tree, WATCHED_RESULTS_MAX)
+    suspended = Suspended(spec, journal.progress(), pending_tree, effect.delivered, on_failure)
+    context.store.invocations.put(target, suspended)
+    update_indexes(context.store, target, spec, Status.INVOKED, Status.SUSPENDED)
+    if spec.flow is not None:
+        context.leave_pools(target, spec.flow)
+
+
+def _end_run(
+    context: ApplyContext, target: InvocationId, row: Invoked, journal: JournalWriter, effect: End
+) -> bool:
+    """Ends a run as the last Output of its journal says. Returns False if there is none."""
+    store, progress = context.store, journal.progress()
+    for index in range(progress.journal_length - 1, -1, -1):
+        entry = store.journal.get(target, index_suffix(index))
+        if entry is None:
+            raise InvariantViolation("journals have no gaps", {"id": target, "index": index})
+        if entry.type == MessageType.OUTPUT_COMMAND:
+            break
+    else:
+        return False
+    result = notifications.output_result(entry.payload)
+    if result is None:
+        return False
+    if entry.payload[0] == ENDING_TAG[0] and store.apply_version >= RUNS:
+        ending = notifications.output_ending(entry.payload)
+        if ending and ending.continuation and isinstance(result, Success):
+            current = Invoked(row.spec, progress, row.session, row.is_pausing)
+            continue_as_new(context, target, current, ending.continuation, result.value)
+            return True
+    if progress.cancellation and (cleanup := _awaited_cleanup(context, target, progress)):
+        # The next attempt replays the journal up to its Output, and ends the run again.
+        _suspend(context, target, row, journal, Suspend(cleanup, progress.journal_length))
+    elif isinstance(result, Success):
+        if store.apply_version >= RESULTS_HAVE_TYPES and effect.content_type is not None:
+            is_typed = bool(result.value) or effect.is_empty_typed
+            result = Success(result.value, effect.content_type if is_typed else "")
+        end(context, target, row, progress, result, InvocationOutcome.SUCCEEDED)
+    else:
+        outcome = _failure_outcome(context, target, row.spec, progress, result)
+        end(context, target, row, progress, result, outcome)
+    return True
+
+
+def _awaited_cleanup(
+    context: ApplyContext, target: InvocationId, progress: Progress
+) -> Future | None:
+    """Returns the cleanup of children that a replaced invocation must wait for, if there is any."""
+    if progress.cancellation is None or not progress.cancellation.is_awaited:
+        return None
+    if not (calls := unfinished_cancelled_calls(context.store, target)):
+        return None
+    children = Future(Combinator.ALL_COMPLETED, calls)
+    return Future(Combinator.FIRST_COMPLETED, (), (notifications.CANCEL_SIGNAL,), (), (children,))
+
+
+def _failure_outcome(
+    context: ApplyContext, target: InvocationId, spec: Spec, progress: Progress, failure: Result
+) -> InvocationOutcome:
+    """Tells a handler that gives in to its own cancellation from one that has failed.
+
+    SDKs report both with the same error if the handler doesn't catch the cancellation of a child.
+    """
+    if guess_outcome(failure) is not InvocationOutcome.CANCELLED:
+        return InvocationOutcome.FAILED
+    repeats_cleanup = spec.run is not None and bool(spec.run.earlier_cancels)
+    if repeats_cleanup or cancellation_of(context.store, target, spec, progress) is not None:
+        return InvocationOutcome.CANCELLED
+    return InvocationOutcome.FAILED

@@ -7,18 +7,17 @@ ends it.
 
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.apply_version import RUNS
+from perdure.engine.commands.apply_version import LIFECYCLE, RUNS
 from perdure.engine.commands.commands import Complete, LeaveRun
+from perdure.engine.invocations.callers import encode_completion
+from perdure.engine.invocations.cancellation import cancel, kill
 from perdure.engine.invocations.coalescing import take_out
-from perdure.engine.invocations.lifecycle import cancel, encode_completion, kill
-from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.outcomes import CANCELED
-from perdure.engine.tables.invocations import Scheduled
+from perdure.engine.tables.invocations import CallerSink, CancelReason, Scheduled
 from perdure.engine.tables.journal import (
     CallInfo,
     completion_suffix,
     run_suffix,
-    signal_suffix,
     unpack_notification,
 )
 from perdure.engine.tables.keys import index_suffix
@@ -61,32 +60,22 @@ def reported_callee(
 
 
 def leave_run(context: ApplyContext, command: LeaveRun) -> None:
-    """Takes cancelled calls out of a run, or ends the run if it has no others.
-
-    A cancellation doesn't say which call it is for. So those of one caller leave together, when it
-    has cancelled as many as it has in the run. A handler that is cancelled does so with the calls
-    that it waits for, and leaves one-way calls alone.
-    """
+    """Takes calls out of a shared invocation, or ends it if it has no others."""
     store, run = context.store, command.id
     calls = {
         suffix: sink
         for suffix, sink in store.attachers.scan(run)
         if sink.type != MessageType.ATTACH_INVOCATION_COMPLETION
     }
-    own = {suffix: sink for suffix, sink in calls.items() if sink.caller == command.caller}
-    is_killed = not command.cancel_count
-    if own and not is_killed and store.apply_version >= RUNS:  # earlier runs cancel nothing
-        latest = max(sink.accepted_lsn for sink in own.values())
-        own = {suffix: sink for suffix, sink in own.items() if sink.accepted_lsn == latest}
-    awaited = {suffix: sink for suffix, sink in own.items() if sink.type == _CALL}
-    leaving = own if is_killed else awaited or own
-    if not leaving or (not is_killed and command.cancel_count < len(leaving)):
+    is_killed = not command.cancel_count and not command.first_discarded
+    leaving = _select_leaving(store, command, calls)
+    if not leaving:
         return
     if len(leaving) == len(calls):
         if is_killed:
             kill(context, run)
-        elif store.notifications.get(run, signal_suffix(CANCEL_SIGNAL)) is None:
-            cancel(context, run)
+        else:
+            cancel(context, run, CancelReason.ABANDONED)
         return
     for suffix, sink in leaving.items():
         store.attachers.delete(run, suffix)
@@ -95,3 +84,27 @@ def leave_run(context: ApplyContext, command: LeaveRun) -> None:
     row = store.invocations.get(run)
     if isinstance(row, Scheduled) and row.group:
         take_out(context, run, row.group, {*leaving})
+
+
+def _select_leaving(
+    store: PartitionStore, command: LeaveRun, calls: dict[bytes, CallerSink]
+) -> dict[bytes, CallerSink]:
+    """Returns the calls that leave. Those that the caller made before it continued as new stay.
+
+    A cancellation doesn't say which call it is for. So those of one caller leave together, when it
+    has cancelled as many as it has in the run. A handler that is cancelled does so with the calls
+    that it waits for, and leaves one-way calls alone.
+    """
+    own = {suffix: sink for suffix, sink in calls.items() if sink.caller == command.caller}
+    since_lsn = command.since_lsn if store.apply_version >= LIFECYCLE else 0
+    if own and command.cancel_count and not since_lsn and store.apply_version >= RUNS:
+        since_lsn = max(sink.accepted_lsn for sink in own.values())
+    own = {
+        suffix: sink
+        for suffix, sink in own.items()
+        if sink.accepted_lsn >= since_lsn and sink.completion_id >= command.first_discarded
+    }
+    if not command.cancel_count:
+        return own
+    leaving = {suffix: sink for suffix, sink in own.items() if sink.type == _CALL} or own
+    return leaving if command.cancel_count >= len(leaving) else {}

@@ -12,7 +12,7 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import COALESCED_BYTES_MAX
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import Accepted, Existing, Rejected, RunCoalesced
-from perdure.engine.commands.apply_version import LABELS, RUNS
+from perdure.engine.commands.apply_version import LABELS, LIFECYCLE, RUNS
 from perdure.engine.commands.commands import Complete, Invoke
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.admission import (
@@ -185,13 +185,17 @@ def add_caller(context: ApplyContext, run: InvocationId, sink: CallerSink | None
     if sink is None:
         sink = CallerSink(run, 0, 0, MessageType.CALL_INVOCATION_ID_COMPLETION)
     suffix = attacher_suffix(sink.caller, sink.completion_id)
-    if context.store.attachers.get(run, suffix) is None:
+    known = context.store.attachers.get(run, suffix)
+    if known is None:
         row = context.store.invocations.get(run)
         assert row is not None
         add_attacher(context, run, row, sink)
     elif sink.type == SinkType.SUBSCRIPTION:
         context.send(sink.caller, Complete(sink, b"", False))
-    elif context.store.apply_version >= RUNS:  # the row may be from the caller's previous run
+    elif context.store.apply_version >= RUNS:
+        # Each run of a caller numbers its completions from 1, so an earlier one may have this row.
+        if context.store.apply_version >= LIFECYCLE and known.accepted_lsn != sink.accepted_lsn:
+            suffix += sink.accepted_lsn.to_bytes(8)
         context.store.attachers.put(run, suffix, sink)
     return suffix
 

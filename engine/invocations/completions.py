@@ -6,24 +6,28 @@ from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext, timers_of
 from perdure.engine.commands.apply_version import EARLY_SIGNALS
 from perdure.engine.commands.commands import Attach, Complete, Signal
-from perdure.engine.invocations import notifications
+from perdure.engine.invocations import awakeables, notifications
 from perdure.engine.invocations.accept import start_scheduled
 from perdure.engine.invocations.admission import add_attacher, add_early_notification
+from perdure.engine.invocations.callers import encode_completion
+from perdure.engine.invocations.cancellation import cancel
 from perdure.engine.invocations.coalesced_callers import note_run
-from perdure.engine.invocations.deadlines import on_deadline
+from perdure.engine.invocations.ending import expire
 from perdure.engine.invocations.journal_writer import deliver_notification
-from perdure.engine.invocations.lifecycle import cancel, encode_completion, expire
 from perdure.engine.invocations.pools import end_retry_delay, wake_rate_limited
 from perdure.engine.pools.ticket_renewal import continue_renewal
 from perdure.engine.schedules import end_run
 from perdure.engine.sources import end_sample
 from perdure.engine.tables.invocations import (
+    CallerSink,
+    CancelReason,
     Completed,
     Failure,
     Inboxed,
     Invocation,
     Scheduled,
     SinkType,
+    Spec,
     Started,
 )
 from perdure.engine.tables.journal import completion_suffix, named_signal_suffix, signal_suffix
@@ -43,8 +47,10 @@ def complete(context: ApplyContext, command: Complete) -> None:
     if sink.type == SinkType.SUBSCRIPTION:
         end_sample(context, sink)
         return
-    row = _find_caller(context, sink.caller, sink.accepted_lsn)
-    if row is None:
+    row = context.store.invocations.get(sink.caller)
+    if not awaits_results(row):
+        return
+    if row.spec.accepted_lsn != sink.accepted_lsn and not _is_adopted(row.spec, sink):
         return
     entry = (sink.type, command.payload)
     key = (completion_suffix(sink.completion_id), command.failed)
@@ -59,12 +65,24 @@ def complete(context: ApplyContext, command: Complete) -> None:
 
 
 def signal(context: ApplyContext, command: Signal) -> None:
-    """Appends a signal to the journal of an invocation, unless it has ended."""
+    """Appends a signal to an invocation's journal. If that has ended, its reruns may want it."""
     if command.index == notifications.CANCEL_SIGNAL:
-        cancel(context, command.id)
+        cancel(context, command.id, CancelReason.REQUESTED)
         return
     row = context.store.invocations.get(command.id)
+    _receive_signal(context, command.id, row, command)
     if row is None or isinstance(row, Completed):
+        for rerun in awakeables.reruns_awaiting(context.store, command):
+            _receive_signal(context, rerun, context.store.invocations.get(rerun), command)
+
+
+def _receive_signal(
+    context: ApplyContext, target: InvocationId, row: Invocation | None, command: Signal
+) -> None:
+    if row is None:
+        return
+    if isinstance(row, Completed):
+        awakeables.keep_late(context.store, target, row, command)
         return
     suffix = (
         signal_suffix(command.index)
@@ -73,7 +91,7 @@ def signal(context: ApplyContext, command: Signal) -> None:
     )
     entry = (int(MessageType.SIGNAL_NOTIFICATION), command.payload)
     key = (suffix, command.failed)
-    _notify(context, command.id, row, entry, key)
+    _notify(context, target, row, entry, key)
 
 
 def attach(context: ApplyContext, command: Attach) -> None:
@@ -110,7 +128,7 @@ def fire_timers(context: ApplyContext, keys: list[bytes]) -> None:
             case TimerKind.START:
                 start_scheduled(context, target, accepted_lsn)
             case TimerKind.DEADLINE:
-                on_deadline(context, target)
+                cancel(context, target, CancelReason.DEADLINE)
             case TimerKind.FORGET_CALL:
                 context.store.joined.delete(target)
             case TimerKind.POOLS_DUE:
@@ -134,17 +152,16 @@ def awaits_results(row: Invocation | None) -> TypeGuard[Started | Inboxed]:
 def _wake(
     context: ApplyContext, target: InvocationId, completion_id: int, accepted_lsn: int
 ) -> None:
-    if (row := _find_caller(context, target, accepted_lsn)) is not None:
+    row = context.store.invocations.get(target)
+    if awaits_results(row) and row.spec.accepted_lsn == accepted_lsn:
         entry = (int(MessageType.SLEEP_COMPLETION), notifications.void(completion_id))
         _notify(context, target, row, entry, (completion_suffix(completion_id), False))
 
 
-def _find_caller(
-    context: ApplyContext, target: InvocationId, accepted_lsn: int
-) -> Started | Inboxed | None:
-    """Returns the run that a result is for, unless it has ended."""
-    row = context.store.invocations.get(target)
-    return row if awaits_results(row) and row.spec.accepted_lsn == accepted_lsn else None
+def _is_adopted(spec: Spec, sink: CallerSink) -> bool:
+    """Returns whether a result is for a command that the current run kept from an earlier one."""
+    adopted = spec.prefix.adopted if spec.prefix is not None else ()
+    return any(sink.accepted_lsn == lsn and sink.completion_id <= last for lsn, last in adopted)
 
 
 def _notify(

@@ -8,7 +8,6 @@ looks for streams.
 import msgspec
 
 from perdure.core.ids import InvocationId
-from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.core.limits import STREAM_AFTER_END_MS
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.stream_commands import (
@@ -17,20 +16,30 @@ from perdure.engine.commands.stream_commands import (
     StreamChanged,
     StreamResult,
 )
+from perdure.engine.invocations.transition_types import (
+    Handover,
+    Removal,
+    RerunHandover,
+    Termination,
+)
 from perdure.engine.streams.streams import create, remove
 from perdure.engine.tables.invocations import (
     Completed,
     Inboxed,
     Invocation,
-    Result,
+    InvocationOutcome,
     Scheduled,
-    Spec,
-    Success,
 )
 from perdure.engine.tables.streams import Stream, StreamState, invocation_streams, split_stream_name
 
 _SCAN_COUNT = 128
-_CONFLICT = 409
+OUTCOME_WORDS = {
+    InvocationOutcome.SUCCEEDED: "succeeded",
+    InvocationOutcome.FAILED: "failed",
+    InvocationOutcome.CANCELLED: "canceled",
+    InvocationOutcome.KILLED: "killed",
+}
+"""How a stream's readers learn its invocation's outcome."""
 
 
 def open_stream(context: ApplyContext, append: StreamAppend) -> Stream | StreamResult:
@@ -62,8 +71,9 @@ def expect_end(context: ApplyContext, target: InvocationId, row: Invocation) -> 
     context.store.invocations.put(target, changed)
 
 
-def close_streams(context: ApplyContext, target: InvocationId, spec: Spec, result: Result) -> None:
+def close(end: Termination) -> None:
     """Closes the streams of an invocation that ends, and fixes how long they are kept."""
+    context, target, spec = end.context, end.id, end.spec
     kept_ms = max(STREAM_AFTER_END_MS, spec.journal_retention_ms)
     for key, stream in _streams_of(context, target):
         if stream.spec.accepted_lsn != spec.accepted_lsn:
@@ -72,18 +82,37 @@ def close_streams(context: ApplyContext, target: InvocationId, spec: Spec, resul
             stream,
             spec=msgspec.structs.replace(stream.spec, expires_at_ms=context.now_ms + kept_ms),
             state=StreamState.CLOSED,
-            outcome=outcome_of(result),
+            outcome=OUTCOME_WORDS[end.outcome],
         )
         context.store.streams.put(key, closed)
         context.actions.append(StreamChanged((key,)))
 
 
-def hand_over_streams(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:
-    """Passes the streams of a run on to the next one, which this record starts."""
-    for key, stream in _streams_of(context, target):
-        if stream.spec.accepted_lsn == accepted_lsn:
+def hand_over(handover: Handover) -> None:
+    """Passes the open streams of a run on to the next one."""
+    context = handover.context
+    for key, stream in _streams_of(context, handover.id) if handover.has_attachers else ():
+        if stream.spec.accepted_lsn == handover.row.spec.accepted_lsn:
             spec = msgspec.structs.replace(stream.spec, accepted_lsn=context.lsn)
             context.store.streams.put(key, msgspec.structs.replace(stream, spec=spec))
+
+
+def keep_retained(rerun: RerunHandover) -> None:
+    """Passes on the messages that the kept commands have published."""
+    if not isinstance(rerun.row, Completed):
+        hand_over(rerun)
+
+
+def delete_unless_expired(removal: Removal) -> None:
+    """Deletes the streams in a purge. Otherwise they have their own retention."""
+    record = removal.record
+    if record is not None and record.progress.has_attachers and not removal.is_expired:
+        delete(removal)
+
+
+def delete(removal: Removal) -> None:
+    """Deletes the streams, which may have outlived the invocation's record."""
+    drop_streams(removal.context, removal.id)
 
 
 def drop_streams(context: ApplyContext, target: InvocationId) -> None:
@@ -96,21 +125,6 @@ def drop_streams(context: ApplyContext, target: InvocationId) -> None:
         else:
             remove(context, key, stream)
         context.actions.append(StreamChanged((key,)))
-
-
-def outcome_of(result: Result) -> str:
-    """Returns how an invocation has ended, as readers learn it."""
-    if isinstance(result, Success):
-        return "succeeded"
-    return _WORDS.get((result.code, result.message.lower()), "failed")
-
-
-_WORDS = {
-    (_CONFLICT, "canceled"): "canceled",
-    (_CONFLICT, "cancelled"): "canceled",
-    (_CONFLICT, DEADLINE_MESSAGE): "canceled",
-    (_CONFLICT, "killed"): "killed",
-}
 
 
 def _streams_of(context: ApplyContext, target: InvocationId) -> list[tuple[bytes, Stream]]:

@@ -22,17 +22,22 @@ from perdure.core.labels import merge_labels
 from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
 from perdure.engine import objects
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.commands import Attach, Invoke, LeaveRun, Signal
+from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.commands.commands import Attach, Cancel, Invoke, LeaveRun, Signal
 from perdure.engine.commands.effects import Append
 from perdure.engine.invocations import notifications
+from perdure.engine.invocations.children import first_own_lsn
 from perdure.engine.invocations.journal_writer import JournalWriter
+from perdure.engine.invocations.workflow_state import save_initial_values
 from perdure.engine.pools.scopes import parse_flow
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import (
     FROM_HOOKS,
     CallerSink,
+    CancelReason,
     Failure,
     HandlerKind,
+    Lineage,
     Result,
     Source,
     SourceKind,
@@ -120,10 +125,13 @@ def make_child(
     called_by = spec.target.text()[:EVENT_TEXT_CHARACTERS_MAX]
     is_of_hook = spec.source.kind in FROM_HOOKS
     source_kind = SourceKind.SERVICE_OF_HOOK if is_of_hook else SourceKind.SERVICE
+    lineage = None
+    if spec.run is not None and spec.run.origin:
+        lineage = Lineage(InvocationId(spec.run.origin), spec.accepted_lsn)
     return Invoke(
         call.child,
         Target(message.service_name, message.handler_name, call.key, call.kind),
-        Source(source_kind, caller, called_by),
+        Source(source_kind, caller, called_by, 0, lineage),
         sink,
         execute_at_ms,
         message.idempotency_key if has_key else None,
@@ -178,16 +186,30 @@ def _get_lazy_state_keys(invocation: CommandContext, command: Append) -> None:
 
 def _set_state(invocation: CommandContext, command: Append) -> None:
     message = pb.SetStateCommandMessage.FromString(command.payload)
+    if invocation.spec.run is not None:
+        _save_for_rollback(invocation, message.key)
     objects.set_state(invocation.context, invocation.group, message.key, message.value.content)
 
 
 def _clear_state(invocation: CommandContext, command: Append) -> None:
     message = pb.ClearStateCommandMessage.FromString(command.payload)
+    if invocation.spec.run is not None:
+        _save_for_rollback(invocation, message.key)
     objects.clear_state(invocation.context, invocation.group, message.key)
 
 
 def _clear_all_state(invocation: CommandContext, command: Append) -> None:
+    if invocation.spec.run is not None:
+        _save_for_rollback(invocation, None)
     invocation.context.store.state.clear(invocation.group)
+
+
+def _save_for_rollback(invocation: CommandContext, key: bytes | None) -> None:
+    """Saves a value that is about to change, or all values, if a rerun couldn't reconstruct it."""
+    store, group, run = invocation.context.store, invocation.group, invocation.spec.run
+    if run is not None and run.continued_lsn:
+        keys = [key] if key is not None else [row.key for _, row in store.state.scan(group)]
+        save_initial_values(store, invocation.id, group, keys)
 
 
 def _get_promise(invocation: CommandContext, command: Append) -> None:
@@ -267,13 +289,9 @@ def _send_signal(invocation: CommandContext, command: Append) -> None:
     message = pb.SendSignalCommandMessage.FromString(command.payload)
     target = parse_invocation_id(message.target_invocation_id)
     is_named = message.WhichOneof("signal_id") == "name"
-    if not is_named and message.idx == notifications.CANCEL_SIGNAL:
-        known, suffix = invocation.context.store.notifications, run_suffix(target)
-        cancel_count = known.get(invocation.id, suffix)
-        if cancel_count is not None:
-            known.put(invocation.id, suffix, cancel_count + 1)
-            invocation.context.send(target, LeaveRun(target, invocation.id, cancel_count + 1))
-            return
+    is_cancel = not is_named and message.idx == notifications.CANCEL_SIGNAL
+    if is_cancel and _cancel(invocation, target, message.is_propagated):
+        return
     kind = message.WhichOneof("result")
     payload = pb.NotificationMessage()
     if is_named:
@@ -289,6 +307,23 @@ def _send_signal(invocation: CommandContext, command: Append) -> None:
     index = None if is_named else message.idx
     signal = Signal(target, index, "", payload.SerializeToString(), kind == "failure")
     invocation.context.send(target, signal)
+
+
+def _cancel(invocation: CommandContext, target: InvocationId, is_propagated: bool) -> bool:
+    """Cancels a call. Returns False if the partition still needs a plain signal for that."""
+    context, suffix = invocation.context, run_suffix(target)
+    cancel_count = context.store.notifications.get(invocation.id, suffix)
+    if cancel_count is not None:  # other calls may share the target
+        context.store.notifications.put(invocation.id, suffix, cancel_count + 1)
+        since_lsn = first_own_lsn(invocation.spec)
+        context.send(target, LeaveRun(target, invocation.id, cancel_count + 1, since_lsn))
+        return True
+    if context.store.apply_version < LIFECYCLE:
+        return False
+    own = invocation.journal.cancellation
+    reason = CancelReason.PARENT if is_propagated else CancelReason.REQUESTED
+    context.send(target, Cancel(target, reason, own is not None and own.is_awaited))
+    return True
 
 
 def _complete_awakeable(invocation: CommandContext, command: Append) -> None:

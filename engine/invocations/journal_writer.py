@@ -64,6 +64,7 @@ class JournalWriter:
         "_has_attachers",
         "_id",
         "_started_at_ms",
+        "cancellation",
         "host",
         "length",
         "modified_at_ms",
@@ -83,6 +84,7 @@ class JournalWriter:
         self._has_attachers = progress.has_attachers
         self.steps = progress.steps
         self.host = progress.host
+        self.cancellation = progress.cancellation
 
     def append(self, type_code: int, payload: bytes, call: CallInfo | None = None) -> int:
         """Appends an entry and returns its index."""
@@ -150,6 +152,7 @@ class JournalWriter:
             self._has_attachers,
             self.steps,
             self.host,
+            self.cancellation,
         )
 
     def set_pin(self, pin: Pin) -> None:

@@ -4,10 +4,14 @@ Each has a result. An empty value is a ``Value`` of length 0, and a missing one 
 """
 
 from perdure.engine.tables.invocations import CallerSink, Failure, Result, SinkType, Success
+from perdure.engine.tables.journal import Entry
 from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType
 from perdure.proto.runs import ENDING_TAG, Ending, decode_ending
 
 CANCEL_SIGNAL = 1
+FIRST_AWAKEABLE = 17
+"""Lower signal numbers are reserved."""
 
 _SHORT_OUTPUT_BYTES = 120  # lengths have one byte
 _LARGE_OUTPUT_BYTES = 64 * 1024  # protobuf copies a value twice, which takes longer than this
@@ -57,6 +61,13 @@ def state_keys(completion_id: int, keys: list[bytes]) -> bytes:
 def cancel_signal() -> bytes:
     """Returns the built-in signal 1."""
     return pb.NotificationMessage(signal_idx=CANCEL_SIGNAL, void=pb.Void()).SerializeToString()
+
+
+def is_cancel_signal(entry: Entry) -> bool:
+    """Returns whether a journal entry is the cancel signal."""
+    if entry.type != MessageType.SIGNAL_NOTIFICATION:
+        return False
+    return pb.NotificationMessage.FromString(entry.payload).signal_idx == CANCEL_SIGNAL
 
 
 def signal_name(payload: bytes) -> str:

@@ -1,84 +1,93 @@
-"""What every new run of an invocation needs: an identity, and the journal that it starts with.
+"""The one way in which a later run of an invocation begins.
 
-Restarts, reruns and ``continue_as_new`` all start a run, and share these steps.
+``continuation.py`` and ``rerun.py`` choose the new run's entries. Everything else that passes from
+one run to the next is decided by the table in ``transitions.py``.
 """
 
-from perdure.core.hashing import random_seed, random_seed_of_run
-from perdure.core.ids import InvocationId, parse_invocation_id
+from typing import Any
+
+import msgspec
+
+from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.tables.invocations import Spec
-from perdure.engine.tables.journal import (
-    Entry,
-    completion_suffix,
-    named_signal_suffix,
-    pack_notification,
-    run_suffix,
-    signal_suffix,
+from perdure.engine.invocations import transitions
+from perdure.engine.invocations.admission import first_progress, start_or_queue
+from perdure.engine.invocations.journal_writer import run_session, start_session, update_indexes
+from perdure.engine.invocations.kept_entries import wait_again, write_journal
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL
+from perdure.engine.invocations.run_identity import run_of
+from perdure.engine.invocations.transition_types import ContinueHandover, RerunHandover
+from perdure.engine.tables.invocations import (
+    STATUS_OF,
+    Completed,
+    Invoked,
+    Pin,
+    Prefix,
+    Spec,
+    Started,
+    Status,
 )
-from perdure.engine.tables.keys import index_suffix
-from perdure.proto import service_pb2 as pb
-from perdure.proto.frames import is_command
-from perdure.proto.journal_commands import COMMANDS
-from perdure.proto.runs import Retained, Run
-
-# The server doesn't know how many awakeables a run has created, so the next one skips this many.
-_AWAKEABLES_SKIPPED = 1 << 20
-_AWAKEABLE_NUMBERS = 1 << 31
+from perdure.engine.tables.journal import signal_suffix
+from perdure.proto.frames import MessageType, is_command
 
 
-def next_run(
-    context: ApplyContext, new_id: InvocationId, old_id: InvocationId, old: Spec, last_command: int
-) -> Run:
-    """Returns the identity of a run that retains the commands up to ``last_command``."""
-    seed = old.random_seed or random_seed(old.prefix.seed_of if old.prefix else old_id)
-    before = old.run or Run(0, seed)
-    retained: list[Retained] = []
-    covered = 0
-    for part in (*before.retained, Retained(last_command, before.seed, before.last_awakeable)):
-        if (end := min(part.last_command, last_command)) > covered:
-            retained.append(Retained(end, part.seed, part.last_awakeable))
-            covered = end
-    return Run(
-        before.number + 1,
-        random_seed_of_run(new_id, before.seed + context.lsn),
-        (before.last_awakeable + _AWAKEABLES_SKIPPED) % _AWAKEABLE_NUMBERS,
-        tuple(retained),
-        before.declared_input,
-    )
+def inherited(
+    context: ApplyContext,
+    target: InvocationId,
+    row: Started | Completed,
+    new_id: InvocationId,
+    pin: Pin | None,
+) -> dict[str, Any]:
+    """Returns the fields of a ``Handover`` before any cell has changed them."""
+    return {
+        "context": context,
+        "id": target,
+        "row": row,
+        "new_id": new_id,
+        "spec": msgspec.structs.replace(row.spec, accepted_lsn=context.lsn),
+        "prefix": Prefix(0, 0, pin, new_id, row.progress.host),
+        "run": run_of(target, row.spec),
+        "has_attachers": row.progress.has_attachers and new_id == target,
+        "cancellation": row.progress.cancellation,
+    }
 
 
-def write_journal(context: ApplyContext, target: InvocationId, entries: list[Entry]) -> None:
-    """Writes the entries with which a run begins, and indexes their notifications."""
-    gathered: set[int] = set()
-    for index, entry in enumerate(entries):
-        # ``call`` is not copied, so that killing the new invocation doesn't kill the old children.
-        copy = Entry(entry.type, entry.payload, context.now_ms)
-        context.store.journal.put(target, index_suffix(index), copy)
-        if is_command(entry.type):
-            if entry.call is not None and entry.call.coalescing is not None:
-                gathered |= completion_ids(entry)
-            continue
-        message = parse_notification(entry)
-        if message.completion_id in gathered and message.WhichOneof("result") == "invocation_id":
-            run = parse_invocation_id(message.invocation_id)
-            context.store.notifications.put(target, run_suffix(run), 0)
-        match message.WhichOneof("id"):
-            case "signal_idx":
-                suffix = signal_suffix(message.signal_idx)
-            case "signal_name":
-                suffix = named_signal_suffix(message.signal_name)
-            case _:
-                suffix = completion_suffix(message.completion_id)
-        failed = message.WhichOneof("result") == "failure"
-        context.store.notifications.put(target, suffix, pack_notification(index, failed))
+def begin_run(handover: ContinueHandover | RerunHandover) -> None:
+    """Hands the resources of a run over to the next one, and starts or queues that."""
+    context, target, row = handover.context, handover.new_id, handover.row
+    if isinstance(handover, ContinueHandover):
+        transitions.on_continue(handover)
+    else:
+        transitions.on_rerun(handover)
+    spec = _write_entries(handover)
+    if isinstance(row, Completed):
+        start_or_queue(context, target, spec, handover.has_attachers)
+        return
+    progress = first_progress(spec, handover.has_attachers, context.now_ms)
+    progress = msgspec.structs.replace(progress, cancellation=handover.cancellation)
+    if isinstance(handover, ContinueHandover):
+        is_pausing = isinstance(row, Invoked) and row.is_pausing
+        run_session(
+            context, target, Invoked(spec, progress, context.lsn, is_pausing), Status.INVOKED
+        )
+    else:  # it has its lock but no slots, like an invocation that is paused
+        update_indexes(context.store, target, row.spec, STATUS_OF[type(row)], Status.PAUSED)
+        start_session(context, target, Invoked(spec, progress, context.lsn), Status.PAUSED)
 
 
-def completion_ids(entry: Entry) -> set[int]:
-    """Returns the completion ids that a command announces."""
-    command = COMMANDS[entry.type]
-    message = command.message.FromString(entry.payload)
-    return {getattr(message, name) for name in command.completion_fields}
-
-
-def parse_notification(entry: Entry) -> pb.NotificationMessage:
-    return pb.NotificationMessage.FromString(entry.payload)
+def _write_entries(handover: ContinueHandover | RerunHandover) -> Spec:
+    """Writes the new run's journal, and returns its final spec."""
+    context, target, entries = handover.context, handover.new_id, handover.entries
+    is_unfinished = not isinstance(handover.row, Completed)
+    commands = sum(is_command(entry.type) for entry in entries)
+    handover.set_prefix(journal_length=len(entries), command_count=commands)
+    handover.set_spec(prefix=handover.prefix, run=handover.run)
+    write_journal(context, target, entries, owns_children=is_unfinished)
+    if isinstance(handover, ContinueHandover):
+        return handover.spec
+    if handover.run.earlier_cancels:  # they are only there for the replay
+        context.store.notifications.delete(target, signal_suffix(CANCEL_SIGNAL))
+    pending = handover.pending
+    if is_unfinished:  # it has adopted all requests for results, except for timers
+        pending = [entry for entry in pending if entry.type == MessageType.SLEEP_COMMAND]
+    return wait_again(context, target, handover.spec, entries, pending)

@@ -1,7 +1,7 @@
 """Admits calls with a unique key: they join the invocation that holds it, or replace it.
 
 As with gathered calls, every caller is attached to the run and can leave it
-(``coalesced_callers.py``). ``lifecycle`` passes the key on when its holder ends.
+(``coalesced_callers.py``). ``key_holders.py`` passes the key on when its holder ends.
 """
 
 from msgspec.structs import replace
@@ -12,12 +12,12 @@ from perdure.engine.commands.actions import Accepted, Existing, Rejected
 from perdure.engine.commands.commands import Complete, Invoke
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.admission import accept, describe_existing
+from perdure.engine.invocations.callers import encode_completion
+from perdure.engine.invocations.cancellation import cancel, is_cancelling
 from perdure.engine.invocations.coalescing import add_caller
-from perdure.engine.invocations.lifecycle import cancel, encode_completion
 from perdure.engine.outcomes import CANCELED
 from perdure.engine.tables.coalescing import CoalescingOptions
-from perdure.engine.tables.invocations import FROM_SERVICES, Failure, Spec
-from perdure.engine.tables.journal import signal_suffix
+from perdure.engine.tables.invocations import FROM_SERVICES, CancelReason, Failure
 from perdure.engine.tables.keys import timer_key
 from perdure.engine.tables.timers import TimerKind
 from perdure.engine.tables.unique import KeyHolder, OnConflict
@@ -62,39 +62,26 @@ def accept_unique_call(
     return Accepted(row.spec.execute_at_ms, run)
 
 
-def is_key_held(context: ApplyContext, spec: Spec) -> bool:
-    """Returns whether a rerun of a completed invocation would overlap another run of its key."""
-    return bool(spec.unique) and context.store.unique.get(spec.unique) is not None
-
-
-def take_key(context: ApplyContext, rerun: InvocationId, spec: Spec) -> None:
-    """Gives a rerun the free key of the original invocation, if that had one."""
-    if spec.unique:
-        context.store.unique.put(spec.unique, KeyHolder(rerun))
-        add_caller(context, rerun, None)  # so that callers who join and leave don't cancel it
-
-
 def _resolve_conflict(
     context: ApplyContext, command: Invoke, options: CoalescingOptions, holder: KeyHolder
 ) -> InvocationId:
     """Returns the run that a call joins, or makes the call the holder's successor."""
     store = context.store
-    cancel_signal = store.notifications.get(holder.run, signal_suffix(notifications.CANCEL_SIGNAL))
     # A run that sends its own next one neither joins nor cancels itself, nor replaces a newer call.
-    may_go_on = cancel_signal is None and not _is_from(command, holder.run)
-    replaces = options.on_conflict == OnConflict.REPLACE and not _is_from(command, holder.run)
+    is_own = _is_from(command, holder.run)
+    replaces = options.on_conflict == OnConflict.REPLACE and not is_own
     if holder.successor is not None:
         if not replaces:
             return holder.successor
-        cancel(context, holder.successor)
-    elif may_go_on and not replaces:
+        cancel(context, holder.successor, CancelReason.REPLACED)
+    elif not (replaces or is_own or is_cancelling(store, holder.run)):
         return holder.run
     due_ms = command.execute_at_ms or context.now_ms
     accept(context, replace(command, sink=None, execute_at_ms=due_ms))
     store.timers.delete(timer_key(due_ms, TimerKind.START, command.id, 0))
     store.unique.put(options.group, KeyHolder(holder.run, command.id))
-    if may_go_on and replaces:  # a second signal would interrupt its cleanup
-        cancel(context, holder.run)
+    if replaces:
+        cancel(context, holder.run, CancelReason.REPLACED, is_awaited=True)
     return command.id
 
 

@@ -4,11 +4,12 @@
 | --- | --- | --- |
 | ``invocations`` | id | ``Invocation`` |
 | ``statuses`` | status, creation time, id | session if invoked, else 0 |
+| ``outcomes`` | outcome, creation time, id | 0, for completed invocations that didn't succeed |
 | ``results`` | id | ``Result``, as long as the completion is retained |
 | ``attachers`` | id, caller, completion id | ``CallerSink`` of a further caller that waits |
 | ``targets`` | service and key, creation time, id | 0 |
 
-``statuses`` and ``targets`` are the indexes for queries.
+``statuses``, ``outcomes`` and ``targets`` are the indexes for queries.
 """
 
 from enum import IntEnum
@@ -82,6 +83,18 @@ SOURCE_NAMES: dict[int, SourceName] = {
 """The kinds as SQL and the admin API show them."""
 
 
+class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Identifies a run among all reruns of an invocation.
+
+    Attributes:
+        origin: The invocation that the first rerun was made from.
+        accepted_lsn: The run, or 0 if it isn't a rerun.
+    """
+
+    origin: InvocationId
+    accepted_lsn: int
+
+
 class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The origin of an invocation.
 
@@ -90,12 +103,21 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
         target: That invocation's target, the schedule's name, or the subscription's ID.
         request: A random number that identifies an ingress request whose command may be appended
             twice, or 0 if the invocation ID is enough to detect that.
+        lineage: The run that made the call, if ``invocation`` is not enough to tell: either the
+            caller is a rerun, or this is the rerun of a workflow that a handler had started.
     """
 
     kind: int
     invocation: InvocationId | None = None
     target: str | None = None
     request: int = 0
+    lineage: Lineage | None = None
+
+    def caller_lineage(self) -> Lineage | None:
+        """Returns the run that made the call, or None if it didn't come from a handler."""
+        if self.lineage is None and self.kind in FROM_SERVICES and self.invocation is not None:
+            return Lineage(self.invocation, 0)
+        return self.lineage
 
 
 class SinkType(IntEnum):
@@ -167,7 +189,8 @@ class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     They are either copied by a restart, or are the input and any signals that arrived early.
 
     ``seed_of`` is the invocation whose random seed it uses. For a sticky handler, ``host`` is where
-    the steps in those entries ran.
+    the steps in those entries ran. After a rerun of an unfinished invocation, ``adopted`` lists the
+    earlier runs whose results still count, each as its accepted LSN and its last kept completion.
     """
 
     journal_length: int
@@ -175,6 +198,7 @@ class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     pin: Pin | None
     seed_of: InvocationId
     host: str = ""
+    adopted: tuple[tuple[int, int], ...] = ()
 
 
 class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -226,6 +250,38 @@ class RunningSteps(msgspec.Struct, frozen=True, array_like=True, gc=False):
     report: bytes
 
 
+class CancelReason(IntEnum):
+    """Why an invocation was cancelled."""
+
+    REQUESTED = 0
+    """Someone named this invocation. Only such a request can interrupt its cleanup."""
+    BULK = 1
+    """A bulk operation selected it."""
+    PARENT = 2
+    """Its caller no longer waits for it."""
+    DEADLINE = 3
+    REPLACED = 4
+    """A newer call has the same unique key."""
+    ABANDONED = 5
+    """All calls that shared it have left."""
+    SCHEDULE = 6
+    """The next run of its schedule is due."""
+
+
+class Cancellation(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The first request to cancel an invocation.
+
+    Attributes:
+        reason: A ``CancelReason``.
+        is_awaited: A replacement waits for the cleanup. The invocation then ends only after the
+            calls that it has cancelled.
+    """
+
+    reason: int
+    requested_at_ms: int
+    is_awaited: bool = False
+
+
 class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Progress of an invocation that has started.
 
@@ -244,6 +300,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     has_attachers: bool
     steps: RunningSteps | None = None
     host: str = ""
+    cancellation: Cancellation | None = None
 
 
 class Scheduled(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
@@ -305,11 +362,20 @@ class Paused(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
     progress: Progress
 
 
+class InvocationOutcome(IntEnum):
+    """How an invocation ended."""
+
+    SUCCEEDED = 1
+    FAILED = 2
+    CANCELLED = 3
+    KILLED = 4
+
+
 class Completed(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
     """The invocation has ended. While retained, its result is in ``results``.
 
     ``journal_length`` is 0 if the journal was deleted. ``rerun_as`` is the invocation's latest
-    rerun or restart.
+    rerun or restart. ``outcome`` is 0 before apply version 7, so read it with ``outcome_of``.
     """
 
     spec: Spec
@@ -317,6 +383,7 @@ class Completed(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
     completed_at_ms: int
     is_success: bool
     rerun_as: InvocationId | None = None
+    outcome: int = 0
 
 
 class Queued(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
@@ -413,6 +480,11 @@ def status_key(status: Status, created_at_ms: int, invocation: InvocationId) -> 
     return _STATUS_BYTES[status] + created_at_ms.to_bytes(8) + invocation
 
 
+def outcome_key(outcome: int, created_at_ms: int, invocation: InvocationId) -> bytes:
+    """Returns an invocation's key in ``outcomes``, which sorts by outcome, then by time."""
+    return outcome.to_bytes(1) + created_at_ms.to_bytes(8) + invocation
+
+
 def split_status_key(key: bytes) -> tuple[Status, int, InvocationId]:
     """Returns status, creation time in ms, and invocation of a key in ``statuses``."""
     return _STATUSES[key[0]], int.from_bytes(key[1:9]), InvocationId(key[9:])
@@ -442,6 +514,11 @@ def object_of(spec: Spec) -> bytes:
 def lock_of(spec: Spec) -> bytes:
     """Returns the object or unique key that an invocation holds while it runs, or nothing."""
     return object_of(spec) if spec.target.kind == HandlerKind.EXCLUSIVE else spec.unique
+
+
+def origin_of(invocation: InvocationId, spec: Spec) -> InvocationId:
+    """Returns the invocation that a chain of reruns began with, which may be this one."""
+    return InvocationId(spec.run.origin) if spec.run is not None and spec.run.origin else invocation
 
 
 def target_key(target: Target, created_at_ms: int, invocation: InvocationId) -> bytes:

@@ -5,6 +5,7 @@
 | ``locks`` | group | ``Lock`` |
 | ``inbox`` | group, u64 sequence | ``Waiting`` |
 | ``state`` | group, state key | ``StateEntry`` |
+| ``initial_state`` | id of a workflow's run, state key | ``InitialValue`` |
 | ``promises`` | group, name | ``Promise`` |
 | ``listeners`` | group, hash of a promise's name, caller, completion id | ``CallerSink`` |
 | ``names`` | group | ``ObjectNames``, if the group ends in a hash |
@@ -64,11 +65,19 @@ class StateEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     value: bytes
 
 
+class InitialValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The value that a state key had when a workflow last continued as new, if it had one."""
+
+    key: bytes
+    value: bytes | None
+
+
 class Promise(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A workflow's promise. Callers that wait for its result are in ``listeners``."""
 
     name: str
     result: Result | None
+    completed_lsn: int = 0
 
 
 class ObjectNames(msgspec.Struct, frozen=True, array_like=True, gc=False):

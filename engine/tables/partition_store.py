@@ -31,7 +31,14 @@ from perdure.engine.tables.meta import (
     Meta,
     read_meta,
 )
-from perdure.engine.tables.objects import Lock, ObjectNames, Promise, StateEntry, Waiting
+from perdure.engine.tables.objects import (
+    InitialValue,
+    Lock,
+    ObjectNames,
+    Promise,
+    StateEntry,
+    Waiting,
+)
 from perdure.engine.tables.pools import Pool, PoolMember, PoolTicket
 from perdure.engine.tables.rule_table import RuleTable
 from perdure.engine.tables.schedules import Schedule, ScheduleRun
@@ -103,6 +110,7 @@ class PartitionStore(Layers):
 
         self.invocations: Rows[Invocation] = Rows(self, TableId.INVOCATIONS, Invocation)
         self.statuses: Rows[int] = Rows(self, TableId.STATUSES, int)
+        self.outcomes: Rows[int] = Rows(self, TableId.OUTCOMES, int)
         self.targets: Rows[int] = Rows(self, TableId.TARGETS, int)
         self.labels: Rows[int] = Rows(self, TableId.LABELS, int)
         self.invoked = InvokedIndex(self, self.statuses)
@@ -111,9 +119,12 @@ class PartitionStore(Layers):
         self.journal = JournalTable(self)
         self.notifications: Groups[int] = Groups(self, TableId.NOTIFICATIONS, int)
         self.events: Groups[Event] = Groups(self, TableId.EVENTS, Event)
+        self.late_awakeables: Groups[bytes] = Groups(self, TableId.LATE_AWAKEABLES, bytes)
+        self.awakeable_forwards: Groups[int] = Groups(self, TableId.AWAKEABLE_FORWARDS, int)
         self.locks: Rows[Lock] = Rows(self, TableId.LOCKS, Lock)
         self.inbox: Groups[Waiting] = Groups(self, TableId.INBOX, Waiting)
         self.state: Groups[StateEntry] = Groups(self, TableId.STATE, StateEntry)
+        self.initial_state: Groups[InitialValue] = Groups(self, TableId.INITIAL_STATE, InitialValue)
         self.promises: Groups[Promise] = Groups(self, TableId.PROMISES, Promise)
         self.listeners: Groups[CallerSink] = Groups(self, TableId.LISTENERS, CallerSink)
         self.names: Rows[ObjectNames] = Rows(self, TableId.NAMES, ObjectNames)

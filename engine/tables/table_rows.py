@@ -66,6 +66,10 @@ class TableId(IntEnum):
     LABELS = 47
     UNIQUE = 49
     SCRUBS = 50
+    OUTCOMES = 51
+    LATE_AWAKEABLES = 52
+    AWAKEABLE_FORWARDS = 53
+    INITIAL_STATE = 54
 
 
 # Tables whose keys or groups are invocation ids.
@@ -81,6 +85,9 @@ _OF_INVOCATIONS = frozenset(
         TableId.POOL_TICKETS,
         TableId.JOINED,
         TableId.CHUNK_ROOTS,
+        TableId.LATE_AWAKEABLES,
+        TableId.AWAKEABLE_FORWARDS,
+        TableId.INITIAL_STATE,
     }
 )
 TABLE_COUNT = max(TableId) + 1

@@ -79,6 +79,8 @@ POOL_TICKET_COUNTER = b"ticket"
 """Key of the last number of a ticket for shared pools."""
 POOLS_TO_SCAN = b"pools"
 """Key of the LSN since which all pools must be looked at, if they must."""
+UNINDEXED_OUTCOMES = b"outcomes"
+"""Key of the latest creation time of an invocation that may be missing from ``outcomes``."""
 RESULT_REQUESTS = b"ask"
 
 

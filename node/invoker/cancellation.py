@@ -13,7 +13,6 @@ from perdure.engine.commands.effects import Append, Effect, Fail
 from perdure.engine.invocations.coalesced_callers import run_of_call
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.outcomes import CANCELED
-from perdure.engine.outcomes import outcome_of as outcome_of
 from perdure.engine.tables.invocations import Invoked, Progress
 from perdure.engine.tables.journal import (
     AttemptFailure,
@@ -73,7 +72,7 @@ def end_cancelled(
     """
     row = store.invocations.get(invocation)
     assert isinstance(row, Invoked)
-    effects = [*_cancel_calls(store, invocation, row.progress), Fail(CANCELED, failure)]
+    effects = [*_cancel_calls(store, invocation, row.progress), Fail(CANCELED, failure, True)]
     return [batch for batch, _ in batches(effects, [False] * len(effects))]
 
 
@@ -99,7 +98,10 @@ def _cancel_calls(
         result = completion_suffix(call.result_completion_id)
         if child is not None and store.notifications.get(invocation, result) is None:
             signal = pb.SendSignalCommandMessage(
-                target_invocation_id=format_invocation_id(child), idx=CANCEL_SIGNAL, void=pb.Void()
+                target_invocation_id=format_invocation_id(child),
+                idx=CANCEL_SIGNAL,
+                void=pb.Void(),
+                is_propagated=True,
             )
             effects.append(Append(int(MessageType.SEND_SIGNAL_COMMAND), signal.SerializeToString()))
     return effects

@@ -37,7 +37,7 @@ from perdure.engine.commands.effects import (
     Yield,
 )
 from perdure.engine.hook_events import RETRYING
-from perdure.engine.invocations.deadlines import has_begun
+from perdure.engine.invocations.cancellation import has_begun
 from perdure.engine.outcomes import DEADLINE_EXCEEDED
 from perdure.engine.tables.invocations import Invocation, Invoked, Pin, Worker
 from perdure.engine.tables.journal import AttemptFailure
@@ -229,7 +229,7 @@ class InvocationSession:
         steps, is_behind, is_unresponsive = None, False, False
         if self._owners is not None and (row := self.ports.store.invocations.get(self.id)):
             steps = self._owners.steps_of(self.id, row)
-            is_behind = self.is_held_back and self._owners.is_waiting_for_stop(row)
+            is_behind = self.is_held_back and self._owners.is_waiting_for_stop(self.id, row)
             if steps is not None and steps.worker is not None:
                 is_unresponsive = not self._owners.workers.is_responsive(steps.worker.id)
         return SessionStatistics(
@@ -314,7 +314,7 @@ class InvocationSession:
         if not has_fired and self.ports.clock.now_ms() < deadline_ms:
             return False
         if not has_begun(store, self.id, row):
-            self._record_end(AttemptEnd.FAILED, [Fail(DEADLINE_EXCEEDED)], None)
+            self._record_end(AttemptEnd.FAILED, [Fail(DEADLINE_EXCEEDED, None, True)], None)
             return True
         if not has_fired:
             self._retry_in(_REJECTED_RETRY_MS)  # the cancel signal ends this wait

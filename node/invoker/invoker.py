@@ -179,7 +179,7 @@ class Invoker:
             steps = owners.steps_of(invocation, None) or steps
             worker = session.find_worker() if session is not None else None
             if worker := worker or (steps.worker if steps is not None else None):
-                owners.stop_steps(worker, invocation, lock)
+                owners.stop_run(worker, invocation, lock)
             owners.forget(invocation)
         if session is not None:
             session.abort()

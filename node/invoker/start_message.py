@@ -5,6 +5,7 @@ from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import format_labels
 from perdure.engine.commands.apply_version import POOL_HOLDS, RUNS
 from perdure.engine.objects import first_state_entries, get_state
+from perdure.engine.outcomes import cancellation_of, is_expired
 from perdure.engine.tables.invocations import Completed, Spec, Started, object_of
 from perdure.engine.tables.objects import StateEntry
 from perdure.engine.tables.partition_store import PartitionStore
@@ -56,7 +57,7 @@ def start_frame(
         start.step_report = step_report
     if route.takes_stream_frames:
         start.labels = format_labels(row.spec.labels) if row.spec.labels else ""
-        if row.spec.deadline_ms:
+        if row.spec.deadline_ms and _will_expire(store, id, row):
             start.deadline_ms = row.spec.deadline_ms
     if row.spec.unique:
         start.is_unique = True
@@ -70,6 +71,12 @@ def start_frame(
             if row.spec.flow.limit_key:
                 start.limit_key = row.spec.flow.limit_key
     return encode_frame(MessageType.START, start.SerializeToString())
+
+
+def _will_expire(store: PartitionStore, id: InvocationId, row: Started | Completed) -> bool:
+    """Returns whether the deadline will still send a cancel signal, which the SDK waits for."""
+    is_cancelling = cancellation_of(store, id, row.spec, row.progress) is not None
+    return not is_cancelling and not is_expired(store, id, row.spec)
 
 
 def _seed(id: InvocationId, spec: Spec) -> int:

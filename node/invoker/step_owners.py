@@ -24,6 +24,7 @@ from perdure.engine.tables.invocations import (
     RunningSteps,
     Worker,
     lock_of,
+    origin_of,
 )
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.concurrency_limiter import QueuedStart
@@ -108,7 +109,7 @@ class StepOwners:
 
         ``is_remote``: the handler runs in workers, which may have outlived the previous leader.
         """
-        if self._stops and (lock := lock_of(row.spec)) in self._stops:
+        if self._stops and (lock := _exclusion_key(invocation, row)) in self._stops:
             return _enqueue(self._awaiting_stops.setdefault(lock, []), start)
         owner = self._owners.get(invocation)
         steps = row.progress.steps if owner is None else owner.steps
@@ -119,8 +120,8 @@ class StepOwners:
             return None
         if self._awaiting_claims is None or not is_remote:
             return None
-        # A new invocation has no steps yet, but a killed one may still be stopping under its lock.
-        if row.session <= self._takeover_lsn or lock_of(row.spec):
+        # A new run has no steps yet, but a killed one with its key may still be stopping.
+        if row.session <= self._takeover_lsn or lock_of(row.spec) or row.spec.run is not None:
             return _enqueue(self._awaiting_claims, start)
         return None
 
@@ -183,16 +184,25 @@ class StepOwners:
             self._stops[lock] = self._stops.get(lock, 0) + 1
         self.workers.stop_steps(worker, invocation, partial(self._on_stopped, lock))
 
+    def stop_run(self, worker: Worker, invocation: InvocationId, lock: bytes = b"") -> None:
+        """Stops the steps of a run that has ended. They hold back its reruns, too.
+
+        ``lock`` is needed only if the invocation may have left no record.
+        """
+        row = self._store.invocations.get(invocation)
+        self.stop_steps(
+            worker, invocation, lock if row is None else _exclusion_key(invocation, row)
+        )
+
     def stop_remaining(self, invocation: InvocationId) -> None:
         """Does the same for an invocation that is about to fail, if it has running steps."""
-        row = self._store.invocations.get(invocation)
-        steps = self.steps_of(invocation, row)
-        if row is not None and steps is not None and steps.worker is not None:
-            self.stop_steps(steps.worker, invocation, lock_of(row.spec))
+        steps = self.steps_of(invocation, self._store.invocations.get(invocation))
+        if steps is not None and steps.worker is not None:
+            self.stop_run(steps.worker, invocation)
 
-    def is_waiting_for_stop(self, row: Invocation) -> bool:
-        """Returns whether a step of an earlier invocation of the same object has yet to end."""
-        return lock_of(row.spec) in self._stops
+    def is_waiting_for_stop(self, invocation: InvocationId, row: Invocation) -> bool:
+        """Returns whether a step of an earlier run, or of one with its key, has yet to end."""
+        return _exclusion_key(invocation, row) in self._stops
 
     # --- Private ----------------------------------------------------------------------------------
 
@@ -224,7 +234,7 @@ class StepOwners:
     def _on_claim(self, worker: Worker, invocation: InvocationId) -> None:
         row = self._store.invocations.get(invocation)
         if row is None or isinstance(row, Completed):
-            self.stop_steps(worker, invocation, b"" if row is None else lock_of(row.spec))
+            self.stop_run(worker, invocation)
             return
         steps = self.steps_of(invocation, row)
         owner = self._running_on(invocation)
@@ -250,6 +260,11 @@ class StepOwners:
         waiting, self._awaiting_claims = self._awaiting_claims, None
         for queued in waiting or ():
             queued.start()
+
+
+def _exclusion_key(invocation: InvocationId, row: Invocation) -> bytes:
+    """Returns what an invocation shares with all those whose steps mustn't overlap with its own."""
+    return lock_of(row.spec) or origin_of(invocation, row.spec)
 
 
 def _enqueue(queue: list[QueuedStart], start: Callable[[], None]) -> QueuedStart:

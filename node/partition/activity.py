@@ -18,15 +18,13 @@ from perdure.engine.commands.commands import Announce, Command, Complete, FireTi
 from perdure.engine.commands.erasure_commands import ScheduleScrub
 from perdure.engine.tables.invocations import (
     Completed,
-    Failure,
     Inboxed,
     Invocation,
-    Result,
+    InvocationOutcome,
     Scheduled,
 )
 from perdure.engine.tables.keys import index_suffix, split_timer_key
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.invoker.cancellation import outcome_of
 from perdure.node.partition.change_feed import ChangeFeed, Topic
 from perdure.node.partition.invocation_history import EndedInvocation, InvocationHistory
 from perdure.node.partition.invocation_phases import (
@@ -168,10 +166,5 @@ def _ended(store: PartitionStore, action: InvocationEnded) -> EndedInvocation:
         at_ms,
         max(at_ms - due_at_ms, 0),
         max(started_at_ms - due_at_ms, 0),
-        _has_failed(action.result),
+        action.outcome is InvocationOutcome.FAILED,
     )
-
-
-def _has_failed(result: Result) -> bool:
-    """Returns whether an invocation failed by itself: it wasn't cancelled or killed."""
-    return isinstance(result, Failure) and outcome_of(result.code, result.message) == "failed"

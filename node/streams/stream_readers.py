@@ -12,7 +12,8 @@ import msgspec
 from perdure.core.errors import PerdureError
 from perdure.core.limits import STREAM_EVENT_PAUSE_MS
 from perdure.engine.commands.stream_commands import StreamOutcome, StreamResult
-from perdure.engine.invocations.invocation_streams import outcome_of
+from perdure.engine.invocations.invocation_streams import OUTCOME_WORDS
+from perdure.engine.outcomes import outcome_of
 from perdure.engine.streams.chunks import standing
 from perdure.engine.tables.invocations import Completed
 from perdure.engine.tables.partition_store import PartitionStore
@@ -363,8 +364,7 @@ class StreamReaders:
             return None
         if not isinstance(row, Completed):
             return StreamResponse(StreamResult.DONE, JSON, is_end=True)
-        result = self._store.results.get(owner[0])
-        outcome = outcome_of(result) if result is not None else ""
+        outcome = OUTCOME_WORDS[outcome_of(row, self._store.results.get(owner[0]))]
         return StreamResponse(StreamResult.DONE, JSON, is_closed=True, is_end=True, outcome=outcome)
 
     def _find(self, key: bytes) -> Stream | None:

@@ -77,7 +77,7 @@ class Call(_Awaited[R]):
             return super().cancel(msg)
         self._is_cancelled = True
         if self._callee is not None:
-            _record(self._invocation, commands.cancel(self._callee))
+            _record(self._invocation, commands.cancel(self._callee, is_propagated=True))
         else:
             self._invocation.unsent_cancels += 1
         return super().cancel(msg)
@@ -86,7 +86,7 @@ class Call(_Awaited[R]):
         self._callee = notification.content.decode()
         if self._is_cancelled:
             self._invocation.unsent_cancels -= 1
-            _record(self._invocation, commands.cancel(self._callee))
+            _record(self._invocation, commands.cancel(self._callee, is_propagated=True))
 
 
 class Sent(Generic[R]):

@@ -94,7 +94,7 @@ def awakeable(kind: type[T]) -> Awakeable[T]:
     invocation = current()
     number = invocation.journal.next_signal()
     made: Awakeable[T] = Awakeable(invocation.loop, None, number)
-    raw = invocation.start.id + number.to_bytes(4)
+    raw = (invocation.part_id or invocation.start.id) + number.to_bytes(4)
     made.id = f"sign_1{urlsafe_b64encode(raw).decode().rstrip('=')}"
     read = partial(read_signal, codec_for(kind, Use.SIGNAL), f"awakeable {made.id}")
     invocation.expect_signal_into(made, read)

@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from types import TracebackType
 from typing import Any, ParamSpec, Self
@@ -28,6 +29,9 @@ class Saga:
     ``TerminalError`` or ``StepFailed``, and the error is then re-raised. A retryable error doesn't
     trigger them, because the handler will resume where it left off, unless it is cancelled in the
     meantime.
+
+    A cancellation that arrives during the compensations is delivered after them. Only a second
+    explicit cancellation, a kill or an ``asyncio.timeout`` around the block interrupts them.
     """
 
     def __init__(self) -> None:
@@ -58,26 +62,46 @@ class Saga:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for undo in self.take(error):
-            result = undo()
-            if inspect.isawaitable(result):
-                await result
+        with self._compensating(error) as compensations:
+            for undo in compensations:
+                result = undo()
+                if inspect.isawaitable(result):
+                    await result
 
-    def take(self, error: BaseException | None) -> Iterator[Callable[[], Any]]:
-        """Yields the compensations to run after an error, in reverse order."""
+    @contextmanager
+    def _compensating(self, error: BaseException | None) -> Iterator[Iterator[Callable[[], Any]]]:
+        """Provides the compensations to run after an error, and shields them from cancellation."""
         if error is None or not self._undo or find_continuation(error):
+            yield iter(())
             return
         is_final = _is_final(error)
         if not is_final and not _is_cancelled():
+            yield iter(())
             return
-        if is_in_handler():  # a rerun must not retain what is undone now
-            invocation = running_invocation()
-            invocation.undone += ((self._first_command, invocation.journal.last_command + 1),)
-        while self._undo:
-            yield self._undo.pop()
+        with _shielded(self._first_command):
+            yield self._pop_compensations()
         if not is_final:
             current().cancel()
             raise asyncio.CancelledError from error
+
+    def _pop_compensations(self) -> Iterator[Callable[[], Any]]:
+        while self._undo:
+            yield self._undo.pop()
+
+
+@contextmanager
+def _shielded(first_command: int) -> Iterator[None]:
+    if not is_in_handler():
+        yield
+        return
+    invocation = running_invocation()
+    # A rerun must not retain what is undone now.
+    invocation.undone += ((first_command, invocation.journal.last_command + 1),)
+    invocation.raise_shield()
+    try:
+        yield
+    finally:
+        invocation.lower_shield()
 
 
 def _is_final(error: BaseException) -> bool:
@@ -98,4 +122,4 @@ def _is_cancelled() -> bool:
 
     The handler fails before its next ``await``, so it would otherwise never see the cancellation.
     """
-    return is_in_handler() and current().journal.take_cancel()
+    return is_in_handler() and current().take_cancel()

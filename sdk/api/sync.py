@@ -515,7 +515,8 @@ class Saga(sagas.Saga):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for undo in self.take(error):
-            result = undo()
-            if inspect.isawaitable(result):
-                wait(result)
+        with self._compensating(error) as compensations:
+            for undo in compensations:
+                result = undo()
+                if inspect.isawaitable(result):
+                    wait(result)

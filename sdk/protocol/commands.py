@@ -23,7 +23,7 @@ _ENDING = 1000
 _WAKE_UP_TIME = 1
 _CALLED_AT = 1000  # perdure's SDK only. Servers store a command as it is, and replay it
 _COMPLETION_VALUE, _COMPLETION_FAILURE = 2, 3  # of a promise or awakeable
-_SIGNAL_NUMBER, _SIGNAL_NAME = 2, 3
+_SIGNAL_NUMBER, _SIGNAL_NAME, _IS_PROPAGATED = 2, 3, 1000
 _SERVICE, _HANDLER, _PARAMETER, _INVOKE_TIME = 1, 2, 3, 4
 
 
@@ -256,9 +256,11 @@ def signal(target: str, name: str, result: bytes | Failure) -> Command:
     return Command(MessageType.SEND_SIGNAL_COMMAND, payload + content)
 
 
-def cancel(target: str) -> Command:
+def cancel(target: str, is_propagated: bool = False) -> Command:
+    """``is_propagated``: the caller has stopped waiting, which never interrupts cleanup."""
     payload = wire.text(_SUBJECT, target) + wire.number(_SIGNAL_NUMBER, CANCEL_SIGNAL)
-    return Command(MessageType.SEND_SIGNAL_COMMAND, payload + wire.data(wire.VOID, b""))
+    mark = wire.number(_IS_PROPAGATED, 1) if is_propagated else b""
+    return Command(MessageType.SEND_SIGNAL_COMMAND, payload + wire.data(wire.VOID, b"") + mark)
 
 
 def eager_get(key: str, content: bytes | None) -> Command:

@@ -79,7 +79,6 @@ class Journal:
 
     _awaited_command = 0  # see ``call_after``
     _on_command: Callable[[], None] | None = None
-    has_taken_cancel = False  # a cancellation was taken out of order
     before_new_command: "Callable[[Journal], None] | None" = None
 
     def __init__(self, version: int) -> None:
@@ -248,9 +247,14 @@ class Journal:
         for notification in self.notifications:
             if notification.signal == CANCEL_SIGNAL:
                 self._take_early(notification)
-                self.has_taken_cancel = True
                 return True
         return False
+
+    def put_back_cancel(self) -> None:
+        """Makes a cancellation that was held back the next notification."""
+        self.notifications.appendleft(Notification(None, CANCEL_SIGNAL, VOID, b""))
+        if self._known_notifications:
+            self._known_notifications += 1
 
     def _take_early(self, notification: Notification) -> Notification:
         self.notifications.remove(notification)

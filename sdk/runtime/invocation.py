@@ -78,8 +78,12 @@ class Invocation:
     _progress_sent_at = -inf
     _long_timer = -1  # the completion id of the latest one
     part_seed: int | None = None  # overrides the random seed in the Start message
+    part_id = b""  # overrides the invocation's id in awakeables
     next_declaration: str | None = None  # of the next run's input, if the handler continues as new
     undone: tuple[tuple[int, int], ...] = ()  # compensated by sagas: see ``Ending``
+    _shields = 0  # the number of sagas that are compensating
+    _holds_cancel = False  # a cancellation waits for them
+    _cancels_seen = 0  # cancel signals, including any that earlier runs received
     _received: Counter[int | str] | None = None  # signals that were delivered, by name
 
     def __init__(
@@ -139,8 +143,7 @@ class Invocation:
     def expects_cancel(self) -> bool:
         """True if the deadline has passed, and the server's cancellation has yet to arrive."""
         is_expired = 0 < self.start.deadline_ms <= self.clock.now_ms()
-        is_cancelled = self._is_cancelled or self.journal.has_taken_cancel
-        return is_expired and not is_cancelled and not self.is_over
+        return is_expired and not (self._is_cancelled or self._holds_cancel or self.is_over)
 
     @property
     def description(self) -> str:
@@ -447,6 +450,50 @@ class Invocation:
         if self._task not in (None, asyncio.current_task()) and not self.loop.is_paused:
             self._task.cancel()
 
+    def take_cancel(self) -> bool:
+        """Consumes a cancellation ahead of its delivery, and returns whether there was one."""
+        while self.journal.take_cancel():
+            if not self._is_obsolete_cancel():
+                self._is_cancelled = True
+                return True
+        return False
+
+    def raise_shield(self) -> None:
+        """Holds back a first cancellation until ``lower_shield``, so that cleanup can finish."""
+        self._shields += 1
+
+    def lower_shield(self) -> None:
+        """Delivers a cancellation that was held back, the next time that the handler waits."""
+        self._shields -= 1
+        if self._holds_cancel and not self._shields:
+            self._holds_cancel = False
+            self.journal.put_back_cancel()
+
+    def _on_cancel_signal(self) -> None:
+        if self._is_obsolete_cancel():
+            return
+        # The server sends a second signal only for an explicit request, which may interrupt.
+        is_shielded = self._shields and not (self._is_cancelled or self._holds_cancel)
+        # Earlier releases interrupted the compensation, so the journal records the decision.
+        if is_shielded and self.record_if_new("defer cancellation", lambda: b"true") is not None:
+            self._holds_cancel = True
+            self._cancels_seen -= 1  # it is counted when it is put back
+            return
+        if self._holds_cancel:
+            self._holds_cancel = False
+            self._cancels_seen += 1
+            self._count_signal(CANCEL_SIGNAL)
+        self.cancel()
+
+    def _is_obsolete_cancel(self) -> bool:
+        """Counts a cancel signal. It is obsolete in a rerun that kept none of its effects."""
+        limits = self.start.run.earlier_cancels if self.start.run is not None else ()
+        number, self._cancels_seen = self._cancels_seen, self._cancels_seen + 1
+        if number < len(limits) and self.journal.last_command >= limits[number]:
+            self._count_signal(CANCEL_SIGNAL)
+            return True
+        return False
+
     # --- Running ----------------------------------------------------------------------------------
 
     def drive(self) -> None:
@@ -587,7 +634,7 @@ class Invocation:
                 self.add_to_history(completion, found.content)
                 receive(found)
         elif signal == CANCEL_SIGNAL:
-            self.cancel()
+            self._on_cancel_signal()
         elif signal is not None:
             self._count_signal(signal)
             self.add_to_history(signal, notification.content)
@@ -635,6 +682,8 @@ class Invocation:
         self.journal.check_complete("the end of the handler")
         if self.runs_steps:
             self.loop.log_unseen_failures()
+        if self.next_declaration is not None:
+            self.steps.stop_all()  # the next run couldn't reach them
         self.has_ended = True
         self.journal.end(MessageType.END)
         self._unwind()

@@ -35,6 +35,7 @@ def enter_part(invocation: "Invocation") -> None:
     part = next(ahead, None)
     identity = part or run
     invocation.part_seed = identity.seed
+    invocation.part_id = part.invocation if part is not None else b""
     for purpose, generator in invocation.rngs.items():  # the handler may hold on to them
         generator.seed(f"{identity.seed} {purpose}")
     journal.last_signal = max(journal.last_signal, identity.last_awakeable)

@@ -143,6 +143,11 @@ class StepTable:
         if step is not None and completion not in self._unrecorded:
             step.cancel()
 
+    def stop_all(self) -> None:
+        """Cancels all steps that are still running."""
+        for completion in [*self.live.steps] if self.live is not None else ():
+            self.drop(completion)
+
     def end(self, completion: int, result: bytes | Failure) -> bool:
         """Sends a result to the server. Returns False if the handler doesn't wait for it."""
         step = self._running.pop(completion, None)

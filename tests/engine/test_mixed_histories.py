@@ -59,8 +59,8 @@ from perdure.engine.commands.effects import (
 )
 from perdure.engine.commands.erasure_commands import Erase, EraseState
 from perdure.engine.erasure import object_selector
+from perdure.engine.invocations.kept_entries import completion_ids
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL, input_entry
-from perdure.engine.invocations.runs import completion_ids
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import (

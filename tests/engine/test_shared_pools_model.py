@@ -18,6 +18,7 @@ from tests.engine.test_pools_model import _copy
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import InvariantViolation
 from perdure.engine import ruleset as engine_book
+from perdure.engine import state_machine
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.commands import (
     AdoptRules,
@@ -30,7 +31,6 @@ from perdure.engine.commands.commands import (
 )
 from perdure.engine.commands.effects import Fail, Suspend
 from perdure.engine.commands.pool_commands import AcquireSlot, ReleaseSlot, SlotDecision
-from perdure.engine.invocations import lifecycle
 from perdure.engine.pools import shared_pools
 from perdure.engine.pools.queue import PoolTree
 from perdure.engine.pools.rules import limit_of
@@ -257,7 +257,7 @@ def _ignore(*_: object) -> None:
     pass
 
 
-_APPLY_ANSWER = lifecycle.apply_slot_decision
+_APPLY_ANSWER = state_machine.apply_slot_decision
 
 
 def _any_ticket(context: ApplyContext, command: SlotDecision) -> None:
@@ -276,7 +276,7 @@ def _only_granted(context: ApplyContext, target: InvocationId, flow: FlowControl
 
 
 MUTANTS: dict[str, tuple[object, str, object]] = {
-    "an answer counts for its ticket only": (lifecycle, "apply_slot_decision", _any_ticket),
+    "an answer counts for its ticket only": (state_machine, "apply_slot_decision", _any_ticket),
     "requests without an answer are withdrawn": (
         ApplyContext,
         "leave_shared_pools",

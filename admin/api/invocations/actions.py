@@ -32,7 +32,7 @@ from perdure.core.ids import (
 )
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import OperatorResult
-from perdure.engine.commands.apply_version import RUNS
+from perdure.engine.commands.apply_version import LIFECYCLE, RUNS
 from perdure.engine.commands.commands import (
     Cancel,
     Command,
@@ -47,6 +47,7 @@ from perdure.engine.commands.commands import (
     Resume,
 )
 from perdure.engine.tables.invocations import (
+    CancelReason,
     Completed,
     HandlerKind,
     Inboxed,
@@ -55,6 +56,7 @@ from perdure.engine.tables.invocations import (
     Paused,
     Pin,
     Scheduled,
+    Started,
     Suspended,
     Target,
 )
@@ -92,6 +94,11 @@ FROM_ENTRY = parameters.number(
     _JOURNAL_INDEX_MAX,
     0,
 )
+INTERRUPT = parameters.flag(
+    "interrupt",
+    "Allow an unfinished invocation, which is stopped and rerun under its own id. Needs "
+    "`from_step` or `from_entry`.",
+)
 MODE = parameters.choice("mode", "The action to perform.", ("cancel", "kill", "purge"), "cancel")
 HOST = parameters.text("host", "The new host. By default, the next attempt chooses one.")
 _DONE, _ACCEPTED = (
@@ -109,13 +116,18 @@ class Restarted(msgspec.Struct):
 # --- Actions ------------------------------------------------------------------------------------
 
 
-async def act(context: Context, target: InvocationId, verb: str) -> int:
+async def act(context: Context, target: InvocationId, verb: str, is_bulk: bool = False) -> int:
     """Applies one of ``VERBS``; returns 200 if it is done, 202 if it will be.
+
+    A bulk cancellation may also reach an invocation through its caller, so it never interrupts
+    cleanup.
 
     Raises:
         NotFound, Conflict: there is no such invocation; its state doesn't allow the verb.
     """
     command = VERBS[verb](target)
+    if is_bulk and isinstance(command, Cancel):
+        command = Cancel(target, CancelReason.BULK)
     verdict = await _propose(context, target, command)
     if verdict is OperatorResult.DONE:
         return 200
@@ -196,9 +208,12 @@ async def restart(
     fresh = make_invocation_id(
         partition_key_of(target), ulid(context.clock.now_ms(), context.entropy)
     )
-    outcome = await context.propose(
-        Restart(target, fresh, from_index, pin, *retention), partition_key_of(target)
-    )
+    command = Restart(target, fresh, from_index, pin, *retention)
+    if route is not None:
+        replay_pin = pin or (row.progress.pin if from_index else None)
+        serving = _serving_route(context, spec.target, replay_pin) or route
+        command = msgspec.structs.replace(command, keeps_awakeables=serving.takes_stream_frames)
+    outcome = await context.propose(command, partition_key_of(target))
     if outcome is OperatorResult.NOT_RESTARTABLE:
         raise Unprocessable(
             f"{text} can't be restarted from={from_index}: an earlier step has no result, or was "
@@ -216,10 +231,12 @@ async def rerun(
     point: str | int,
     deployment: str,
     is_retry: bool = False,
+    may_interrupt: bool = False,
 ) -> InvocationId | None:
-    """Reruns a completed invocation from a step's name or a journal index. Returns the run's id.
+    """Reruns an invocation from a step's name or a journal index. Returns the run's id.
 
-    With ``is_retry``, it returns None if the invocation has been rerun before.
+    With ``is_retry``, it returns None if the invocation has been rerun before. Without
+    ``may_interrupt``, the invocation must have completed.
 
     Raises:
         NotFound, TooEarly, Conflict, Unprocessable, Gone: it can't be rerun.
@@ -228,48 +245,69 @@ async def rerun(
     """
     context.gateway.check_version(RUNS, "reruns and retries")
     text, key = format_invocation_id(target), partition_key_of(target)
-    store = context.gateway.store(key)
-    row = _completed(store.invocations.get(target), text)
-    spec = row.spec
-    if is_retry and row.rerun_as is not None:
-        return None
+    row = context.gateway.store(key).invocations.get(target)
+    if may_interrupt and isinstance(row, Started):
+        context.gateway.check_version(LIFECYCLE, "reruns of unfinished invocations")
+    else:
+        row = _completed(row, text)
+        if is_retry and row.rerun_as is not None:
+            return None
     if not row.progress.journal_length:
         raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
-    cut = 1
-    if point != 0:
-        journal = [entry for _, entry in store.journal.scan(target)]
-        cut = find_cut(journal, find_step(journal, point) if isinstance(point, str) else point)
-    pin = _pin_to_restart_with(context, row, cut - 1, deployment)
-    if pin is None and cut > 1:
-        pin = row.progress.pin
-    catalogue, names = context.registry.catalogue, (spec.target.service, spec.target.handler)
-    if (route := catalogue.latest(*names)) is None:
-        raise Conflict(f"no deployment serves {spec.target.handler_name()}: register one")
-    serving = (catalogue.pinned(pin.deployment_id, *names) if pin else None) or route
-    if cut > 1:
-        _check_sdk(serving)
-    declared = spec.run.declared_input if spec.run is not None else None
-    fresh = target
-    if spec.target.kind != HandlerKind.WORKFLOW_RUN:
-        fresh = make_invocation_id(key, ulid(context.clock.now_ms(), context.entropy))
-    command = Rerun(
-        *(target, spec.accepted_lsn, fresh, cut, pin),
-        *route.effective.retention(spec.target.kind, False),
-        declared_input=declared or route.declared_input(spec.created_at_ms),
-        keeps_awakeables=serving.takes_stream_frames,
-        is_retry=is_retry,
-    )
-    outcome = await context.propose(command, key)
-    if is_retry and outcome in (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED):
+    command = _plan_rerun(context, target, row, point, deployment)
+    outcome = await context.propose(msgspec.structs.replace(command, is_retry=is_retry), key)
+    is_outdated = outcome in (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED)
+    if is_retry and is_outdated:
         return None  # another request was first
+    if command.interrupts and is_outdated:
+        raise Conflict(f"the run of {text} has just ended: look at it again before you rerun it")
     if outcome is OperatorResult.JOURNAL_TOO_SHORT:
         raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
     if outcome is OperatorResult.NOT_RESTARTABLE:
         raise Unprocessable(f"an earlier call of {text} never started: rerun from that call")
     if isinstance(outcome, OperatorResult):
         raise _rejection(target, "restart-as-new", outcome)
-    log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(fresh))
-    return fresh
+    log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(command.new_id))
+    return command.new_id
+
+
+def _plan_rerun(
+    context: Context,
+    target: InvocationId,
+    row: Started | Completed,
+    point: str | int,
+    deployment: str,
+) -> Rerun:
+    spec, key, cut = row.spec, partition_key_of(target), 1
+    if point != 0:
+        journal = [entry for _, entry in context.gateway.store(key).journal.scan(target)]
+        cut = find_cut(journal, find_step(journal, point) if isinstance(point, str) else point)
+    pin = _pin_to_restart_with(context, row, cut - 1, deployment)
+    if pin is None and cut > 1:
+        pin = row.progress.pin
+    route = context.registry.catalogue.latest(spec.target.service, spec.target.handler)
+    if route is None:
+        raise Conflict(f"no deployment serves {spec.target.handler_name()}: register one")
+    serving = _serving_route(context, spec.target, pin) or route
+    if cut > 1:
+        _check_sdk(serving)
+    declared = spec.run.declared_input if spec.run is not None else None
+    new_id, interrupts = target, not isinstance(row, Completed)
+    if spec.target.kind != HandlerKind.WORKFLOW_RUN and not interrupts:
+        new_id = make_invocation_id(key, ulid(context.clock.now_ms(), context.entropy))
+    return Rerun(
+        *(target, spec.accepted_lsn, new_id, cut, pin),
+        *route.effective.retention(spec.target.kind, False),
+        declared_input=declared or route.declared_input(spec.created_at_ms),
+        keeps_awakeables=serving.takes_stream_frames,
+        interrupts=interrupts,
+    )
+
+
+def _serving_route(context: Context, target: Target, pin: Pin | None) -> Route | None:
+    if pin is None:
+        return None
+    return context.registry.catalogue.pinned(pin.deployment_id, target.service, target.handler)
 
 
 def _check_sdk(route: Route) -> None:
@@ -366,7 +404,7 @@ async def move_invocation(context: Context, request: Request) -> Response:
     "/invocations/{id}/restart-as-new",
     permission=Permission.ACT,
     routing=by_invocation,
-    query=(FROM, FROM_STEP, FROM_ENTRY, DEPLOYMENT),
+    query=(FROM, FROM_STEP, FROM_ENTRY, DEPLOYMENT, INTERRUPT),
     errors=(400, 404, 409, 410, 422, 425, 501, 503),
 )
 async def restart_invocation(context: Context, request: Request) -> Restarted:
@@ -378,9 +416,12 @@ async def restart_invocation(context: Context, request: Request) -> Restarted:
     if given and given != [FROM.name]:
         step = request.get(FROM_STEP)
         point = request.get(FROM_ENTRY) if step is None else step
-        run = await rerun(context, target, point, choose(request.get(DEPLOYMENT), LATEST))
+        deployment = choose(request.get(DEPLOYMENT), LATEST)
+        run = await rerun(context, target, point, deployment, may_interrupt=request.get(INTERRUPT))
         assert run is not None, "only retries are skipped"
         return Restarted(format_invocation_id(run))
+    if request.get(INTERRUPT):
+        raise BadRequest("interrupt needs from_step, or from_entry=0 to rerun from the start")
     from_index = request.get(FROM)
     # Steps are replayed by the code that recorded them; the input alone fits any revision.
     usual = KEEP if from_index > 0 else LATEST
@@ -446,7 +487,10 @@ def _completed(row: Invocation | None, text: str) -> Completed:
         case Scheduled() | Inboxed():
             raise TooEarly(f"{text} has not started, so it can't be restarted")
         case _:
-            raise Conflict(f"{text} is still running or waiting: cancel or kill it first")
+            raise Conflict(
+                f"{text} is still running or waiting: cancel or kill it first, or rerun it with "
+                "the interrupt option"
+            )
 
 
 def _pin_to_resume_with(context: Context, target: InvocationId, deployment: str) -> Pin | None:
@@ -473,7 +517,7 @@ def _pin_to_resume_with(context: Context, target: InvocationId, deployment: str)
 
 
 def _pin_to_restart_with(
-    context: Context, row: Completed, from_index: int, deployment: str
+    context: Context, row: Started | Completed, from_index: int, deployment: str
 ) -> Pin | None:
     """Returns the deployment to restart with; None: the old one from a step on, else the latest."""
     pin = row.progress.pin

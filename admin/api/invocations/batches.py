@@ -190,7 +190,7 @@ async def apply_verb(
         elif verb == _START:
             await start(context, target)
         else:
-            await act(context, target, verb)
+            await act(context, target, verb, is_bulk=True)
         return text
 
     if verb in VERBS:  # a command, which is proposed to the partition's leader

@@ -19,11 +19,12 @@ from perdure.admin.invocation_status import ALIASES, STATUSES
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
 from perdure.core.labels import parse_labels
 from perdure.core.limits import LABELS_MAX
+from perdure.engine.outcomes import OUTCOME_NAMES, guess_outcome
 from perdure.engine.tables import invocations
-from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Scheduled
+from perdure.engine.tables.invocations import Completed, Failure, Inboxed, Invoked, Scheduled
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
-from perdure.node.invoker.cancellation import mask_numbers, outcome_of
+from perdure.node.invoker.cancellation import mask_numbers
 from perdure.node.streams.append_handler import SERVICE as STREAMS
 from perdure.node.streams.subscription_names import SERVICE as SUBSCRIPTIONS
 
@@ -179,9 +180,12 @@ def _completed_at_ms(invocation: Invocation) -> int | None:
 def _outcome(invocation: Invocation) -> str | None:
     if not isinstance(invocation.result, Outcome):
         return None
-    if invocation.result.kind == "success":
+    if isinstance(invocation.result.outcome, str):
+        return invocation.result.outcome
+    if invocation.result.kind == "success":  # the row is from a node of an earlier release
         return "succeeded"
-    return outcome_of(invocation.result.code or 0, invocation.result.message or "")
+    failure = Failure(invocation.result.code or 0, invocation.result.message or "")
+    return OUTCOME_NAMES[guess_outcome(failure)]
 
 
 def _error_text(invocation: Invocation) -> str:

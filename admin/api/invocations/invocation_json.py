@@ -16,6 +16,7 @@ from perdure.admin.api.invocations.running_steps import (
 from perdure.admin.api.invocations.status_reason import Reason
 from perdure.admin.invocation_status import PublicStatus, status_of
 from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.engine.outcomes import OUTCOME_NAMES, OutcomeName, outcome_of
 from perdure.engine.tables import futures, invocations
 from perdure.engine.tables.invocations import (
     SOURCE_NAMES,
@@ -76,6 +77,7 @@ class Outcome(msgspec.Struct, kw_only=True):
     kind: Literal["success", "failure"]
     code: Given[Count] = UNSET
     message: Given[str] = UNSET
+    outcome: Given[OutcomeName] = UNSET
 
 
 class Invocation(msgspec.Struct, kw_only=True):
@@ -337,11 +339,12 @@ def _add_session(invocation: Invocation, session: SessionStatistics) -> None:
 
 
 def _outcome(row: Completed, result: invocations.Result | None) -> Outcome:
+    outcome = OUTCOME_NAMES[outcome_of(row, result)]
     if row.is_success:
-        return Outcome(kind="success")
+        return Outcome(kind="success", outcome=outcome)
     if isinstance(result, invocations.Failure):
-        return Outcome(kind="failure", code=result.code, message=result.message)
-    return Outcome(kind="failure")
+        return Outcome(kind="failure", code=result.code, message=result.message, outcome=outcome)
+    return Outcome(kind="failure", outcome=outcome)
 
 
 def _awaited(future: futures.Future) -> AwaitedResult:

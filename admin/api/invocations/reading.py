@@ -13,6 +13,7 @@ from perdure.admin.api.invocations.status_reason import Queue, ReasonInputs, rea
 from perdure.admin.api.invocations.wait_graph import Link, objects_of, search_locally
 from perdure.core.ids import InvocationId, parse_invocation_id, partition_key_of, partition_of
 from perdure.core.limits import INSPECTION_BYTES_MAX
+from perdure.engine.invocations.cancellation import is_cancelling
 from perdure.engine.tables.invocations import (
     Completed,
     Inboxed,
@@ -29,7 +30,6 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import home_key
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
-from perdure.node.invoker.cancellation import cancelled_at
 from perdure.node.invoker.session_statistics import SessionStatistics
 
 # Entries that are searched for what an invocation waits for: in a list, and on its own page.
@@ -159,7 +159,7 @@ class InvocationReader:
             event = store.events.get(id, index_suffix(row.progress.event_count - 1))
         invocation = invocation_json.summary(id, row, session, result, event)
         if not isinstance(row, Scheduled | Inboxed | Completed):
-            invocation.is_cancelling = cancelled_at(store, id) is not None or UNSET
+            invocation.is_cancelling = is_cancelling(store, id) or UNSET
         now_ms = self._context.clock.now_ms()
         invocation.reason = reason_of(
             ReasonInputs(

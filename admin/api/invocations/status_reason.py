@@ -16,6 +16,7 @@ from perdure.admin.api.invocations.pool_wait import PoolWait
 from perdure.admin.api.invocations.running_steps import progress_of, report_of, worker_name
 from perdure.core.errors import JournalMismatch
 from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.engine.outcomes import OUTCOME_NAMES, outcome_of
 from perdure.engine.tables.invocations import (
     Completed,
     Failure,
@@ -31,7 +32,6 @@ from perdure.engine.tables.invocations import (
     Worker,
 )
 from perdure.engine.tables.journal import AttemptFailure, Event, EventKind
-from perdure.node.invoker.cancellation import outcome_of
 from perdure.node.invoker.session_statistics import SessionStatistics
 from perdure.proto.step_reports import StepReport
 
@@ -481,7 +481,7 @@ def _completed(row: Completed, result: Result | None) -> Reason:
     if row.is_success:
         return reason
     failure = result if isinstance(result, Failure) else Failure(500, "")
-    reason.code = outcome_of(failure.code, failure.message)
+    reason.code = OUTCOME_NAMES[outcome_of(row, result)]
     reason.short = reason.sentence = reason.code
     if reason.code == "failed":
         message = _one_line(failure.message)

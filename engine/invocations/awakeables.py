@@ -1,0 +1,89 @@
+"""Keeps awakeables working across reruns.
+
+An awakeable's id contains the id of its invocation. A kept step doesn't hand that id out again, so
+the answer may arrive after the invocation has failed, or while its rerun runs under another id.
+"""
+
+import msgspec
+
+from perdure.core.ids import InvocationId
+from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.commands.commands import Signal
+from perdure.engine.invocations.notifications import FIRST_AWAKEABLE
+from perdure.engine.invocations.transition_types import (
+    ContinueHandover,
+    Removal,
+    RerunHandover,
+    Termination,
+)
+from perdure.engine.tables.invocations import Completed, Spec
+from perdure.engine.tables.journal import Entry
+from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.proto.frames import MessageType
+from perdure.proto.runs import Run
+
+
+def reruns_awaiting(store: PartitionStore, signal: Signal) -> list[InvocationId]:
+    """Returns the reruns that may wait for a signal to an invocation that has ended."""
+    if signal.index is None or signal.index < FIRST_AWAKEABLE:
+        return []
+    return [InvocationId(rerun) for rerun, _ in store.awakeable_forwards.scan(signal.id)]
+
+
+def keep_late(store: PartitionStore, target: InvocationId, row: Completed, signal: Signal) -> None:
+    """Stores the first answer to an awakeable, for as long as its invocation can be rerun."""
+    if signal.index is None or signal.index < FIRST_AWAKEABLE or store.apply_version < LIFECYCLE:
+        return
+    suffix = index_suffix(signal.index)
+    if row.progress.journal_length and store.late_awakeables.get(target, suffix) is None:
+        store.late_awakeables.put(target, suffix, signal.payload, len(signal.payload))
+
+
+def drop_all(handover: ContinueHandover) -> None:
+    """Ends the old run's awakeables. The new run's numbers follow on from them."""
+    _stop_forwarding(handover.context.store, handover.id, handover.row.spec)
+    handover.set_run(last_awakeable=handover.continuation.last_awakeable)
+
+
+def keep_retained(rerun: RerunHandover) -> None:
+    """Passes the awakeables of the kept commands on, along with any late answers."""
+    context, store = rerun.context, rerun.context.store
+    # Other SDKs restart their numbering, so an old answer could complete a new awakeable.
+    keeps = rerun.command.keeps_awakeables and rerun.last_command > 0
+    for _, payload in store.late_awakeables.scan(rerun.id) if keeps else ():
+        rerun.entries.append(Entry(MessageType.SIGNAL_NOTIFICATION, payload, context.now_ms))
+    if rerun.new_id == rerun.id:
+        store.late_awakeables.clear(rerun.id)
+        _stop_forwarding(store, rerun.id, rerun.row.spec)
+    elif keeps:
+        parts = (
+            msgspec.structs.replace(part, invocation=part.invocation or rerun.id)
+            for part in rerun.run.retained
+        )
+        rerun.set_run(retained=tuple(parts))
+    for original in _originals(rerun.run):
+        store.awakeable_forwards.put(original, rerun.new_id, 0)
+
+
+def drop_with_journal(end: Termination) -> None:
+    """Stops forwarding answers to an invocation that can't be rerun."""
+    if not end.progress.journal_length:
+        _stop_forwarding(end.context.store, end.id, end.spec)
+
+
+def delete(removal: Removal) -> None:
+    """Deletes late answers, and stops forwarding."""
+    store = removal.context.store
+    if not store.late_awakeables.is_empty(removal.id):
+        store.late_awakeables.clear(removal.id)
+    _stop_forwarding(store, removal.id, removal.spec)
+
+
+def _stop_forwarding(store: PartitionStore, target: InvocationId, spec: Spec) -> None:
+    for original in _originals(spec.run) if spec.run is not None else ():
+        store.awakeable_forwards.delete(original, target)
+
+
+def _originals(run: Run) -> list[bytes]:
+    return [part.invocation for part in run.retained if part.invocation]

@@ -1,0 +1,138 @@
+"""Cancels and kills invocations. Every source of a cancellation comes through ``cancel``.
+
+A cancellation is a stored state, and the handler learns of it from a signal. A second signal would
+interrupt the cleanup that the first one began, so only an explicit request sends another.
+"""
+
+import msgspec
+
+from perdure.core.ids import InvocationId
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import OperatorResult
+from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.invocations import legacy, notifications, transitions
+from perdure.engine.invocations.ending import end, progress_of
+from perdure.engine.invocations.journal_writer import deliver_notification, start_session
+from perdure.engine.invocations.pools import retry_now
+from perdure.engine.invocations.transition_types import Removal
+from perdure.engine.outcomes import CANCELED, ERASED, KILLED, cancellation_of
+from perdure.engine.tables.invocations import (
+    Cancellation,
+    CancelReason,
+    Completed,
+    Failure,
+    Inboxed,
+    Invocation,
+    InvocationOutcome,
+    Invoked,
+    Paused,
+    Queued,
+    Scheduled,
+    Started,
+    Status,
+)
+from perdure.engine.tables.journal import EventKind, signal_suffix
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.proto.frames import MessageType
+
+
+def cancel(
+    context: ApplyContext, target: InvocationId, reason: int, is_awaited: bool = False
+) -> OperatorResult:
+    """Asks an invocation to clean up and end, or ends it if it has nothing to clean up.
+
+    See ``Cancellation`` for the arguments.
+    """
+    store, row = context.store, context.store.invocations.get(target)
+    if row is None or isinstance(row, Completed):
+        return rejection_for(row)
+    request = Cancellation(reason, context.now_ms, is_awaited)
+    if isinstance(row, Scheduled | Inboxed) or _has_expired_unused(store, target, row, reason):
+        progress = msgspec.structs.replace(progress_of(context, row), cancellation=request)
+        end(context, target, row, progress, CANCELED, InvocationOutcome.CANCELLED)
+        return OperatorResult.DONE
+    known = cancellation_of(store, target, row.spec, row.progress)
+    if store.apply_version < LIFECYCLE:
+        needs_signal = known is None or reason not in legacy.IDEMPOTENT_REASONS
+    else:
+        needs_signal = known is None or reason == CancelReason.REQUESTED
+        if known is not None:  # interrupting the cleanup also ends the wait for that of children
+            is_awaited = not needs_signal and (is_awaited or known.is_awaited)
+            request = msgspec.structs.replace(known, is_awaited=is_awaited)
+        progress = msgspec.structs.replace(row.progress, cancellation=request)
+        row = msgspec.structs.replace(row, progress=progress)
+        store.invocations.put(target, row)
+    if needs_signal:
+        _deliver(context, target, row)
+    return OperatorResult.ACCEPTED
+
+
+def kill(context: ApplyContext, target: InvocationId, failure: Failure = KILLED) -> OperatorResult:
+    """Ends an invocation immediately, along with every invocation that it called."""
+    row = context.store.invocations.get(target)
+    if row is None or isinstance(row, Completed):
+        return rejection_for(row)
+    end(context, target, row, progress_of(context, row), failure, InvocationOutcome.KILLED)
+    return OperatorResult.DONE
+
+
+def erase(context: ApplyContext, target: InvocationId, row: Invocation) -> None:
+    """Kills an invocation without a trace, and deletes everything that belongs to it."""
+    kill(context, target, ERASED)
+    record = context.store.invocations.get(target)
+    assert record is None or isinstance(record, Completed)
+    transitions.on_erase(Removal(context, target, row.spec, record))
+
+
+def is_cancelling(store: PartitionStore, target: InvocationId) -> bool:
+    """Returns whether an invocation was cancelled, and has yet to end."""
+    row = store.invocations.get(target)
+    if not isinstance(row, Started):
+        return False
+    return cancellation_of(store, target, row.spec, row.progress) is not None
+
+
+def has_begun(store: PartitionStore, target: InvocationId, row: Started) -> bool:
+    """Returns whether the handler has recorded a command, suspended, or continued as new."""
+    if row.progress.command_count > 1 or row.spec.run is not None:
+        return True
+    events = store.events.scan(target) if row.progress.event_count else ()
+    return any(event.kind == EventKind.SUSPENDED for _, event in events)
+
+
+def rejection_for(row: Completed | None) -> OperatorResult:
+    """Returns the reason why an unknown or completed invocation can't be changed."""
+    return OperatorResult.NOT_FOUND if row is None else OperatorResult.COMPLETED
+
+
+def _has_expired_unused(
+    store: PartitionStore, target: InvocationId, row: Started, reason: int
+) -> bool:
+    """Returns whether a deadline has passed before the handler did anything.
+
+    For an invoked row, only the leader knows whether an attempt is running, so it decides instead.
+    """
+    is_idle = isinstance(row, Paused | Queued)
+    return reason == CancelReason.DEADLINE and is_idle and not has_begun(store, target, row)
+
+
+def _deliver(context: ApplyContext, target: InvocationId, row: Started) -> None:
+    """Appends the cancel signal.
+
+    A paused invocation resumes to handle it. A requested pause is withdrawn.
+    """
+    if isinstance(row, Invoked) and row.is_pausing:
+        row = Invoked(row.spec, row.progress, row.session)
+    entry = (int(MessageType.SIGNAL_NOTIFICATION), notifications.cancel_signal())
+    deliver_notification(
+        context, target, row, entry, (signal_suffix(notifications.CANCEL_SIGNAL), False)
+    )
+    if isinstance(row, Paused):
+        paused = context.store.invocations.get(target)
+        assert isinstance(paused, Paused)
+        running = Invoked(paused.spec, paused.progress, context.lsn)
+        start_session(context, target, running, Status.PAUSED)
+    elif isinstance(row, Queued):
+        queued = context.store.invocations.get(target)
+        assert isinstance(queued, Queued)
+        retry_now(context, target, queued)

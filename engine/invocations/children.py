@@ -1,0 +1,130 @@
+"""The invocations that a run has called or sent, and what its end means for them."""
+
+from collections.abc import Iterable, Iterator
+
+from perdure.core.ids import InvocationId, parse_invocation_id
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.commands import Cancel, Kill, LeaveRun
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL
+from perdure.engine.invocations.transition_types import ContinueHandover, RerunHandover, Termination
+from perdure.engine.outcomes import ERASED
+from perdure.engine.tables.invocations import (
+    CancelReason,
+    Completed,
+    HandlerKind,
+    Progress,
+    Spec,
+    origin_of,
+)
+from perdure.engine.tables.journal import Entry, completion_suffix, run_of_suffix
+from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType as T
+
+
+def children(
+    context: ApplyContext, target: InvocationId, progress: Progress
+) -> Iterator[InvocationId]:
+    """Yields all invocations that were called, including one-way calls.
+
+    Debounced and batched calls are omitted, because their runs may have other callers.
+    """
+    for index in range(1, progress.journal_length):
+        entry = context.store.journal.get(target, index_suffix(index))
+        child = entry.call.own_child if entry is not None and entry.call is not None else None
+        if child is not None:
+            yield child
+
+
+def joined_runs(context: ApplyContext, target: InvocationId) -> list[InvocationId]:
+    """Returns the debounced or batched runs that include calls from this invocation."""
+    rows = context.store.notifications.scan(target)
+    return [run for suffix, _ in rows if (run := run_of_suffix(suffix)) is not None]
+
+
+def callees(entries: Iterable[Entry]) -> dict[int, InvocationId]:
+    """Returns the called invocations, by the id of the completion that reported them."""
+    reports = (entry for entry in entries if entry.type == T.CALL_INVOCATION_ID_COMPLETION)
+    messages = (pb.NotificationMessage.FromString(entry.payload) for entry in reports)
+    return {
+        message.completion_id: parse_invocation_id(message.invocation_id)
+        for message in messages
+        if message.invocation_id
+    }
+
+
+def unfinished_cancelled_calls(store: PartitionStore, target: InvocationId) -> tuple[int, ...]:
+    """Returns the completion ids of the calls that a run has cancelled, and that still clean up."""
+    journal = [entry for _, entry in store.journal.scan(target)]
+    signals = (
+        pb.SendSignalCommandMessage.FromString(entry.payload)
+        for entry in journal
+        if entry.type == T.SEND_SIGNAL_COMMAND
+    )
+    cancelled = {
+        parse_invocation_id(signal.target_invocation_id)
+        for signal in signals
+        if signal.idx == CANCEL_SIGNAL
+    }
+    called = callees(journal)
+    calls = (
+        pb.CallCommandMessage.FromString(entry.payload)
+        for entry in journal
+        if entry.type == T.CALL_COMMAND
+    )
+    return tuple(
+        call.result_completion_id
+        for call in calls
+        if called.get(call.invocation_id_notification_idx) in cancelled
+        and store.notifications.get(target, completion_suffix(call.result_completion_id)) is None
+    )
+
+
+def first_own_lsn(spec: Spec) -> int:
+    """Returns the accepted LSN of the oldest run whose calls belong to the current run."""
+    adopted = spec.prefix.adopted if spec.prefix is not None else ()
+    return adopted[0][0] if adopted else spec.accepted_lsn
+
+
+def kill_all(end: Termination) -> None:
+    """Propagates a kill. SDKs propagate cancellations, and an erasure has its own rules."""
+    if end.progress.pin is None:
+        return
+    context = end.context
+    for child in () if end.result is ERASED else children(context, end.id, end.progress):
+        context.send(child, Kill(child))
+    for run in joined_runs(context, end.id):
+        context.send(run, LeaveRun(run, end.id, 0, first_own_lsn(end.spec)))
+
+
+def detach(handover: ContinueHandover) -> None:
+    """Lets unfinished calls run on. The new run neither hears from them nor reaches them."""
+    handover.set_run(origin=b"")
+
+
+def keep_or_cancel(rerun: RerunHandover) -> None:
+    """Adopts the calls of the kept commands, and cancels those that will be made again."""
+    old = rerun.row.spec
+    if rerun.attaches_to_workflows:
+        rerun.set_run(origin=origin_of(rerun.id, old))
+    if isinstance(rerun.row, Completed):
+        return
+    # Results that are already on their way are addressed to the old runs.
+    runs = (*(old.prefix.adopted if old.prefix else ()), (old.accepted_lsn, rerun.last_completion))
+    rerun.set_prefix(adopted=tuple((lsn, min(last, rerun.last_completion)) for lsn, last in runs))
+    context = rerun.context
+    for entry in rerun.journal[rerun.command.cut :]:
+        if (child := _child_to_repeat(entry)) is not None:
+            context.send(child, Cancel(child, CancelReason.PARENT))
+    for run in joined_runs(context, rerun.id):
+        context.send(run, LeaveRun(run, rerun.id, 0, first_own_lsn(old), rerun.last_completion + 1))
+
+
+def _child_to_repeat(entry: Entry) -> InvocationId | None:
+    """Returns the child of a call, unless repeating the call would attach to that same child."""
+    if entry.call is None or entry.call.kind == HandlerKind.WORKFLOW_RUN:
+        return None
+    kind = pb.CallCommandMessage if entry.type == T.CALL_COMMAND else pb.OneWayCallCommandMessage
+    has_key = kind.FromString(entry.payload).HasField("idempotency_key")
+    return None if has_key else entry.call.own_child

@@ -1,0 +1,112 @@
+"""The one way in which an invocation ends, and the ways in which its record is deleted."""
+
+import msgspec
+
+from perdure.core.ids import InvocationId
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import OperatorResult
+from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.invocations import awakeables, invocation_streams, legacy, records, transitions
+from perdure.engine.invocations.admission import first_progress
+from perdure.engine.invocations.transition_types import Removal, Termination
+from perdure.engine.outcomes import DEADLINE_EXCEEDED, cancellation_of
+from perdure.engine.tables.invocations import (
+    STATUS_OF,
+    CancelReason,
+    Completed,
+    Inboxed,
+    InvocationOutcome,
+    Progress,
+    Result,
+    Scheduled,
+    Started,
+    Status,
+)
+from perdure.engine.tables.timers import TimerKind
+
+_UNSTARTED = (Status.SCHEDULED, Status.INBOXED)
+# Nobody asked for these, so whoever made the call must be able to find out what became of it.
+_UNREQUESTED = (CancelReason.DEADLINE, CancelReason.REPLACED, CancelReason.SCHEDULE)
+
+
+def end(
+    context: ApplyContext,
+    target: InvocationId,
+    row: Scheduled | Inboxed | Started,
+    progress: Progress,
+    result: Result,
+    outcome: InvocationOutcome,
+) -> None:
+    """Ends an invocation in any status. ``progress`` may be newer than that of ``row``.
+
+    As on Restate's server, a first run that is stopped on request before it starts is removed.
+    Everything else leaves a record for its retention period.
+    """
+    spec, status = row.spec, STATUS_OF[type(row)]
+    reason = None
+    if outcome is InvocationOutcome.CANCELLED:
+        cancellation = cancellation_of(context.store, target, spec, progress)
+        reason = cancellation.reason if cancellation is not None else None
+        if reason == CancelReason.DEADLINE:
+            result = DEADLINE_EXCEEDED
+    is_removed = status in _UNSTARTED and spec.run is None and reason not in _UNREQUESTED
+    termination = Termination(
+        *(context, target, row, status, spec, progress, result, outcome),
+        is_killed=outcome is InvocationOutcome.KILLED,
+        is_waiting=status in _UNSTARTED or status is Status.QUEUED,
+        is_removed=is_removed,
+        is_retained=spec.completion_retention_ms > 0 and not is_removed,
+    )
+    if context.store.apply_version < LIFECYCLE:
+        legacy.adjust(termination, reason)
+        if termination.is_removed:
+            legacy.remove_unstarted(termination)
+            return
+    transitions.on_end(termination)
+
+
+def progress_of(context: ApplyContext, row: Scheduled | Inboxed | Started) -> Progress:
+    """Returns an invocation's progress, or what it would start with."""
+    if isinstance(row, Scheduled | Inboxed):
+        return first_progress(row.spec, row.has_attachers, context.now_ms)
+    return row.progress
+
+
+def purge(context: ApplyContext, target: InvocationId) -> OperatorResult:
+    """Deletes a completed invocation and, for a workflow's run, its state and promises."""
+    row = context.store.invocations.get(target)
+    if not isinstance(row, Completed):
+        return OperatorResult.NOT_FOUND if row is None else OperatorResult.NOT_COMPLETED
+    transitions.on_purge(Removal(context, target, row.spec, row))
+    return OperatorResult.DONE
+
+
+def purge_journal(context: ApplyContext, target: InvocationId) -> OperatorResult:
+    """Deletes the journal of a completed invocation, and keeps its result."""
+    row = context.store.invocations.get(target)
+    if not isinstance(row, Completed):
+        return OperatorResult.NOT_FOUND if row is None else OperatorResult.NOT_COMPLETED
+    _delete_journal(Removal(context, target, row.spec, row), row)
+    return OperatorResult.DONE
+
+
+def expire(context: ApplyContext, target: InvocationId, kind: TimerKind, accepted_lsn: int) -> None:
+    """Deletes a completed invocation or its journal when the retention ends."""
+    row = context.store.invocations.get(target)
+    if not isinstance(row, Completed) or row.spec.accepted_lsn != accepted_lsn:
+        return  # it was purged; this may be a new one with the same id
+    removal = Removal(context, target, row.spec, row, is_expired=True)
+    if kind is TimerKind.EXPIRE_COMPLETION:
+        transitions.on_purge(removal)
+    else:
+        _delete_journal(removal, row)
+
+
+def _delete_journal(removal: Removal, row: Completed) -> None:
+    invocation_streams.delete_unless_expired(removal)
+    records.delete_journal(removal)
+    awakeables.delete(removal)
+    progress = msgspec.structs.replace(row.progress, journal_length=0, command_count=0)
+    removal.context.store.invocations.put(
+        removal.id, msgspec.structs.replace(row, progress=progress)
+    )

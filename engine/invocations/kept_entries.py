@@ -1,0 +1,179 @@
+"""Chooses the journal entries that a rerun keeps, and writes those with which a run begins."""
+
+import msgspec
+
+from perdure.core.ids import InvocationId, parse_invocation_id
+from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
+from perdure.engine.commands.commands import Attach, Rerun
+from perdure.engine.commands.effects import Append
+from perdure.engine.invocations.admission import first_progress
+from perdure.engine.invocations.children import callees
+from perdure.engine.invocations.journal_commands import EFFECTS, CommandContext
+from perdure.engine.invocations.journal_writer import JournalWriter
+from perdure.engine.invocations.notifications import FIRST_AWAKEABLE
+from perdure.engine.tables.invocations import Spec
+from perdure.engine.tables.journal import (
+    Entry,
+    completion_suffix,
+    named_signal_suffix,
+    pack_notification,
+    run_suffix,
+    signal_suffix,
+)
+from perdure.engine.tables.keys import index_suffix
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType as T
+from perdure.proto.frames import is_command
+from perdure.proto.journal_commands import COMMANDS
+
+# Results after the cut that are not retained. A timer starts again with the time that it had left.
+_REPEATED_ALWAYS = (T.SLEEP_COMPLETION,)
+_REPEATED_IF_FAILED = (T.RUN_COMPLETION,)
+
+
+def retain(
+    context: ApplyContext, journal: list[Entry], command: Rerun
+) -> tuple[list[Entry], list[Entry]]:
+    """Returns the entries of the new journal, and those of its commands that have no result."""
+    entries = journal[: command.cut]
+    waiting: dict[int, int] = {}  # the index of a command, by the id of a completion
+    for index, entry in enumerate(entries):
+        if is_command(entry.type):
+            waiting |= dict.fromkeys(completion_ids(entry), index)
+        elif entry.type != T.SIGNAL_NOTIFICATION:
+            waiting.pop(pb.NotificationMessage.FromString(entry.payload).completion_id, None)
+    keeps_awakeables = command.keeps_awakeables and command.cut > 1
+    for entry in journal[command.cut :]:
+        if is_command(entry.type) or entry.type in _REPEATED_ALWAYS:
+            continue
+        message = pb.NotificationMessage.FromString(entry.payload)
+        if entry.type == T.SIGNAL_NOTIFICATION:
+            if keeps_awakeables and message.signal_idx >= FIRST_AWAKEABLE:
+                entries.append(entry)  # only an awakeable of the retained part has this number
+        elif entry.type in _REPEATED_IF_FAILED and message.HasField("failure"):
+            continue
+        elif waiting.pop(message.completion_id, None) is not None:
+            entries.append(entry)
+    pending = sorted(set(waiting.values()))
+    cut_at_ms = journal[min(command.cut, len(journal) - 1)].appended_at_ms
+    for index in pending:
+        if entries[index].type == T.SLEEP_COMMAND:
+            sleep = pb.SleepCommandMessage.FromString(entries[index].payload)
+            left_ms = max(sleep.wake_up_time - cut_at_ms, 0)
+            sleep.wake_up_time = min(context.now_ms + left_ms, TIME_MS_MAX)
+            entries[index] = Entry(T.SLEEP_COMMAND, sleep.SerializeToString(), context.now_ms)
+        elif entries[index].type == T.RUN_COMMAND:
+            step = pb.RunCommandMessage.FromString(entries[index].payload)
+            if step.called_at:  # the total time of its retries starts again
+                step.called_at = context.now_ms
+                entries[index] = Entry(T.RUN_COMMAND, step.SerializeToString(), context.now_ms)
+    return entries, [entries[index] for index in pending]
+
+
+def retain_completed(
+    journal: list[Entry], length: int, keeps_awakeables: bool
+) -> list[Entry] | None:
+    """Returns the first ``length`` entries, and later completions of their commands.
+
+    Returns None if a completion never arrived.
+    """
+    prefix, suffix = journal[:length], journal[length:]
+    pending_ids: set[int] = set()
+    for entry in prefix:
+        if is_command(entry.type):
+            pending_ids |= completion_ids(entry)
+        else:
+            pending_ids.discard(parse_notification(entry).completion_id)
+    late: list[Entry] = []
+    for entry in suffix:
+        if entry.type == T.SIGNAL_NOTIFICATION:
+            is_awakeable = parse_notification(entry).signal_idx >= FIRST_AWAKEABLE
+            if is_awakeable and keeps_awakeables and length > 1:
+                late.append(entry)
+        elif not is_command(entry.type):
+            completion_id = parse_notification(entry).completion_id
+            if completion_id in pending_ids:
+                pending_ids.discard(completion_id)
+                late.append(entry)
+    return None if pending_ids else [*prefix, *late]
+
+
+def has_unknown_callee(entries: list[Entry], pending: list[Entry]) -> bool:
+    """Returns whether a kept call joined other calls, but never learned in which invocation."""
+    called = callees(entries)
+    calls = (entry.payload for entry in pending if entry.type == T.CALL_COMMAND)
+    return any(entry.type == T.ONE_WAY_CALL_COMMAND for entry in pending) or any(
+        pb.CallCommandMessage.FromString(call).invocation_id_notification_idx not in called
+        for call in calls
+    )
+
+
+def wait_again(
+    context: ApplyContext,
+    target: InvocationId,
+    spec: Spec,
+    entries: list[Entry],
+    pending: list[Entry],
+) -> Spec:
+    """Makes kept commands without a result wait for one. The SDK runs such steps again.
+
+    Returns the spec with any results that were available immediately added to its prefix.
+    """
+    journal = JournalWriter(context, target, first_progress(spec, False, context.now_ms))
+    group = b"" if spec.target.key is None else context.object_of(spec)
+    invocation = CommandContext(context, target, spec, journal, group)
+    called = callees(entries)
+    for entry in pending:
+        if entry.type == T.CALL_COMMAND:  # it was made, so it isn't made again
+            call = pb.CallCommandMessage.FromString(entry.payload)
+            callee = called[call.invocation_id_notification_idx]
+            sink = invocation.sink(call.result_completion_id, T.CALL_COMPLETION)
+            context.send(callee, Attach(callee, sink, True))
+        elif entry.type != T.RUN_COMMAND:
+            EFFECTS[entry.type](invocation, Append(entry.type, entry.payload))
+    assert spec.prefix is not None
+    prefix = msgspec.structs.replace(spec.prefix, journal_length=journal.length)
+    return msgspec.structs.replace(spec, prefix=prefix)
+
+
+def write_journal(
+    context: ApplyContext, target: InvocationId, entries: list[Entry], owns_children: bool = False
+) -> None:
+    """Writes the entries with which a run begins, and indexes their notifications.
+
+    Without ``owns_children``, killing the new run doesn't reach the calls in these entries.
+    """
+    gathered: set[int] = set()
+    for index, entry in enumerate(entries):
+        copy = Entry(
+            entry.type, entry.payload, context.now_ms, entry.call if owns_children else None
+        )
+        context.store.journal.put(target, index_suffix(index), copy)
+        if is_command(entry.type):
+            if entry.call is not None and entry.call.coalescing is not None:
+                gathered |= completion_ids(entry)
+            continue
+        message = parse_notification(entry)
+        if message.completion_id in gathered and message.WhichOneof("result") == "invocation_id":
+            run = parse_invocation_id(message.invocation_id)
+            context.store.notifications.put(target, run_suffix(run), 0)
+        match message.WhichOneof("id"):
+            case "signal_idx":
+                suffix = signal_suffix(message.signal_idx)
+            case "signal_name":
+                suffix = named_signal_suffix(message.signal_name)
+            case _:
+                suffix = completion_suffix(message.completion_id)
+        failed = message.WhichOneof("result") == "failure"
+        context.store.notifications.put(target, suffix, pack_notification(index, failed))
+
+
+def completion_ids(entry: Entry) -> set[int]:
+    """Returns the completion ids that a command announces."""
+    command = COMMANDS[entry.type]
+    message = command.message.FromString(entry.payload)
+    return {getattr(message, name) for name in command.completion_fields}
+
+
+def parse_notification(entry: Entry) -> pb.NotificationMessage:
+    return pb.NotificationMessage.FromString(entry.payload)

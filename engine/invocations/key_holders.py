@@ -1,0 +1,55 @@
+"""Passes a unique key from one invocation to the next. ``unique_keys.py`` admits the calls."""
+
+from perdure.core.invariant import invariant
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.invocations.transition_types import RerunHandover, Termination
+from perdure.engine.outcomes import ERASED, QUEUE_FULL
+from perdure.engine.tables.invocations import (
+    CallerSink,
+    Completed,
+    Scheduled,
+    Started,
+    attacher_suffix,
+)
+from perdure.engine.tables.timers import TimerKind
+from perdure.engine.tables.unique import KeyHolder
+from perdure.proto.frames import MessageType
+
+
+def is_key_contested(context: ApplyContext, row: Started | Completed) -> bool:
+    """Returns whether a rerun would overlap or outlive a newer call with its unique key."""
+    holder = context.store.unique.get(row.spec.unique) if row.spec.unique else None
+    return holder is not None and (isinstance(row, Completed) or holder.successor is not None)
+
+
+def take_key(rerun: RerunHandover) -> None:
+    """Gives the rerun of a completed invocation its key, which must be free."""
+    if not rerun.spec.unique or not isinstance(rerun.row, Completed):
+        return
+    store, holder = rerun.context.store, rerun.new_id
+    store.unique.put(rerun.spec.unique, KeyHolder(holder))
+    # The operator counts as a caller, so that handlers that join and leave don't cancel the rerun.
+    operator = CallerSink(holder, 0, 0, MessageType.CALL_INVOCATION_ID_COMPLETION)
+    store.attachers.put(holder, attacher_suffix(holder, 0), operator)
+    rerun.has_attachers = True
+
+
+def release_key(end: Termination) -> None:
+    """Passes the key to the invocation's successor, if there is one."""
+    context, store, key = end.context, end.context.store, end.spec.unique
+    holder = store.unique.get(key)
+    invariant(holder is not None, "an unfinished invocation has its unique key", id=end.id)
+    assert holder is not None
+    if holder.successor is None:
+        store.unique.delete(key)
+    elif holder.successor == end.id:
+        store.unique.put(key, KeyHolder(holder.run))
+    else:
+        store.unique.put(key, KeyHolder(holder.successor))
+        row = store.invocations.get(holder.successor)
+        invariant(isinstance(row, Scheduled), "a successor waits for its key", id=holder.successor)
+        assert row is not None
+        spec = row.spec
+        context.set_timer(spec.execute_at_ms, TimerKind.START, holder.successor, spec.accepted_lsn)
+    if end.result is QUEUE_FULL or end.result is ERASED:
+        store.joined.delete(end.id)  # its client may repeat the call

@@ -1,0 +1,167 @@
+"""The lifecycle before apply version 7. This module is frozen.
+
+Logs from earlier releases must produce the same tables as they did there, and so must the records
+that a partition applies during an upgrade. Nothing here runs once a partition has version 7.
+"""
+
+import msgspec
+
+from perdure.core.hashing import random_seed_of_run
+from perdure.core.ids import InvocationId
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.apply_version import RUNS, SEEDS_BY_TIME
+from perdure.engine.commands.commands import Rerun, Restart
+from perdure.engine.invocations import (
+    callers,
+    invocation_streams,
+    key_holders,
+    workflow_state,
+)
+from perdure.engine.invocations.admission import start_or_queue
+from perdure.engine.invocations.coalescing import add_caller
+from perdure.engine.invocations.journal_writer import update_indexes
+from perdure.engine.invocations.kept_entries import wait_again, write_journal
+from perdure.engine.invocations.locks import withdraw
+from perdure.engine.invocations.run_identity import first_seed, next_run, run_of
+from perdure.engine.invocations.transition_types import Termination
+from perdure.engine.outcomes import DEADLINE_EXCEEDED, guess_outcome, is_expired
+from perdure.engine.tables.invocations import (
+    CancelReason,
+    Completed,
+    InvocationOutcome,
+    Prefix,
+    Source,
+    SourceKind,
+    Spec,
+    Status,
+)
+from perdure.engine.tables.journal import Entry
+from perdure.engine.tables.timers import deadline_key
+from perdure.engine.tables.unique import KeyHolder
+from perdure.proto.frames import is_command
+from perdure.proto.runs import Run
+
+IDEMPOTENT_REASONS = (CancelReason.REPLACED, CancelReason.ABANDONED)
+"""All other cancellations interrupt cleanup that has begun."""
+
+
+def adjust(end: Termination, reason: int | None) -> None:
+    """Derives the outcome from the error's text, and lets only a deadline leave an early record."""
+    end.outcome = guess_outcome(end.result)
+    end.is_removed = end.status in (Status.SCHEDULED, Status.INBOXED) and (
+        reason != CancelReason.DEADLINE
+    )
+    end.is_retained = end.spec.completion_retention_ms > 0 and not end.is_removed
+    if end.progress.cancellation is not None:
+        end.progress = msgspec.structs.replace(end.progress, cancellation=None)
+    is_cancelled = end.outcome is InvocationOutcome.CANCELLED and not end.is_removed
+    if is_cancelled and is_expired(end.context.store, end.id, end.spec):
+        end.result = DEADLINE_EXCEEDED
+
+
+def remove_unstarted(end: Termination) -> None:
+    """Removes an invocation that hasn't started, even if it is a rerun."""
+    context, store, target, spec = end.context, end.context.store, end.id, end.spec
+    if spec.deadline_ms:
+        store.timers.delete(deadline_key(spec.deadline_ms, target))
+    if spec.unique:
+        key_holders.release_key(end)
+    if end.progress.has_attachers:
+        invocation_streams.close(end)
+    callers.send_result(end)
+    withdraw(context, target, end.row)
+    store.journal.clear(target)
+    if spec.prefix is not None:
+        store.notifications.clear(target)
+    if spec.run is not None:  # a workflow's rerun has inherited these from the run it replaced
+        invocation_streams.drop_streams(context, target)
+        workflow_state.drop_workflow(context, target, spec)
+    store.invocations.delete(target)
+    update_indexes(store, target, spec, end.status, None)
+
+
+def rerun(
+    context: ApplyContext,
+    command: Rerun,
+    row: Completed,
+    journal: list[Entry],
+    entries: list[Entry],
+    pending: list[Entry],
+) -> None:
+    """Begins the rerun of a completed invocation."""
+    store, commands = context.store, sum(is_command(entry.type) for entry in entries)
+    run = next_run(context, command.new_id, run_of(command.id, row.spec), commands - 1)
+    run = msgspec.structs.replace(run, declared_input=command.declared_input)
+    host = row.progress.host if commands > 1 else ""
+    prefix = Prefix(len(entries), commands, command.pin, command.new_id, host)
+    spec = _make_spec(context, command, row.spec, prefix, first_seed(run), run)
+    is_replaced = command.new_id == command.id
+    if is_replaced:
+        update_indexes(store, command.id, row.spec, Status.COMPLETED, None)
+        store.results.delete(command.id)
+        store.journal.clear(command.id)
+        store.events.clear(command.id)
+        group = context.object_of(spec)
+        workflow_state.roll_back_state(context, command.id, group, journal, command.cut)
+        workflow_state.roll_back_promises(context, group, journal, command.cut, 0)
+    else:
+        store.invocations.put(command.id, msgspec.structs.replace(row, rerun_as=command.new_id))
+    write_journal(context, command.new_id, entries)
+    spec = wait_again(context, command.new_id, spec, entries, pending)
+    _start(context, command.new_id, spec, is_replaced and row.progress.has_attachers)
+
+
+def restart(context: ApplyContext, command: Restart, row: Completed, entries: list[Entry]) -> None:
+    """Begins the invocation that restarts a completed one."""
+    store, old, is_resumed = context.store, row.spec, command.from_index > 0
+    commands = sum(is_command(entry.type) for entry in entries)
+    prefix = None
+    if is_resumed:
+        seed_of = old.prefix.seed_of if old.prefix is not None else command.id
+        pin = command.pin or row.progress.pin
+        prefix = Prefix(len(entries), commands, pin, seed_of, row.progress.host)
+    elif command.pin is not None:
+        prefix = Prefix(len(entries), commands, command.pin, command.new_id)
+    seed, run = 0, None
+    if store.apply_version >= RUNS:
+        run = next_run(context, command.new_id, run_of(command.id, old), commands - 1)
+        seed = first_seed(run)
+        store.invocations.put(command.id, msgspec.structs.replace(row, rerun_as=command.new_id))
+    elif store.apply_version >= SEEDS_BY_TIME:
+        seed = old.random_seed if is_resumed else random_seed_of_run(command.new_id, context.now_ms)
+    write_journal(context, command.new_id, entries)
+    _start(context, command.new_id, _make_spec(context, command, old, prefix, seed, run), False)
+
+
+def _make_spec(
+    context: ApplyContext,
+    command: Rerun | Restart,
+    old: Spec,
+    prefix: Prefix | None,
+    seed: int,
+    run: Run | None,
+) -> Spec:
+    return Spec(
+        context.lsn,
+        old.target,
+        Source(SourceKind.RESTART, command.id, old.target.text()),
+        None,
+        context.now_ms,
+        0,
+        None,
+        command.completion_retention_ms,
+        command.journal_retention_ms,
+        prefix,
+        random_seed=seed,
+        flow=old.flow,
+        labels=old.labels,
+        unique=old.unique,
+        run=run,
+    )
+
+
+def _start(context: ApplyContext, target: InvocationId, spec: Spec, has_attachers: bool) -> None:
+    start_or_queue(context, target, spec, has_attachers)
+    if spec.unique:
+        context.store.unique.put(spec.unique, KeyHolder(target))
+        add_caller(context, target, None)

@@ -1,0 +1,86 @@
+"""Releases what an invocation holds or waits for in order to run: its lock, slots and queue."""
+
+from perdure.core.ids import InvocationId
+from perdure.core.invariant import invariant
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.invocations.admission import start
+from perdure.engine.invocations.coalescing import forget_group
+from perdure.engine.invocations.pools import leave_queue
+from perdure.engine.objects import apply_mutation
+from perdure.engine.pools.queue import FREE
+from perdure.engine.tables.invocations import (
+    HandlerKind,
+    Inboxed,
+    Invocation,
+    Queued,
+    Scheduled,
+    Spec,
+    Status,
+)
+from perdure.engine.tables.keys import sequence_suffix, timer_key
+from perdure.engine.tables.objects import Lock, WaitingInvocation, WaitingMutation
+from perdure.engine.tables.timers import TimerKind
+
+
+def release_lock(context: ApplyContext, spec: Spec, holder: InvocationId) -> None:
+    """Passes the key's lock to the next invocation, applying any state changes queued before it."""
+    store = context.store
+    group = context.object_of(spec)
+    lock = store.locks.get(group)
+    invariant(
+        lock is not None and lock.holder == holder, "only the holder releases a lock", lock=lock
+    )
+    assert lock is not None
+    if spec.flow is not None and spec.flow.scope:  # the next invocation also needs a slot
+        store.locks.put(group, Lock(FREE, context.now_ms, lock.head, lock.tail))
+        context.pool_tree().freed_locks.append(group)
+        return
+    head = lock.head
+    while head < lock.tail:
+        waiting = store.inbox.get(group, sequence_suffix(head))
+        head += 1
+        if waiting is None:
+            continue  # cancelled or killed while it was waiting
+        store.inbox.delete(group, sequence_suffix(head - 1))
+        if isinstance(waiting, WaitingMutation):
+            apply_mutation(context, group, waiting)
+            continue
+        assert isinstance(waiting, WaitingInvocation)
+        row = store.invocations.get(waiting.id)
+        invariant(isinstance(row, Inboxed), "inboxes hold inboxed invocations", id=waiting.id)
+        assert isinstance(row, Inboxed)
+        store.locks.put(group, Lock(waiting.id, context.now_ms, head, lock.tail))
+        start(context, waiting.id, row.spec, row.has_attachers, Status.INBOXED)
+        return
+    store.locks.delete(group)
+
+
+def withdraw(context: ApplyContext, target: InvocationId, row: Invocation) -> None:
+    """Removes an invocation from its queue, or deletes the timer that would start it."""
+    match row:
+        case Scheduled():
+            timer = timer_key(row.spec.execute_at_ms, TimerKind.START, target, 0)
+            context.store.timers.delete(timer)
+            if row.group:
+                forget_group(context, target, row)
+        case Inboxed():
+            _leave_inbox(context, target, row)
+        case Queued():
+            leave_queue(context, target, row)
+        case _:
+            pass
+
+
+def _leave_inbox(context: ApplyContext, target: InvocationId, row: Inboxed) -> None:
+    """Takes an invocation that hasn't started out of the queue in which it waits."""
+    spec, store = row.spec, context.store
+    # While it waits for a shared pool, it holds its lock.
+    has_lock = (
+        spec.flow is not None
+        and spec.target.kind == HandlerKind.EXCLUSIVE
+        and store.pool_tickets.get(target) is not None
+    )
+    if spec.flow is None or not leave_queue(context, target, row):
+        store.inbox.delete(context.object_of(spec), sequence_suffix(row.sequence))
+    if has_lock:
+        release_lock(context, spec, target)

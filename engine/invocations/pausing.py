@@ -1,0 +1,123 @@
+"""Pauses, resumes and moves invocations at an operator's request."""
+
+import msgspec
+
+from perdure.core.ids import InvocationId
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import (
+    FinishAttempt,
+    OperatorResult,
+    StartAttempt,
+)
+from perdure.engine.invocations.cancellation import rejection_for
+from perdure.engine.invocations.journal_writer import (
+    JournalWriter,
+    start_session,
+    update_indexes,
+)
+from perdure.engine.invocations.pools import leave_queue, retry_now
+from perdure.engine.tables.invocations import (
+    STATUS_OF,
+    Completed,
+    Inboxed,
+    Invoked,
+    Paused,
+    Pin,
+    Queued,
+    Scheduled,
+    Spec,
+    Started,
+    Status,
+    Suspended,
+)
+from perdure.engine.tables.journal import AttemptFailure, EventKind
+
+
+def pause(context: ApplyContext, target: InvocationId) -> OperatorResult:
+    """Pauses an invocation until an operator resumes it.
+
+    A running attempt is allowed to finish first, so that the steps it has executed are recorded.
+    """
+    row = _find_started(context, target)
+    match row:
+        case OperatorResult():
+            return row
+        case Paused():
+            return OperatorResult.DONE
+        case Invoked():
+            pausing = Invoked(row.spec, row.progress, row.session, True)
+            context.store.invocations.put(target, pausing)
+            context.actions.append(FinishAttempt(target, row.session))
+            return OperatorResult.ACCEPTED
+        case Suspended() | Queued():
+            if isinstance(row, Queued):
+                leave_queue(context, target, row)
+            journal = JournalWriter(context, target, row.progress)
+            set_paused(context, target, row.spec, journal, None, STATUS_OF[type(row)])
+            return OperatorResult.ACCEPTED
+
+
+def set_paused(
+    context: ApplyContext,
+    target: InvocationId,
+    spec: Spec,
+    journal: JournalWriter,
+    failure: AttemptFailure | None,
+    before: Status = Status.INVOKED,
+) -> None:
+    """Changes the status to paused, and stores the reason as an event."""
+    journal.add_event(EventKind.PAUSED, failure)
+    context.store.invocations.put(target, Paused(spec, journal.progress()))
+    update_indexes(context.store, target, spec, before, Status.PAUSED)
+    if spec.flow is not None and before is Status.INVOKED:
+        context.leave_pools(target, spec.flow)
+
+
+def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) -> OperatorResult:
+    """Resumes a paused or suspended invocation. ``pin`` replaces an existing pin."""
+    row = _find_started(context, target)
+    match row:
+        case OperatorResult():
+            return row
+        case Paused() | Suspended():
+            progress = msgspec.structs.replace(row.progress, modified_at_ms=context.now_ms)
+            if pin is not None and progress.pin is not None:
+                progress = msgspec.structs.replace(progress, pin=pin)
+            running = Invoked(row.spec, progress, context.lsn)
+            start_session(context, target, running, STATUS_OF[type(row)])
+            return OperatorResult.DONE
+        case Invoked():
+            if row.is_pausing:
+                context.store.invocations.put(target, Invoked(row.spec, row.progress, row.session))
+            # If it waits for a retry, the leader starts the attempt now.
+            context.actions.append(StartAttempt(target, row.session))
+            return OperatorResult.DONE
+        case Queued():
+            retry_now(context, target, row)
+            return OperatorResult.DONE
+
+
+def move(context: ApplyContext, target: InvocationId, host: str) -> OperatorResult:
+    """Sets the host for an invocation's later attempts. A running attempt is left alone."""
+    row = _find_started(context, target)
+    match row:
+        case OperatorResult():
+            return row
+        case _:
+            progress = msgspec.structs.replace(row.progress, host=host)
+            context.store.invocations.put(target, msgspec.structs.replace(row, progress=progress))
+            if isinstance(row, Invoked):  # it may be waiting for its former host
+                context.actions.append(StartAttempt(target, row.session))
+            return OperatorResult.DONE
+
+
+def _find_started(context: ApplyContext, target: InvocationId) -> Started | OperatorResult:
+    """Returns an invocation that has started but not completed, or the reason there is none."""
+    row = context.store.invocations.get(target)
+    match row:
+        case None | Completed():
+            return rejection_for(row)
+        case Scheduled() | Inboxed():
+            return OperatorResult.NOT_STARTED
+        case _:
+            return row

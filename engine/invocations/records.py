@@ -1,0 +1,116 @@
+"""The record that a completed invocation leaves: its row, result and journal, and their expiry."""
+
+import msgspec
+
+from perdure.core.ids import InvocationId
+from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.invocations.journal_writer import update_indexes
+from perdure.engine.invocations.transition_types import (
+    Handover,
+    Removal,
+    RerunHandover,
+    Termination,
+)
+from perdure.engine.tables.invocations import (
+    Completed,
+    InvocationOutcome,
+    Source,
+    SourceKind,
+    Status,
+    outcome_key,
+    result_bytes,
+)
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.timers import UNINDEXED_OUTCOMES, TimerKind
+
+
+def write_record(end: Termination) -> None:
+    """Replaces the invocation's row with its record, or deletes it if nothing is retained."""
+    context, store, target, spec = end.context, end.context.store, end.id, end.spec
+    if not end.is_retained:
+        store.invocations.delete(target)
+        update_indexes(store, target, spec, end.status, None)
+        return
+    is_success = end.outcome is InvocationOutcome.SUCCEEDED
+    outcome = end.outcome if store.apply_version >= LIFECYCLE else 0
+    store.results.put(target, end.result, result_bytes(end.result))
+    record = Completed(spec, end.progress, context.now_ms, is_success, None, outcome)
+    store.invocations.put(target, record)
+    update_indexes(store, target, spec, end.status, Status.COMPLETED)
+    if outcome and not is_success:
+        store.outcomes.put(outcome_key(outcome, spec.created_at_ms, target), 0)
+    expiry = context.now_ms + spec.completion_retention_ms
+    context.set_timer(expiry, TimerKind.EXPIRE_COMPLETION, target, spec.accepted_lsn)
+    if 0 < spec.journal_retention_ms < spec.completion_retention_ms:
+        expiry = context.now_ms + spec.journal_retention_ms
+        context.set_timer(expiry, TimerKind.EXPIRE_JOURNAL, target, spec.accepted_lsn)
+
+
+def supersede_record(rerun: RerunHandover) -> None:
+    """Makes the rerun of a completed invocation a new one, and links or replaces the old record."""
+    context, row, command = rerun.context, rerun.row, rerun.command
+    if not isinstance(row, Completed):
+        return
+    is_replaced = rerun.new_id == rerun.id
+    if is_replaced:
+        _delete(context.store, rerun.id, row)
+    else:
+        context.store.invocations.put(rerun.id, msgspec.structs.replace(row, rerun_as=rerun.new_id))
+    # A parent's rerun must still recognize a child workflow that was rerun by itself.
+    lineage = row.spec.source.caller_lineage() if is_replaced else None
+    rerun.set_spec(
+        source=Source(SourceKind.RESTART, rerun.id, row.spec.target.text(), 0, lineage),
+        created_at_ms=context.now_ms,
+        execute_at_ms=0,
+        completion_retention_ms=command.completion_retention_ms,
+        journal_retention_ms=command.journal_retention_ms,
+    )
+
+
+def delete_record(removal: Removal) -> None:
+    """Deletes the row and the result."""
+    if removal.record is not None:
+        _delete(removal.context.store, removal.id, removal.record)
+
+
+def trim_journal(end: Termination) -> None:
+    """Deletes the journal unless it is retained. Its index is only needed while it runs."""
+    store, progress = end.context.store, end.progress
+    if progress.journal_length != progress.command_count:  # any other entry is a notification
+        store.notifications.clear(end.id)
+    if not (end.is_retained and end.spec.journal_retention_ms):
+        store.journal.clear(end.id)
+        store.events.clear(end.id)
+        end.progress = msgspec.structs.replace(progress, journal_length=0, command_count=0)
+
+
+def replace_journal(handover: Handover) -> None:
+    """Deletes the old journal if the new run has the same id."""
+    if handover.new_id == handover.id:
+        store = handover.context.store
+        store.journal.clear(handover.id)
+        store.notifications.clear(handover.id)
+        store.events.clear(handover.id)
+
+
+def delete_journal(removal: Removal) -> None:
+    """Deletes the journal and its events."""
+    removal.context.store.journal.clear(removal.id)
+    removal.context.store.events.clear(removal.id)
+
+
+def begin_outcome_index(store: PartitionStore, now_ms: int) -> None:
+    """Notes that invocations which have completed so far aren't in ``outcomes``.
+
+    Indexing them would take one record that reads every retained invocation.
+    """
+    if store.scan_statuses(Status.COMPLETED, Status.COMPLETED, b"", 1):
+        store.sequences.put(UNINDEXED_OUTCOMES, now_ms)
+
+
+def _delete(store: PartitionStore, target: InvocationId, record: Completed) -> None:
+    store.invocations.delete(target)
+    store.results.delete(target)
+    update_indexes(store, target, record.spec, Status.COMPLETED, None)
+    if record.outcome and not record.is_success:
+        store.outcomes.delete(outcome_key(record.outcome, record.spec.created_at_ms, target))

@@ -1,0 +1,142 @@
+"""The state and promises of a workflow, which live as long as its record and roll back in a rerun.
+
+A first run starts without state, so its journal is enough to undo its writes. A run that follows
+``continue_as_new`` may overwrite values that its journal doesn't have, so those are saved first.
+Objects are never rolled back, because later invocations have already seen their state.
+"""
+
+from collections.abc import Iterable
+
+from perdure.core.ids import InvocationId
+from perdure.engine import objects
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import WorkflowDropped
+from perdure.engine.commands.apply_version import ALL_DROP_WORKFLOWS, LIFECYCLE
+from perdure.engine.invocations.transition_types import (
+    ContinueHandover,
+    Removal,
+    RerunHandover,
+    Termination,
+)
+from perdure.engine.tables.invocations import HandlerKind, Spec
+from perdure.engine.tables.journal import Entry
+from perdure.engine.tables.keys import state_suffix, text_suffix
+from perdure.engine.tables.objects import InitialValue
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType as T
+
+_PROMISE_COMMANDS = (T.GET_PROMISE_COMMAND, T.PEEK_PROMISE_COMMAND, T.COMPLETE_PROMISE_COMMAND)
+
+
+def save_initial_values(
+    store: PartitionStore, target: InvocationId, group: bytes, keys: Iterable[bytes]
+) -> None:
+    """Saves the values that a continued workflow is about to change for the first time."""
+    for key in keys:
+        if store.initial_state.get(target, state_suffix(key)) is None:
+            value = objects.get_state(store, group, key)
+            size = len(key) + len(value or b"")
+            store.initial_state.put(target, state_suffix(key), InitialValue(key, value), size)
+
+
+def commit(handover: ContinueHandover) -> None:
+    """Makes the current state and promises the earliest point that a rerun can go back to."""
+    context = handover.context
+    is_workflow = handover.spec.target.kind == HandlerKind.WORKFLOW_RUN
+    if is_workflow and context.store.apply_version >= LIFECYCLE:
+        context.store.initial_state.clear(handover.id)
+        handover.set_run(continued_lsn=context.lsn)
+
+
+def roll_back(rerun: RerunHandover) -> None:
+    """Undoes what the discarded commands did to a workflow's state and promises."""
+    if rerun.spec.target.kind != HandlerKind.WORKFLOW_RUN:
+        return
+    context, cut = rerun.context, rerun.command.cut
+    group = context.object_of(rerun.spec)
+    roll_back_state(context, rerun.id, group, rerun.journal, cut)
+    roll_back_promises(context, group, rerun.journal, cut, rerun.run.continued_lsn)
+
+
+def drop_unless_retained(end: Termination) -> None:
+    """Deletes the state of a workflow that has run, if it leaves no record."""
+    context, target = end.context, end.spec.target
+    if end.is_retained or end.is_removed or target.kind != HandlerKind.WORKFLOW_RUN:
+        return
+    drop_workflow(context, end.id, end.spec)
+    if context.store.apply_version < ALL_DROP_WORKFLOWS:
+        context.actions.append(WorkflowDropped(target.service, target.key or ""))
+
+
+def delete(removal: Removal) -> None:
+    """Deletes a workflow's state and promises."""
+    drop_workflow(removal.context, removal.id, removal.spec)
+
+
+def drop_workflow(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
+    """Deletes the state and promises that belong to an invocation, if it is a workflow's run."""
+    if spec.target.kind == HandlerKind.WORKFLOW_RUN:
+        objects.drop_object(context.store, context.object_of(spec))
+        if spec.run is not None and spec.run.continued_lsn:
+            context.store.initial_state.clear(target)
+
+
+def roll_back_state(
+    context: ApplyContext, target: InvocationId, group: bytes, journal: list[Entry], cut: int
+) -> None:
+    """Gives each key that the run wrote after the cut the value that it had there."""
+    known = {row.key: row.value for _, row in context.store.initial_state.scan(target)}
+    written: set[bytes] = set()
+    for index, entry in enumerate(journal):
+        if entry.type == T.GET_EAGER_STATE_COMMAND:
+            read = pb.GetEagerStateCommandMessage.FromString(entry.payload)
+            known.setdefault(read.key, read.value.content if read.HasField("value") else None)
+        elif entry.type == T.GET_LAZY_STATE_COMMAND:
+            key = pb.GetLazyStateCommandMessage.FromString(entry.payload).key
+            notification = pb.NotificationMessage.FromString(journal[index + 1].payload)
+            known.setdefault(
+                key, notification.value.content if notification.HasField("value") else None
+            )
+        elif entry.type == T.CLEAR_ALL_STATE_COMMAND:
+            if index < cut:
+                known = dict.fromkeys(known)
+            else:
+                written |= known.keys()
+        elif entry.type in (T.SET_STATE_COMMAND, T.CLEAR_STATE_COMMAND):
+            write = pb.SetStateCommandMessage.FromString(entry.payload)  # both have the same key
+            if index < cut:
+                is_set = entry.type == T.SET_STATE_COMMAND
+                known[write.key] = write.value.content if is_set else None
+            else:
+                known.setdefault(write.key, None)
+                written.add(write.key)
+    for key in sorted(written):
+        if (value := known[key]) is None:
+            objects.clear_state(context, group, key)
+        else:
+            objects.set_state(context, group, key, value)
+
+
+def roll_back_promises(
+    context: ApplyContext, group: bytes, journal: list[Entry], cut: int, continued_lsn: int
+) -> None:
+    """Deletes the results of promises that the run used only after the cut.
+
+    Results from before the workflow continued as new belong to its earlier runs, and are kept.
+    """
+    is_kept: dict[str, bool] = {}
+    for index, entry in enumerate(journal):
+        if entry.type not in _PROMISE_COMMANDS:
+            continue
+        name = pb.GetPromiseCommandMessage.FromString(entry.payload).key  # all have the same key
+        is_empty_peek = entry.type == T.PEEK_PROMISE_COMMAND and (
+            pb.NotificationMessage.FromString(journal[index + 1].payload).HasField("void")
+        )
+        is_kept[name] = is_kept.get(name, False) or (index < cut and not is_empty_peek)
+    for name, keeps in is_kept.items():
+        promise = None if keeps else context.store.promises.get(group, text_suffix(name))
+        if promise is None or promise.result is None:
+            continue
+        if not continued_lsn or promise.completed_lsn > continued_lsn:
+            context.store.promises.delete(group, text_suffix(name))
