@@ -24,6 +24,12 @@ APPLIED_HEADER = b"x-perdure-applied"
 """In a response of the ingress: the server supports the call's labels and its deadline."""
 
 _NAME = re.compile(rf"[A-Za-z0-9_.-]{{1,{LABEL_NAME_CHARACTERS_MAX}}}")
+_DATE = re.compile(r"[0-9]{4}-")
+
+
+def is_absolute_deadline(text: str) -> bool:
+    """Returns whether the value of a deadline header is a time rather than a duration."""
+    return _DATE.match(text) is not None
 
 
 def check_label(name: str, value: str = "") -> None:

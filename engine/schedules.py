@@ -6,11 +6,13 @@ plans change nothing, and neither do those of a former leader. A time that has r
 again, even if the leader's clock was wrong and went back.
 """
 
+from functools import cached_property
 from typing import assert_never
 
 import msgspec
 
 from perdure.core.ids import InvocationId
+from perdure.core.labels import DEADLINE_HEADER, is_absolute_deadline
 from perdure.core.limits import (
     SCHEDULE_BACKFILL_MAX,
     SCHEDULE_QUEUE_MAX,
@@ -20,7 +22,7 @@ from perdure.core.limits import (
     SCHEDULE_SPANS_MAX,
     SCHEDULES_MAX,
 )
-from perdure.engine.apply_context import ApplyContext
+from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
 from perdure.engine.commands.actions import (
     OperatorResult,
     RunCounted,
@@ -28,7 +30,7 @@ from perdure.engine.commands.actions import (
     ScheduleChanged,
     ScheduleDue,
 )
-from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.commands.apply_version import LIFECYCLE, TRIGGER_OPTIONS
 from perdure.engine.commands.commands import (
     Cancel,
     Complete,
@@ -63,6 +65,8 @@ from perdure.engine.tables.schedules import (
     split_schedule_address,
     split_schedule_key,
 )
+from perdure.engine.tables.unique import OnConflict
+from perdure.proto import service_pb2 as pb
 
 NO_INVOCATION = InvocationId(b"")
 
@@ -223,6 +227,17 @@ def _store(context: ApplyContext, key: bytes, row: Schedule) -> None:
     context.actions.append(ScheduleChanged(key))
 
 
+def _postpone_deadline(call: Invoke, waited_ms: int) -> Invoke:
+    """Returns a queued call whose deadline counts from now, unless that is a fixed time."""
+    if not call.deadline_ms:
+        return call
+    headers = pb.InputCommandMessage.FromString(call.input).headers
+    if any(each.key == DEADLINE_HEADER and is_absolute_deadline(each.value) for each in headers):
+        return call
+    deadline_ms = min(max(call.deadline_ms + waited_ms, 1), TIME_MS_MAX)  # 0 would mean none
+    return msgspec.structs.replace(call, deadline_ms=deadline_ms)
+
+
 # --- Runs ----------------------------------------------------------------------------------------
 
 
@@ -364,7 +379,8 @@ class Runs:
             else:
                 self._count_failure(has_failed)
             now_ms = self._context.now_ms
-            self._put(planned_ms, msgspec.structs.replace(run, status=status, ended_at_ms=now_ms))
+            ended = msgspec.structs.replace(run, status=status, ended_at_ms=now_ms, unique=b"")
+            self._put(planned_ms, ended)
         self._start_next()
 
     def _admit(self, cause: int, overlap: int) -> tuple[RunStatus, str]:
@@ -426,16 +442,44 @@ class Runs:
         assert run is not None
         call = decode_command(run.call)
         assert isinstance(call, Invoke)
+        if self._context.store.apply_version >= TRIGGER_OPTIONS:
+            call = _postpone_deadline(call, self._context.now_ms - run.decided_at_ms)
         self._start(planned_ms, run, call)
 
     def _start(self, planned_ms: int, run: ScheduleRun, call: Invoke) -> None:
+        unique = self._note_unique_key(planned_ms, call)
         self._running.append(planned_ms)
         now_ms = self._context.now_ms
         started = msgspec.structs.replace(
-            run, status=RunStatus.RUNNING, started_at_ms=now_ms, call=b""
+            run, status=RunStatus.RUNNING, started_at_ms=now_ms, call=b"", unique=unique
         )
         self._put(planned_ms, started)
         self._context.send(call.id, call)
+
+    def _note_unique_key(self, planned_ms: int, call: Invoke) -> bytes:
+        """Returns a call's unique key, if any, and marks the runs that the call will replace.
+
+        Their results report only that they have failed, which would count towards a pause.
+        """
+        options, version = call.coalescing, self._context.store.apply_version
+        if options is None or not options.on_conflict or version < TRIGGER_OPTIONS:
+            return b""
+        if options.on_conflict == OnConflict.REPLACE:
+            for earlier_ms in self._running_by_key.pop(options.group, ()):
+                run = self._table.get(self._key, run_suffix(earlier_ms))
+                if run is not None and run.status == RunStatus.RUNNING:
+                    self._put(earlier_ms, msgspec.structs.replace(run, status=RunStatus.CANCELING))
+            self._running_by_key[options.group] = [planned_ms]
+        return options.group
+
+    @cached_property
+    def _running_by_key(self) -> dict[bytes, list[int]]:
+        """The running runs by unique key, so that a backfill doesn't read them for each call."""
+        times: dict[bytes, list[int]] = {}
+        for planned_ms in self._running:
+            if (run := self._table.get(self._key, run_suffix(planned_ms))) is not None:
+                times.setdefault(run.unique, []).append(planned_ms)
+        return times
 
     def _put(self, planned_ms: int, run: ScheduleRun) -> None:
         self._table.put(self._key, run_suffix(planned_ms), run, len(run.call))

@@ -93,7 +93,7 @@ REUSABLE_WORKFLOWS = 7
 COMPLETE_ERASURE = 7
 """Erasure reaches every table that holds users' data."""
 TRIGGER_OPTIONS = 7
-"""Schedules and hooks apply their handler's deadline from the moment that they call it."""
+"""A schedule starts a queued run's deadline when it makes the call, and tracks unique keys."""
 
 
 def version_of_release(release: str) -> int:

@@ -31,7 +31,7 @@ class Overlap(IntEnum):
 
 
 class RunStatus(IntEnum):
-    """State of a run. ``CANCELING``: the schedule has cancelled it for the next one."""
+    """State of a run. ``CANCELING``: the schedule has cancelled or replaced it for a later one."""
 
     MISSED = 0
     SKIPPED = 1
@@ -134,7 +134,7 @@ class ScheduleRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A run of a schedule. ``id`` is empty if there is no invocation.
 
     ``reason``: why it was skipped, or couldn't start. ``call``: the encoded command that will start
-    it, while it is queued.
+    it, while it is queued. ``unique``: the digest of its call's unique key, while it is running.
     """
 
     status: int
@@ -145,6 +145,7 @@ class ScheduleRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ended_at_ms: int = 0
     reason: str = ""
     call: bytes = b""
+    unique: bytes = b""
 
 
 SCHEDULE_COUNTER = b"schedules"

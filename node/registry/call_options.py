@@ -3,7 +3,6 @@
 A header takes precedence over the declaration. The engine adds the labels of the calling handler.
 """
 
-import re
 from collections.abc import Iterable, Mapping
 
 import msgspec
@@ -18,6 +17,7 @@ from perdure.core.labels import (
     Labels,
     check_label,
     check_label_count,
+    is_absolute_deadline,
     parse_labels,
 )
 from perdure.core.limits import DELAY_MS_MAX
@@ -27,7 +27,6 @@ from perdure.node.registry.templates import Template, TemplateValues
 
 OPTION_HEADERS = frozenset({LABELS_HEADER, DEADLINE_HEADER})
 LABELS_NEED_UPGRADE = "labels and deadlines need all nodes to run release 0.6.0: upgrade them"
-_DATE = re.compile(r"[0-9]{4}-")
 
 
 class DeclaredOptions(msgspec.Struct, frozen=True):
@@ -96,7 +95,7 @@ def resolve_options(
     text = values.headers.get(DEADLINE_HEADER)
     if text is None:
         return changes, 0 if declared.deadline_ms is None else due_ms + declared.deadline_ms
-    return changes, _time_ms(text) if _DATE.match(text) else due_ms + _duration_ms(text)
+    return changes, _time_ms(text) if is_absolute_deadline(text) else due_ms + _duration_ms(text)
 
 
 def _duration_ms(text: str) -> int:

@@ -1,14 +1,16 @@
 """What happens to the runs of a schedule: overlaps, queues, pauses, and lost results."""
 
 import pytest
+from msgspec.structs import replace
 from tests.engine.engine_harness import FIRST_MS, EngineHarness
 from tests.engine.entries import SERVICE, output
 from tests.engine.test_data_loss_recovery import LossyWorld
 
 from perdure.core.ids import InvocationId
+from perdure.core.labels import DEADLINE_HEADER
 from perdure.core.limits import SCHEDULE_RUNS_KEPT, SCHEDULE_RUNS_TRIM_COUNT
 from perdure.engine.commands.actions import OperatorResult
-from perdure.engine.commands.apply_version import SCHEDULES
+from perdure.engine.commands.apply_version import SCHEDULES, TRIGGER_OPTIONS, VERSIONS
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import (
     Invoke,
@@ -17,6 +19,7 @@ from perdure.engine.commands.commands import (
     PlannedRun,
     PlanSchedules,
     PutSchedule,
+    RaiseApplyVersion,
     RemoveSchedule,
     RequestResults,
     SchedulePlan,
@@ -24,6 +27,7 @@ from perdure.engine.commands.commands import (
 )
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.schedules import run_sink
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import Source, SourceKind
 from perdure.engine.tables.schedules import (
     SCHEDULE_COUNTER,
@@ -37,6 +41,7 @@ from perdure.engine.tables.schedules import (
     schedule_address,
     schedule_key,
 )
+from perdure.engine.tables.unique import OnConflict
 
 NAME = "daily"
 KEY = schedule_key(NAME)
@@ -45,8 +50,16 @@ KEY = schedule_key(NAME)
 class Scheduled(EngineHarness):
     """An engine with a schedule. The tests are its leader."""
 
-    def __init__(self, overlap: Overlap, partition_count: int = 1, failures_max: int = 0) -> None:
+    def __init__(
+        self,
+        overlap: Overlap,
+        partition_count: int = 1,
+        failures_max: int = 0,
+        apply_version: int = 0,
+    ) -> None:
         super().__init__(partition_count)
+        for partition in self.partitions if apply_version else ():
+            self.propose(RaiseApplyVersion(apply_version, VERSIONS[apply_version]), partition)
         self.home = self.partition_for(schedule_address(NAME))
         definition = Definition(
             "S/h", b"", (), Times(every=("1s",)), overlap, pause_on_failure=failures_max
@@ -86,6 +99,14 @@ class Scheduled(EngineHarness):
                 "",
             )
             self.propose(PlanSchedules((plan,)), self.home)
+        self.deliver_messages()
+
+    def trigger(self, number: int, **call_fields: object) -> None:
+        """Triggers a run whose call has additional fields."""
+        run = self.run(number)
+        runs = (replace(run, call=replace(run.call, **call_fields)),)
+        lsn, overlap = self.schedule.created_lsn, self.schedule.definition.overlap
+        self.propose(StartRuns(NAME, lsn, runs, RunCause.TRIGGER, overlap), self.home)
         self.deliver_messages()
 
     def statuses(self) -> str:
@@ -166,6 +187,49 @@ def test_backfill_runs_each_time_once_and_new_times_wait() -> None:
         harness.end(harness.id(number), output(b""))
     assert harness.statuses() == "succeeded succeeded succeeded"
     harness.check()
+
+
+@pytest.mark.parametrize(
+    ("header", "postponed_ms"), [(None, 60_000), ("5s", 60_000), ("2030-01-31T12:00:00Z", 0)]
+)
+def test_deadline_of_a_queued_run_counts_from_its_call(
+    header: str | None, postponed_ms: int
+) -> None:
+    harness = Scheduled(Overlap.QUEUE_ALL, apply_version=TRIGGER_OPTIONS)
+    harness.plan(1)
+    deadline_ms = harness.now_ms + 5000
+    entry = input_entry([(DEADLINE_HEADER, header)] if header else [], b"")
+    harness.trigger(2, deadline_ms=deadline_ms, input=entry)
+    harness.now_ms += 60_000
+    harness.end(harness.id(1), output(b""))
+    row = harness.home.store.invocations.get(harness.id(2))
+    assert row.spec.deadline_ms == deadline_ms + postponed_ms
+
+
+def replacing(key: bytes) -> CoalescingOptions:
+    return CoalescingOptions(key, 0, 0, 0, on_conflict=OnConflict.REPLACE)
+
+
+@pytest.mark.parametrize("partition_count", [1, 3])
+def test_runs_replaced_through_a_unique_key_have_not_failed(partition_count: int) -> None:
+    harness = Scheduled(Overlap.ALLOW, partition_count, 1, TRIGGER_OPTIONS)
+    for number, key in enumerate((b"a", b"b", b"a", b"a"), 1):
+        harness.trigger(number, coalescing=replacing(key))
+    harness.fail(harness.id(1), 409, "canceled")
+    assert harness.statuses() == "canceled running canceled running"
+    assert not harness.schedule.paused_at_ms
+    harness.fail(harness.id(2), 500, "no")
+    assert harness.schedule.paused_at_ms
+
+
+@pytest.mark.parametrize("overlap", [Overlap.CANCEL, Overlap.KILL])
+def test_runs_ended_by_the_overlap_policy_have_not_failed(overlap: Overlap) -> None:
+    harness = Scheduled(overlap, failures_max=1, apply_version=TRIGGER_OPTIONS)
+    harness.plan(1, 2)
+    if overlap is Overlap.CANCEL:
+        harness.fail(harness.id(1), 409, "canceled")
+    assert harness.statuses() == "canceled running"
+    assert not harness.schedule.paused_at_ms
 
 
 def test_oldest_runs_are_forgotten() -> None:
