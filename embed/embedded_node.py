@@ -16,7 +16,7 @@ from perdure.node.registry.discovery_protocol import Endpoint
 from perdure.node.registry.edits import normalize_uri
 from perdure.node.registry.manifest import Discovered
 from perdure.node.registry.registration import make_candidate, store_deployment
-from perdure.node.runtime.service_registration import check_discovered
+from perdure.node.runtime.service_registration import check_discovered, prepare_hooks
 from perdure.node.schedules.declared import without_declarations
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.runtime.stream_address import local_servers
@@ -110,7 +110,9 @@ class EmbeddedNode:
             overwrites=True,
             allows_breaking=True,
         )
-        await store_deployment(self.node.components.registry, candidate)
+        registry, rule_store = self.node.components.registry, self.node.components.rule_store
+        await prepare_hooks(rule_store, registry.catalogue, discovery.discovered.services)
+        await store_deployment(registry, candidate)
 
     def connect(self, name: Listener) -> Client:
         """Returns a client for the ingress or the admin API of the node."""

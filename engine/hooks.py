@@ -52,7 +52,6 @@ from perdure.engine.tables.ruleset import Hook
 from perdure.proto import service_pb2 as pb
 
 HOOK_HEADER = "x-perdure-hook"
-_JSON = ("content-type", "application/cloudevents+json")
 _EVENTS = {
     InvocationOutcome.FAILED: FAILED,
     InvocationOutcome.CANCELLED: CANCELED,
@@ -117,11 +116,13 @@ def make_call(
         0,
         None,
         *hook.retention,
-        input_entry(
-            [("content-type", "application/cloudevents+json"), (HOOK_HEADER, name)],
-            encode_event(event),
-        ),
+        input_entry(event_headers(name), encode_event(event)),
     )
+
+
+def event_headers(name: str) -> list[tuple[str, str]]:
+    """Returns the headers of a hook's calls."""
+    return [("content-type", "application/cloudevents+json"), (HOOK_HEADER, name)]
 
 
 def encode_event(event: CloudEvent) -> bytes:

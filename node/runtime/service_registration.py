@@ -1,15 +1,21 @@
-"""Checks before services are registered, however they are reached."""
+"""Checks services before they are registered, and keeps hooks in line with their handlers."""
 
 from collections.abc import Iterable
+from functools import partial
 
+from perdure.cluster.control.register_cache import retry_until_available
+from perdure.core.clock import Clock
+from perdure.core.entropy import Entropy
 from perdure.node.config import coalescing, declared_limits
 from perdure.node.registry import call_options, pool_members, retry_metadata, unique
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.manifest import Discovered
-from perdure.node.registry.model import Service, declaring
-from perdure.node.ruleset.store import RuleStore
+from perdure.node.registry.model import Service
+from perdure.node.registry.registry_store import RegistryStore
+from perdure.node.ruleset.register import Ruleset
+from perdure.node.ruleset.store import RuleStore, StartTask
 from perdure.node.schedules.declared import check_declarations
-from perdure.node.webhooks.hooks import forward_events
+from perdure.node.webhooks.hooks import forward_events, forward_outdated, handlers_with_call_options
 
 
 def check_discovered(discovered: Discovered) -> None:
@@ -30,7 +36,54 @@ def check_discovered(discovered: Discovered) -> None:
 async def prepare_hooks(
     rule_store: RuleStore, catalogue: Catalogue, services: Iterable[Service]
 ) -> None:
-    """Lets hooks call handlers with gathered calls, shared pools or unique keys from now on."""
-    handlers = declaring(services, coalescing.METADATA, pool_members.METADATA, unique.METADATA)
+    """Makes hooks apply the call options of services that are about to be registered."""
+    handlers = handlers_with_call_options(services)
     if forward_events(rule_store.ruleset, handlers, catalogue) != rule_store.ruleset:
         await rule_store.change(lambda ruleset: forward_events(ruleset, handlers, catalogue))
+
+
+class HookRepair:
+    """Switches a hook to forwarding once its stored call no longer fits its handler.
+
+    A registration prepares hooks in advance. This covers the rest: a changed retention, a hook that
+    was created during a registration, and one that an older release has stored.
+    """
+
+    def __init__(
+        self,
+        registry: RegistryStore,
+        rules: RuleStore,
+        clock: Clock,
+        entropy: Entropy,
+        start_task: StartTask,
+    ) -> None:
+        self._registry = registry
+        self._rules = rules
+        self._clock = clock
+        self._entropy = entropy
+        self._start_task = start_task
+        self._is_repairing = False
+
+    def start(self) -> None:
+        """Call this after the rules have been loaded, and before the registry is."""
+        self._registry.on_change(self._repair_if_outdated)
+        self._rules.on_change(self._repair_if_outdated)
+
+    def _repaired(self, ruleset: Ruleset) -> Ruleset:
+        return forward_outdated(ruleset, self._registry.catalogue)
+
+    def _is_outdated(self) -> bool:
+        return self._repaired(self._rules.ruleset).hooks != self._rules.ruleset.hooks
+
+    def _repair_if_outdated(self) -> None:
+        if not self._is_repairing and self._is_outdated():
+            self._is_repairing = True
+            self._start_task("hooks.repair", self._repair())
+
+    async def _repair(self) -> None:
+        write = partial(self._rules.change, self._repaired)
+        try:
+            while self._is_outdated():
+                await retry_until_available(write, "the rules", self._clock, self._entropy)
+        finally:
+            self._is_repairing = False

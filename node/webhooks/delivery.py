@@ -123,9 +123,9 @@ class WebhookDelivery:
         services.add(SERVICE, {HANDLER: deliver, FORWARD: forward}, ServiceType.VIRTUAL_OBJECT)
 
     async def forward(self, call: Call) -> Reply:
-        """Calls the handler of a hook, which gathers calls or is in shared pools.
+        """Calls the handler of a hook with the options that the handler declares.
 
-        The engine knows neither the group nor the pools of a call.
+        The engine can't resolve options such as pools, unique keys, labels and deadlines.
         """
         name = dict(call.headers).get(HOOK_HEADER, call.key)
         hook = self._ruleset().hooks.get(name)

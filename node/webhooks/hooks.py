@@ -1,26 +1,37 @@
 """Makes hooks from the settings of users. Pure."""
 
 import re
-from collections.abc import Container
+from collections.abc import Container, Iterable
 
 import msgspec
 from msgspec.structs import replace
 
 from perdure.core.errors import BadRequest, NotFound, Unprocessable
 from perdure.core.http_urls import check_http_url
+from perdure.core.labels import DEADLINE_METADATA, LABEL_METADATA
 from perdure.core.limits import HOOK_PATTERNS_MAX
 from perdure.engine.hook_events import EVENTS, FAILED, PAUSED, PAYLOADS
 from perdure.engine.tables.invocations import HandlerKind, Target
 from perdure.engine.tables.ruleset import Hook
-from perdure.node.registry import unique
+from perdure.node.config import coalescing
+from perdure.node.registry import pool_members, unique
 from perdure.node.registry.calls import HANDLER_PREFIX, parse_handler_path
-from perdure.node.registry.catalogue import Catalogue
+from perdure.node.registry.catalogue import Catalogue, Route
+from perdure.node.registry.model import Service, declaring
 from perdure.node.ruleset.named_entries import check_name
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.webhooks.delivery import FORWARD, HANDLER, SERVICE
 from perdure.node.webhooks.secrets import check_reference
 
 _PATTERN = re.compile(r"[A-Za-z0-9_.-]*\*?(/[A-Za-z0-9_]*\*?)?", re.ASCII)
+# Prefixes of the metadata for options that a node must resolve for each call, which `apply` can't.
+_CALL_METADATA = (
+    coalescing.METADATA,
+    pool_members.METADATA,
+    unique.METADATA,
+    DEADLINE_METADATA,
+    LABEL_METADATA,
+)
 
 
 class HookSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -95,17 +106,25 @@ def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tupl
     kind = route.handler.kind
     if kind == HandlerKind.WORKFLOW_RUN:
         raise ValueError(f"to: {to} runs only once: choose another handler")
-    has_pools = catalogue.pools_of(service, handler) is not None
-    is_unique = unique.METADATA in route.handler.metadata
-    if has_pools or is_unique or catalogue.coalescing_rule(service, handler) is not None:
+    if _has_call_options(catalogue, service, route):
         return _forward(name, catalogue)
     return Target(service, handler, key, kind), route.effective.retention(kind, False)
+
+
+def _has_call_options(catalogue: Catalogue, service: str, route: Route) -> bool:
+    """Returns whether the handler's code or the rules give its calls any options."""
+    handler = route.handler
+    return (
+        any(key.startswith(_CALL_METADATA) for key in handler.metadata)
+        or catalogue.pools_of(service, handler.name) is not None
+        or catalogue.coalescing_rule(service, handler.name) is not None
+    )
 
 
 def _forward(name: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int]]:
     """Returns the built-in handler that calls others like any handler does.
 
-    So the calls gather, and enter shared pools.
+    Its calls therefore get all of their handler's options.
     """
     route = catalogue.latest(SERVICE, FORWARD)
     assert route is not None
@@ -121,6 +140,33 @@ def forward_events(ruleset: Ruleset, handlers: Container[str], catalogue: Catalo
             target, retention = _forward(name, catalogue)
             changed[name] = replace(hook, target=target, retention=retention)
     return replace(ruleset, hooks=changed) if changed != ruleset.hooks else ruleset
+
+
+def handlers_with_call_options(services: Iterable[Service]) -> set[str]:
+    """Returns the handlers whose code declares options that need events to be forwarded."""
+    return declaring(services, *_CALL_METADATA)
+
+
+def forward_outdated(ruleset: Ruleset, catalogue: Catalogue) -> Ruleset:
+    """Returns the rules with forwarding for each hook whose stored call no longer fits its handler.
+
+    Forwarding is never undone, so nodes with different registries or defaults can't keep
+    overwriting each other's changes.
+    """
+    outdated = set[str]()
+    for hook in ruleset.hooks.values():
+        target = hook.target
+        route = catalogue.latest(target.service, target.handler)
+        if route is None or target.service == SERVICE:
+            continue
+        kind = route.handler.kind
+        has_changed = (target.kind, hook.retention) != (
+            kind,
+            route.effective.retention(kind, False),
+        )
+        if has_changed or _has_call_options(catalogue, target.service, route):
+            outdated.add(target.handler_name())
+    return forward_events(ruleset, outdated, catalogue)
 
 
 def _check_words(what: str, words: tuple[str, ...], known: tuple[str, ...]) -> None:

@@ -19,6 +19,7 @@ from perdure.node.registry.pool_members import pools_in_effect
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.limit_defaults import LimitDefaults
+from perdure.node.runtime.service_registration import HookRepair
 from perdure.node.webhooks.delivery import WebhookDelivery, open_client
 from perdure.node.webhooks.endpoints import NodeWebhooks
 from perdure.server.setup.schedules import add_schedule_service
@@ -55,6 +56,7 @@ async def open_rules(
     registry.on_change(use_settings)
     await retry_until_available(partial(rule_store.open, entropy), "the rules", clock, entropy)
     LimitDefaults(registry, rule_store, clock, supervisor.start).start()
+    HookRepair(registry, rule_store, clock, entropy, supervisor.start).start()
     if config.is_clustered:
         supervisor.start("book", rule_store.follow())
     client = open_client(config, clock, entropy)

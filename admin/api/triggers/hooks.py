@@ -8,19 +8,19 @@ from msgspec.structs import replace
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Time, format_time
 from perdure.admin.api.http.requests import Request
-from perdure.core.errors import PerdureError
+from perdure.core.errors import BadRequest, NotFound, PerdureError
 from perdure.core.ids import format_invocation_id, make_invocation_id, partition_key_of
 from perdure.core.limits import HOOK_TIMEOUT_MS, HOOKS_MAX
-from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.actions import Accepted, Outcome
 from perdure.engine.commands.apply_version import RULE_SET
 from perdure.engine.commands.commands import Invoke
-from perdure.engine.hook_events import TEST, EventDetails, EventFailure, make_event
-from perdure.engine.hooks import encode_event, make_call
+from perdure.engine.hook_events import TEST, CloudEvent, EventDetails, EventFailure, make_event
+from perdure.engine.hooks import encode_event, event_headers, make_call
 from perdure.engine.tables.invocations import Failure, Result, Source, SourceKind
 from perdure.engine.tables.ruleset import Hook
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
-from perdure.node.registry.calls import HANDLER_PREFIX
+from perdure.node.registry.calls import HANDLER_PREFIX, HandlerCall, parse_handler_path, resolve
 from perdure.node.ruleset.named_entries import find_entry, with_entry, without_entry
 from perdure.node.webhooks.hooks import HookSettings, make_hook
 
@@ -121,7 +121,10 @@ async def test_hook(context: Context, request: Request) -> TestedHook:
     if not hook.to.startswith(HANDLER_PREFIX):
         problem = await context.webhooks.delivery.send_once(name, hook, encode_event(event))
         return TestedHook(not problem, problem or f"{hook.to} accepted the event")
-    command = make_call(name, hook, event, partition_key_of(invocation), Source(SourceKind.HOOK))
+    try:
+        command = _make_test_call(context, name, hook, event, partition_key_of(invocation))
+    except (NotFound, BadRequest) as error:
+        return TestedHook(False, f"the handler can't be called: {error.message}")
     try:
         async with asyncio.timeout(HOOK_TIMEOUT_MS / 1000):
             result = await _call(context, command)
@@ -136,6 +139,23 @@ async def test_hook(context: Context, request: Request) -> TestedHook:
     return TestedHook(True, f"{hook.to} completed successfully")
 
 
+def _make_test_call(
+    context: Context, name: str, hook: Hook, event: CloudEvent, partition_key: int
+) -> Invoke:
+    """Returns the call for a test event.
+
+    It bypasses forwarding, so that its result is the handler's. The exception is a handler that
+    batches or debounces, which may not run for a long time.
+    """
+    catalogue, source = context.registry.catalogue, Source(SourceKind.HOOK)
+    service, key, handler = parse_handler_path(hook.to.removeprefix(HANDLER_PREFIX), catalogue)
+    if catalogue.coalescing_rule(service, handler) is not None:
+        return make_call(name, hook, event, partition_key, source)
+    body, headers = encode_event(event), tuple(event_headers(name))
+    call = HandlerCall(service=service, handler=handler, key=key, input=body, headers=headers)
+    return resolve(catalogue, call, source, context.clock, context.entropy)
+
+
 async def _call(context: Context, command: Invoke) -> Result:
     """Starts an invocation, and returns its result."""
     ended: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
@@ -148,8 +168,9 @@ async def _call(context: Context, command: Invoke) -> Result:
         else:
             ended.set_result(result)
 
-    def on_applied(_: Outcome) -> None:
-        context.gateway.wait(command.id, end)
+    def on_applied(outcome: Outcome) -> None:
+        joined = outcome.run if isinstance(outcome, Accepted) else None
+        context.gateway.wait(joined or command.id, end)
 
     key = partition_key_of(command.id)
     context.gateway.propose(command, key, on_applied, end, is_awaited=True)
