@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from perdure.proto.frames import FrameReader, encode_frame
+from perdure.proto.frames import Frame, FrameReader, encode_frame
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import wire
 from perdure.sdk.serving.manifest import PROTOCOL_MAX
@@ -24,6 +24,8 @@ _GONE = (
 # server.
 _UNAVAILABLE = (HTTPStatus.CONFLICT, HTTPStatus.UNPROCESSABLE_ENTITY)
 _KNOWN_ENTRIES_FIELD = 3  # of StartMessage
+_RUN_FIELDS = (9, 1010)  # the seed and the run, which together identify a journal
+_FETCHES_MAX = 3  # a handler may continue as new faster than its journal can be fetched
 
 
 class Admin(Protocol):
@@ -73,21 +75,44 @@ async def fetch_journals(
 
 
 async def _fetch_frames(admin: Admin, invocation: str) -> bytes:
-    """Fetches a journal page by page. An older server sends all of it as the first page."""
-    frames: list[bytes] = []
-    count = 1
-    while len(frames) < count:
-        path = f"/perdure/invocations/{invocation}/replay?from={len(frames)}"
-        content = await admin.request("GET", path, b"", {})
-        page = FrameReader(len(content)).feed(content)
-        if not page:
-            raise TerminalError(
-                f"the journal of {invocation} no longer exists", code=HTTPStatus.NOT_FOUND
-            )
+    """Fetches a journal page by page. An older server sends all of it as the first page.
+
+    It starts over if a new run replaces the journal between two pages.
+    """
+    for _ in range(_FETCHES_MAX):
+        frames = await _fetch_page(admin, invocation, 0)
         if not frames:
-            count += dict(wire.fields(page[0].payload)).get(_KNOWN_ENTRIES_FIELD, 0)
-        frames += (encode_frame(frame.type, frame.payload, frame.flags) for frame in page)
-    return b"".join(frames[:count])  # without entries that were added after the first page
+            raise _journal_gone(invocation)
+        count = 1 + dict(wire.fields(frames[0].payload)).get(_KNOWN_ENTRIES_FIELD, 0)
+        is_paged = len(frames) < count
+        while len(frames) < count and (page := await _fetch_page(admin, invocation, len(frames))):
+            frames += page
+        if is_paged and _run_of(await _fetch_page(admin, invocation, 0)) != _run_of(frames):
+            continue
+        if len(frames) < count:
+            raise _journal_gone(invocation)
+        del frames[count:]  # entries that were added after the first page
+        return b"".join(encode_frame(frame.type, frame.payload, frame.flags) for frame in frames)
+    raise TerminalError(
+        f"{invocation} keeps starting new runs while its journal is fetched",
+        code=HTTPStatus.CONFLICT,
+    )
+
+
+async def _fetch_page(admin: Admin, invocation: str, first: int) -> list[Frame]:
+    path = f"/perdure/invocations/{invocation}/replay?from={first}"
+    content = await admin.request("GET", path, b"", {})
+    return FrameReader(len(content)).feed(content)
+
+
+def _run_of(frames: list[Frame]) -> list[object]:
+    """Returns what identifies the run of a journal."""
+    start = dict(wire.fields(frames[0].payload)) if frames else {}
+    return [start.get(field) for field in _RUN_FIELDS]
+
+
+def _journal_gone(invocation: str) -> TerminalError:
+    return TerminalError(f"the journal of {invocation} no longer exists", code=HTTPStatus.NOT_FOUND)
 
 
 def _recording(row: dict[str, Any], frames: bytes) -> Recording:

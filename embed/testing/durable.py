@@ -3,7 +3,7 @@
 import asyncio
 import gc
 import inspect
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -22,7 +22,7 @@ from perdure.embed.check.journals import Comparison, describe, load
 from perdure.embed.testing.engine_in_test import FAILURES_MAX, EngineInTest
 from perdure.embed.testing.fixture_client import FixtureClient, run_here
 from perdure.embed.testing.limit_rules import LimitOptions, encode_rule
-from perdure.embed.testing.outside_waits import Wait
+from perdure.embed.testing.outside_waits import RunId, Wait
 from perdure.embed.testing.runs import ReplayDiffers, Run, Stuck
 from perdure.embed.testing.service_link import Interruption
 from perdure.embed.testing.services import ServicesInTest, call_by_name, send_signals
@@ -80,14 +80,16 @@ class Durable:
         self._engine = EngineInTest(self._services.are_working)
         self._open_runs: list[Run[Any]] = []
         self._stubs: list[Stub] = []
-        self._replayed = set[str]()
+        self._replayed = set[RunId]()
         self._failing_steps: list[str] = []  # steps that fail on every attempt
         self._limits: dict[str, bytes] = {}  # rules by pattern, for every engine of the test
         self._calls = 0
         self._called: asyncio.Future[str]  # the id of the invocation to interrupt
         self._interruption: Interruption | None = None  # applies to the next engine
         self._ways: set[Any] | None = None  # the shapes of journals already replayed
-        self.tries: Counter[tuple[str, str]] = Counter()
+        self._meanwhile: Callable[..., Any] | None = None  # of ``crashes`` or ``cancels``
+        self._answered = set[Wait]()  # the waits for which it has been called
+        self.tries = defaultdict[str, Counter[str]](Counter)  # by invocation id, then by step
         guard.install()
         patch.setattr(step_execution, "pause", self._pause)
         patch.setattr(step_execution, "STEP_WAIT_MS", float("inf"))
@@ -385,10 +387,16 @@ class Durable:
     def restart(self, run: Run[R], from_step: str | None) -> Run[R]:
         query = urlencode({"from_entry": 0} if from_step is None else {"from_step": from_step})
         path = f"/invocations/{run.id}/restart-as-new?{query}"
-        response = self._do(self._engine.admin.request("PATCH", path, b"", {}))
-        again = Run(self, _decode_json(response)["new_invocation_id"], run.decode)
-        self._replayed.discard(again.id)  # a workflow keeps its id
-        self._open_runs.append(again)
+
+        async def call() -> Run[R]:
+            response = await self._engine.admin.request("PATCH", path, b"", {})
+            again = Run(self, _decode_json(response)["new_invocation_id"], run.decode)
+            self._open_runs.append(again)
+            return again
+
+        if self._ways is not None:  # in a loop over ``crashes`` or ``cancels``
+            return self._run_interrupted(call)
+        again = self._do(call())
         self.settle(again)
         return again
 
@@ -481,6 +489,7 @@ class Durable:
 
     async def _end(self, run: Run[Any]) -> None:
         self._open_runs.remove(run)
+        self.tries.pop(run.id, None)  # a workflow's rerun has the same id, but its own counts
         path = f"/restate/invocation/{run.id}/output"
         try:
             content = await self._engine.ingress.request("GET", path, b"", {})
@@ -500,14 +509,14 @@ class Durable:
         Because the code is the same in every run, it is only checked for side effects and replayed
         in the first run, and in later runs that take a different code path.
         """
-        self._ways = set()
+        self._ways, self._meanwhile = set(), meanwhile
         gc.freeze()  # exclude the program and its libraries from garbage collection
         thresholds = gc.get_threshold()
         gc.set_threshold(_GARBAGE_MAX, *thresholds[1:])
         try:
             for place in count(1):
                 interruption = Interruption(place, is_crash, act)
-                yield self._run_anew(interruption, call, meanwhile)
+                yield self._run_anew(interruption, call)
                 if not interruption.has_happened:
                     return
                 guard.remove()
@@ -515,31 +524,33 @@ class Durable:
             guard.install()
             gc.set_threshold(*thresholds)
             gc.unfreeze()
-            self._ways = None
+            self._ways = self._meanwhile = None
 
     def _run_anew(
-        self,
-        interruption: Interruption,
-        call: Callable[[], Coroutine[Any, Any, Run[Any]]],
-        meanwhile: Callable[..., Any] | None,
+        self, interruption: Interruption, call: Callable[[], Coroutine[Any, Any, Run[Any]]]
     ) -> Run[Any]:
         self._do(self._engine.close())
         self._open_runs.clear()
         self._replayed.clear()
+        self._answered.clear()
         self.tries.clear()
         for stub in self._stubs:
             stub.reset()
         self._interruption = interruption
-        self._called = self.loop.create_future()
+        return self._run_interrupted(call)
+
+    def _run_interrupted(self, call: Callable[[], Coroutine[Any, Any, Run[R]]]) -> Run[R]:
+        """Starts a run as the target of the interruption, and answers its waits."""
+        called = self._called = self.loop.create_future()
         run = self._do(call())
-        self._called.set_result(run.id)
-        self._deliver(run, meanwhile)
+        called.set_result(run.id)
+        self._deliver(run, self._meanwhile)
         self.settle(run)
         return run
 
     def _deliver(self, run: Run[Any], meanwhile: Callable[..., Any] | None) -> None:
         """Calls a function whenever a handler waits for outside input."""
-        known = set[Wait]()
+        known = self._answered
         while True:
             self._do(self._settle(run, None, partial(self._engine.has_other_waits, known)))
             waits = self._engine.find_waits() - known
@@ -591,7 +602,7 @@ class Durable:
             self._failing_steps.remove(failure)
 
     def _count_try(self, invocation_id: str, step: str) -> None:
-        self.tries[invocation_id, step] += 1
+        self.tries[invocation_id][step] += 1
         self._engine.note_repeat(f"a handler has run step {step}", invocation_id)
 
     async def _replay_ended(self) -> None:

@@ -15,7 +15,7 @@ from perdure.core.errors import NotFound
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
 from perdure.core.limits import MIB
 from perdure.embed.embedded_node import EmbeddedNode
-from perdure.embed.testing.outside_waits import Wait, find_outside_waits, name_outside_waits
+from perdure.embed.testing.outside_waits import RunId, Wait, find_outside_waits, name_outside_waits
 from perdure.embed.testing.runs import Stuck
 from perdure.embed.testing.service_link import ServiceLink
 from perdure.embed.testing.virtual_time import InlineExecutor, VirtualClock, VirtualLoop
@@ -198,10 +198,10 @@ class EngineInTest:
     def has_other_waits(self, known: set[Wait]) -> bool:
         return not self.find_waits() <= known
 
-    async def read_ended_journals(self, known: set[str]) -> AsyncIterator[tuple[str, Recording]]:
+    async def read_ended_journals(self, known: set[RunId]) -> AsyncIterator[tuple[str, Recording]]:
         """Yields the journals of completed invocations, with their ids.
 
-        Ids in ``known`` are skipped, and the others are added to it.
+        Runs in ``known`` are skipped, and the others are added to it.
         """
         assert self._node is not None
         node = self._node.node
@@ -209,13 +209,13 @@ class EngineInTest:
             store = partition.processor.store
             for key, row in store.invocations.scan(b"", sys.maxsize):
                 target = InvocationId(key)
-                id = format_invocation_id(target)
-                if id in known or not isinstance(row, Completed):
+                run = target, row.spec.accepted_lsn
+                if run in known or not isinstance(row, Completed):
                     continue
-                known.add(id)
+                known.add(run)
                 with suppress(NotFound):  # its journal wasn't retained
                     replay = await read_replay(store, node.components.registry.catalogue, target)
-                    called = row.spec.target
+                    id, called = format_invocation_id(target), row.spec.target
                     yield id, Recording(called.service, called.handler, *replay)
 
     def _on_idle(self, next_timer_s: float | None) -> bool:

@@ -14,8 +14,11 @@ from perdure.sdk.protocol import wire
 
 _COMPLETION = 11  # a field of the command that asks for a promise
 
-Wait = tuple[InvocationId, int]
-"""An invocation, and the length of its journal when it started waiting."""
+RunId = tuple[InvocationId, int]
+"""An invocation, and the LSN at which one of its runs was accepted."""
+
+Wait = tuple[RunId, int]
+"""A run, and the length of its journal when it started waiting."""
 
 
 def name_outside_waits(partitions: Iterable[LocalPartition]) -> str:
@@ -31,15 +34,15 @@ def name_outside_waits(partitions: Iterable[LocalPartition]) -> str:
 
 def find_outside_waits(partitions: Iterable[LocalPartition]) -> Iterator[Wait]:
     """Yields the waits that end only on outside input or a timeout."""
-    for invocation, length, awaited, promises in _find_awaited(partitions):
+    for run, length, awaited, promises in _find_awaited(partitions):
         if any(_is_from_outside(each, promises) for each in _flatten(awaited)):
-            yield invocation, length
+            yield run, length
 
 
 def _find_awaited(
     partitions: Iterable[LocalPartition],
-) -> Iterator[tuple[InvocationId, int, Future, set[int]]]:
-    """Yields each invocation that waits, with the length of its journal and its promises."""
+) -> Iterator[tuple[RunId, int, Future, set[int]]]:
+    """Yields each run that waits, with the length of its journal and its promises."""
     for local in partitions:
         store = local.processor.store
         for key, row in store.invocations.scan(b"", sys.maxsize):
@@ -51,8 +54,8 @@ def _find_awaited(
             if session is not None:
                 awaited = session.statistics().awaiting_on
             if awaited is not None:
-                length = row.progress.journal_length
-                yield invocation, length, awaited, _find_promises(store, key)
+                run = invocation, row.spec.accepted_lsn
+                yield run, row.progress.journal_length, awaited, _find_promises(store, key)
 
 
 def _flatten(awaited: Future) -> Iterator[Future]:

@@ -62,6 +62,7 @@ class Run(Generic[R]):
         self.outcome: R | Exception
         self.has_ended = False
         self._durable = durable
+        self._tries = durable.tries[invocation_id]
 
     def __repr__(self) -> str:
         return f"<Run with .result {self.outcome!r}>" if self.has_ended else "<Run without result>"
@@ -104,7 +105,7 @@ class Run(Generic[R]):
         Args:
             step: The name of the step.
         """
-        return self._durable.tries[self.id, step]
+        return self._tries[step]
 
     def signal(self, name: str, value: Any = None, *, times: int = 1) -> None:
         """Sends a signal to the handler, and runs the handler until it waits again.

@@ -202,7 +202,7 @@ class Journal:
             self.last_place = location
             return command
         recorded = self._recorded.popleft()
-        if recorded != command and not fits(recorded, command, is_strict=self.is_strict):
+        if recorded != command and not fits(recorded, command, is_strict=self._compares_value()):
             was, now = describe_difference(recorded, command)
             raise self._mismatch(was, f"{now}   {location}" if location != "?" else now)
         self.last_place = location
@@ -210,6 +210,15 @@ class Journal:
             self._on_command = None
             callback()
         return recorded
+
+    def _compares_value(self) -> bool:
+        """Returns whether the last command must have the same value as the recorded one.
+
+        A rerun may have a new invocation id, so the commands that it has kept can differ.
+        """
+        run = self.start.run if self.start is not None else None
+        kept = run.retained[-1].last_command if run is not None and run.retained else 0
+        return self.is_strict and self._commands > kept
 
     def peek(self) -> Command | None:
         """Returns the recorded command that the code has to repeat next, if any."""
