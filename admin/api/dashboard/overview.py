@@ -5,6 +5,7 @@ result, so that open pages cost the same however many they are.
 """
 
 import asyncio
+import heapq
 from collections.abc import AsyncIterator
 from functools import partial
 from itertools import islice
@@ -38,10 +39,10 @@ from perdure.admin.api.http.table_scan import store_of
 from perdure.admin.api.invocations.filters import is_timer, is_visible
 from perdure.admin.api.invocations.reading import InvocationReader
 from perdure.admin.api.invocations.redaction import visible_link, visible_objects
-from perdure.admin.api.invocations.wait_graph import objects_of
+from perdure.admin.api.invocations.wait_graph import Link, objects_of
 from perdure.admin.invocation_status import STATUSES, PublicStatus, public_status, status_of
 from perdure.admin.sql.status_index import stored_statuses
-from perdure.core.ids import InvocationId
+from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import (
     DEPLOYMENTS_SHARED_MS,
     INSPECTION_ROWS_PER_ITERATION,
@@ -56,6 +57,7 @@ from perdure.engine.tables.invocations import (
     Paused,
     Scheduled,
     Status,
+    Suspended,
     object_of,
     split_status_key,
 )
@@ -244,10 +246,25 @@ def _inspect_holders(
 ) -> list[Deadlock]:
     """Describes the holders of keys.
 
-    Returns objects that wait for each other: the holder of a key waits for such a key itself.
+    Returns the deadlocks among them: the holder of an object or of a unique key waits for such a
+    key itself.
     """
     deadlocks: dict[tuple[str, ...], Deadlock] = {}
     reader = InvocationReader(context)
+
+    def add_deadlock(holder: Link, since: Time) -> bool:
+        circle = reader.circle_of(holder)
+        if circle:
+            objects = objects_of(circle)
+            if viewer is not None:
+                objects = visible_objects(objects, viewer)
+            deadlocks[tuple(objects)] = Deadlock(objects=objects, example=holder.id, since=since)
+        return bool(circle)
+
+    # A deadlock never ends, so the oldest holders are the most likely to be in one.
+    for started_at_ms, id in heapq.nsmallest(_HOLDERS_MAX, tally.unique_holders):
+        if (holder := reader.link(format_invocation_id(id))) is not None:
+            add_deadlock(holder, format_time(started_at_ms))
     for queue in islice(tally.queues.values(), _HOLDERS_MAX):
         holder = reader.link(queue.holder)
         if holder is None:
@@ -255,15 +272,8 @@ def _inspect_holders(
         shown = holder if viewer is None else visible_link(holder, viewer)
         queue.held_by = shown.target
         queue.why = shown.reason.short if shown.reason else UNSET
-        circle = reader.circle_of(holder)
-        if circle:
+        if add_deadlock(holder, queue.held_since):
             queue.why = "deadlock"
-            objects = objects_of(circle)
-            if viewer is not None:
-                objects = visible_objects(objects, viewer)
-            deadlocks[tuple(objects)] = Deadlock(
-                objects=objects, example=queue.holder, since=queue.held_since
-            )
     return list(deadlocks.values())
 
 
@@ -308,6 +318,8 @@ def _inspect(
             failed_at_ms=failed_at_ms,
         )
     )
+    if isinstance(row, Invoked | Suspended) and row.spec.unique:
+        tally.unique_holders.append((row.progress.started_at_ms, id))
     if isinstance(row, Inboxed):
         target = row.spec.target
         flow = row.spec.flow

@@ -80,7 +80,7 @@ class KeyQueue(msgspec.Struct, kw_only=True):
 
 
 class Deadlock(msgspec.Struct, kw_only=True):
-    """Deadlocked objects, and one of the invocations that hold their locks."""
+    """Deadlocked objects or handlers with unique keys, and an invocation that holds such a key."""
 
     objects: list[str]
     example: str
@@ -129,6 +129,7 @@ class TotalsAccumulator:
         self._deployments: dict[str, DeploymentTotal] = {}
         self._failures: dict[tuple[str, ...], FailureGroup] = {}
         self.queues: dict[tuple[str, str], KeyQueue] = {}
+        self.unique_holders: list[tuple[int, InvocationId]] = []  # with the time of their start
         self.deadlocks: list[Deadlock] = []
 
     def add(self, seen: CountedInvocation) -> None:

@@ -16,7 +16,7 @@ from perdure.core.ids import InvocationId, format_awakeable_id, format_invocatio
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import Target
-from perdure.engine.tables.journal import Entry
+from perdure.engine.tables.journal import CallInfo, Entry
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import is_command
 from perdure.proto.journal_commands import COMMANDS, decode_entry, type_name
@@ -40,6 +40,7 @@ class AwaitedStep(msgspec.Struct, kw_only=True):
     `invocation` is the invocation that must finish first, and `index` the journal entry that
     started the wait. `name` is an object key, a scope with its limit key, or the name of a promise,
     signal or step. `id` identifies an awakeable, and `until` is when a timer fires.
+    `is_unique` is true if `invocation` has to be waited for because it has the same unique key.
     """
 
     kind: AwaitedKind
@@ -49,6 +50,7 @@ class AwaitedStep(msgspec.Struct, kw_only=True):
     name: Given[str] = UNSET
     id: Given[str] = UNSET
     until: Given[Time] = UNSET
+    is_unique: Given[bool] = UNSET
 
 
 class Waiting(msgspec.Struct, frozen=True):
@@ -63,13 +65,17 @@ class Waiting(msgspec.Struct, frozen=True):
 
 
 class Journal(msgspec.Struct, frozen=True):
-    """The journal of an invocation, to be read from its end."""
+    """The journal of an invocation, to be read from its end.
+
+    ``callee_of`` returns the invocation id that a completion has reported, if it has arrived.
+    """
 
     id: InvocationId
     target: Target
     length: int
     read: ReadEntry
     is_complete: Callable[[int], bool]
+    callee_of: Callable[[int], InvocationId | None]
 
     def commands_back(self, entries_max: int) -> Iterator[tuple[int, Entry, Any]]:
         """Yields index, entry and message of the last commands, the last one first."""
@@ -122,11 +128,7 @@ def _begun_by(journal: Journal, index: int, entry: Entry, message: Any) -> Await
             until = format_time(message.wake_up_time)
             return AwaitedStep(kind="timer", index=index, name=message.name or UNSET, until=until)
         case pb.CallCommandMessage():
-            key = f"/{message.key}" if message.key else ""
-            target = f"{message.service_name}{key}/{message.handler_name}"
-            child = entry.call.own_child if entry.call is not None else None
-            id = UNSET if child is None else format_invocation_id(child)
-            return AwaitedStep(kind="call", index=index, invocation=id, target=target)
+            return _call(journal, index, entry.call, message)
         case pb.AttachInvocationCommandMessage() | pb.GetInvocationOutputCommandMessage():
             return AwaitedStep(kind="call", index=index, invocation=given(_attached(message)))
         case pb.GetPromiseCommandMessage():
@@ -135,6 +137,22 @@ def _begun_by(journal: Journal, index: int, entry: Entry, message: Any) -> Await
         case _:
             name = getattr(message, "name", "") or type_name(entry.type)
             return AwaitedStep(kind="step", index=index, name=name)
+
+
+def _call(
+    journal: Journal, index: int, call: CallInfo | None, message: pb.CallCommandMessage
+) -> AwaitedStep:
+    """Returns an awaited call. ``call`` is None if a rerun has kept it from an earlier run."""
+    key = f"/{message.key}" if message.key else ""
+    target = f"{message.service_name}{key}/{message.handler_name}"
+    awaited = AwaitedStep(kind="call", index=index, target=target)
+    callee = call.own_child if call is not None else None
+    callee = callee or journal.callee_of(message.invocation_id_notification_idx)
+    if callee is not None:
+        awaited.invocation = format_invocation_id(callee)
+        if call and call.coalescing and call.coalescing.on_conflict and callee != call.child:
+            awaited.is_unique = True
+    return awaited
 
 
 def _attached(message: Any) -> str | None:

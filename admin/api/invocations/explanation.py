@@ -46,8 +46,8 @@ class Why(msgspec.Struct, kw_only=True):
 
     `chain` starts with this invocation, and each entry is waiting for the next. `sentence`
     describes the whole chain, and `is_cut` is true if it was truncated. In a deadlock, `circle`
-    lists the invocations involved and `objects` the objects that they are waiting for. `actions`
-    lists what an operator can do with this invocation.
+    lists the invocations involved and `objects` the objects, or handlers with unique keys, that
+    they are waiting for. `actions` lists what an operator can do with this invocation.
     """
 
     id: str

@@ -1,5 +1,7 @@
 """Reads invocations from the tables of this node, as lists and pages show them."""
 
+from functools import partial
+
 import msgspec
 from msgspec import UNSET
 
@@ -14,6 +16,7 @@ from perdure.admin.api.invocations.wait_graph import Link, objects_of, search_lo
 from perdure.core.ids import InvocationId, parse_invocation_id, partition_key_of, partition_of
 from perdure.core.limits import INSPECTION_BYTES_MAX
 from perdure.engine.invocations.cancellation import is_cancelling
+from perdure.engine.invocations.coalesced_callers import reported_callee
 from perdure.engine.tables.invocations import (
     Completed,
     Inboxed,
@@ -104,7 +107,7 @@ class InvocationReader:
         if circle and invocation.reason:
             invocation.reason.deadlock = objects_of(circle)
             invocation.reason.name_deadlock()
-            if isinstance(row, Inboxed):
+            if isinstance(row, Inboxed | Scheduled):
                 invocation.deadlocked_with = circle[1 % len(circle)].id
         if invocation.reason and self._viewer is not None:
             invocation.reason = visible_reason(invocation.reason, self._viewer)
@@ -169,6 +172,7 @@ class InvocationReader:
                 result=result,
                 last_event=event,
                 queue=_queue_of(store, row) if isinstance(row, Inboxed) else None,
+                predecessor=_predecessor_of(store, id, row) if isinstance(row, Scheduled) else None,
                 pool_wait=pool_wait_of(
                     store, id, row, now_ms, self._home_of, self._pool_waits.get(id)
                 )
@@ -217,6 +221,12 @@ def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:
     return Queue(lock.holder, lock.acquired_at_ms, index, lock.tail - lock.head - gone)
 
 
+def _predecessor_of(store: PartitionStore, id: InvocationId, row: Scheduled) -> InvocationId | None:
+    """Returns the invocation that holds the unique key for which this one is waiting, if any."""
+    holder = store.unique.get(row.spec.unique) if row.spec.unique else None
+    return holder.run if holder is not None and holder.successor == id else None
+
+
 def _waiting_of(
     store: PartitionStore,
     id: InvocationId,
@@ -233,7 +243,8 @@ def _waiting_of(
     def is_complete(completion: int) -> bool:
         return store.notifications.get(id, completion_suffix(completion)) is not None
 
-    journal = Journal(id, row.spec.target, row.progress.journal_length, read, is_complete)
+    length, callee_of = row.progress.journal_length, partial(reported_callee, store, id)
+    journal = Journal(id, row.spec.target, length, read, is_complete, callee_of)
     if isinstance(row, Suspended):
         return waiting_for(journal, row.awaiting, entries_max)
     if session is None or not session.is_running:

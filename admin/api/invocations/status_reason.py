@@ -95,7 +95,8 @@ class Reason(msgspec.Struct, kw_only=True):
     `short` is a brief version for lists. `next_at` is when something will next happen
     automatically. `waits_for` lists up to 16 of the `waits_for_count` things that must finish
     first. `place` is the position in the key's queue, starting at 1. `rule` is the pattern of the
-    limiting rule, and `deadlock` lists the deadlocked objects, including this one.
+    limiting rule, and `deadlock` lists the objects and the handlers with unique keys that are
+    deadlocked with this invocation.
     """
 
     code: ReasonCode
@@ -130,6 +131,7 @@ class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
     ``last_event``: the last failure, pause or suspension. ``shows_progress``: the caller may read
     the values that steps report. ``lacks_worker``: no worker is connected for its handler.
     ``lacks_handler``: workers of its program are connected, but their code lacks the handler.
+    ``predecessor``: the invocation that holds the unique key for which this one is waiting.
     """
 
     row: Invocation
@@ -138,6 +140,7 @@ class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
     result: Result | None = None
     last_event: Event | None = None
     queue: Queue | None = None
+    predecessor: InvocationId | None = None
     waiting: Waiting = Waiting()
     pool_wait: PoolWait | None = None
     shows_progress: bool = False
@@ -150,12 +153,7 @@ def reason_of(facts: ReasonInputs) -> Reason:
     """Returns the reason for the state of an invocation."""
     match facts.row:
         case Scheduled() as row:
-            at = format_time(row.spec.execute_at_ms)
-            since = format_time(row.spec.created_at_ms)
-            text = f"starts at {at}"
-            if row.spec.unique:
-                text += ", or once the previous run with its unique key has finished"
-            return Reason(code="later", short=text, sentence=text, since=since, next_at=at)
+            return _scheduled(row, facts)
         case Inboxed() as row:
             wait = facts.pool_wait
             if wait is not None and wait.pool:
@@ -201,6 +199,23 @@ def actions_on(row: Invocation, session: SessionStatistics | None) -> list[Actio
 
 
 # --- By state -----------------------------------------------------------------------------------
+
+
+def _scheduled(row: Scheduled, facts: ReasonInputs) -> Reason:
+    at, since = format_time(row.spec.execute_at_ms), format_time(row.spec.created_at_ms)
+    text = f"starts at {at}"
+    reason = Reason(code="later", short=text, sentence=text, since=since, next_at=at)
+    if facts.predecessor is None:
+        return reason
+    holder = format_invocation_id(facts.predecessor)
+    if row.spec.execute_at_ms > facts.now_ms:
+        reason.sentence += f", or once {holder} has released its unique key"
+    else:
+        text = f"waiting for its unique key, which {holder} holds"
+        reason = Reason(code="key_held", short="unique key is in use", sentence=text, since=since)
+    reason.waits_for = [AwaitedStep(kind="key", invocation=holder, is_unique=True)]
+    reason.waits_for_count = 1
+    return reason
 
 
 def _key_held(row: Inboxed, queue: Queue | None) -> Reason:

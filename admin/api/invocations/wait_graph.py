@@ -12,6 +12,7 @@ import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Given
+from perdure.admin.api.invocations.awaited import AwaitedStep
 from perdure.admin.api.invocations.status_reason import Reason
 from perdure.admin.invocation_status import PublicStatus
 
@@ -71,16 +72,24 @@ def search_locally(start: Link, read: Callable[[str], Link | None]) -> Chain:
 
 
 def objects_of(links: Iterable[Link]) -> list[str]:
-    """Returns the objects for whose keys some invocations wait, as ``Service/key``."""
-    waiting = (link for link in links if link.reason and link.reason.code == "key_held")
-    return sorted(
-        {link.target.rpartition("/")[0] if link.target else OTHER_SERVICE for link in waiting}
-    )
+    """Returns the names of the keys for which the invocations of a circle wait.
+
+    An object is named ``Service/key``, and a unique key is named after its handler.
+    """
+    links = list(links)
+    waiting = (link for link in links if _waits_for_object(link))
+    objects = {link.target.rpartition("/")[0] if link.target else OTHER_SERVICE for link in waiting}
+    return sorted(objects | _unique_handlers(links))
 
 
 def describe_circle(links: Sequence[Link]) -> str:
     """Returns what is wrong with invocations that wait for each other, and what helps."""
     objects = objects_of(links) or sorted({_name(link) for link in links})
+    if len(objects) == 1 and _unique_handlers(links):
+        return (
+            f"{objects[0]} is waiting for a call with its own unique key: cancel one of the "
+            "invocations, and change the code to send that call instead of awaiting it"
+        )
     if len(objects) == 1:
         return f"{objects[0]} is waiting for itself: cancel one of its calls"
     names = f"{', '.join(objects[:-1])} and {objects[-1]}"
@@ -141,10 +150,24 @@ class _Search:
         return []
 
 
+def _waits_of(link: Link) -> list[AwaitedStep]:
+    return (link.reason.waits_for or []) if link.reason else []
+
+
 def _awaited_by(link: Link) -> list[str]:
     """Returns the invocations that one waits for."""
-    waits = link.reason.waits_for if link.reason else UNSET
-    return [each.invocation for each in waits or () if each.invocation]
+    return [each.invocation for each in _waits_of(link) if each.invocation]
+
+
+def _waits_for_object(link: Link) -> bool:
+    is_held = isinstance(link.reason, Reason) and link.reason.code == "key_held"
+    return is_held and not any(each.is_unique for each in _waits_of(link))
+
+
+def _unique_handlers(links: Sequence[Link]) -> set[str]:
+    """Returns the targets of the links that another one waits for because of their unique key."""
+    holders = {each.invocation for link in links for each in _waits_of(link) if each.is_unique}
+    return {link.target or OTHER_SERVICE for link in links if link.id in holders}
 
 
 def _must_end(link: Link) -> bool:
@@ -161,6 +184,8 @@ def _lead(link: Link, awaited: Link) -> str:
     if isinstance(reason, Reason) and reason.code == "call":
         return f"waiting for {_name(awaited)}"
     if isinstance(reason, Reason) and reason.code == "key_held" and reason.waits_for:
+        if reason.waits_for[0].is_unique:
+            return f"waiting for its unique key, held by {_name(awaited)}"
         position = f", position {reason.place}" if reason.place and reason.place > 1 else ""
         return f"waiting for key {reason.waits_for[0].name!r}{position}, held by {_name(awaited)}"
     return f"{_text(link)}; {_name(awaited)}"

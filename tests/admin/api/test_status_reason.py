@@ -385,7 +385,7 @@ ENTRIES = [
 
 
 def journal(*complete: int, length: int = len(ENTRIES), id: InvocationId = ME) -> Journal:
-    return Journal(id, TARGET, length, ENTRIES.__getitem__, complete.__contains__)
+    return Journal(id, TARGET, length, ENTRIES.__getitem__, complete.__contains__, lambda _: None)
 
 
 @pytest.mark.parametrize(

@@ -25,8 +25,10 @@ export function verdict(problems, overview) {
   if (critical) return headline(critical.what);
   const [deadlock, ...further] = overview.deadlocks ?? [];
   if (deadlock) {
-    const names = `${deadlock.objects.slice(0, -1).join(", ")} and ${deadlock.objects[deadlock.objects.length - 1]}`;
-    return `${names} are waiting for each other${further.length ? `, as well as ${counted(further.length, "other pair")}` : ""}`;
+    const others = deadlock.objects.slice(0, -1).join(", ");
+    const last = deadlock.objects[deadlock.objects.length - 1] ?? "An invocation";
+    const text = others ? `${others} and ${last} are waiting for each other` : `${last} is waiting for itself`;
+    return `${text}${further.length ? `, as well as ${counted(further.length, "other pair")}` : ""}`;
   }
   const [worst] = overview.failures;
   if (worst) {
