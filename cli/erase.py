@@ -104,7 +104,11 @@ def _show(report: Any, *, is_dry_run: bool) -> None:
     for each in report["kept_objects"]:
         scope = f" in scope {each['scope']}" if each["scope"] else ""
         facts.append(("state kept", f"{each['service']}/{each['key']}{scope}"))
-    emit_facts([*facts, *(("caller kept", each) for each in report["kept_callers"])])
+    facts += [("caller kept", each) for each in report["kept_callers"]]
+    # Nodes of release 0.6 send neither of these lists.
+    facts += [("shared kept", each) for each in report.get("kept_shared", ())]
+    facts += [("not searched", each) for each in report.get("not_searched", ())]
+    emit_facts(facts)
     if not is_dry_run:
         _show_files(report["files"])
     for warning in report["warnings"]:

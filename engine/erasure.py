@@ -1,30 +1,52 @@
-"""Erases invocations and state without leaving hook events, history or traces behind."""
+"""Erases invocations and state without leaving hook events, history or traces behind.
+
+An erasure spreads along journals. The admin API searches for whatever they no longer lead to, and
+``admin/api/erasure/inventory.py`` lists how each table is reached.
+"""
 
 import hashlib
-from functools import partial
+from collections.abc import Iterator
+
+from msgspec.structs import replace
 
 from perdure.core.ids import InvocationId
+from perdure.core.labels import Labels
+from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
 from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.apply_version import COMPLETE_ERASURE
 from perdure.engine.commands.erasure_commands import (
     Erase,
+    ErasePool,
     EraseState,
     ErasureCommand,
     ScheduleScrub,
 )
-from perdure.engine.invocations import cancellation, children
+from perdure.engine.invocations import cancellation
+from perdure.engine.invocations.callers import encode_completion
+from perdure.engine.invocations.children import children, joined_runs
 from perdure.engine.objects import drop_object
+from perdure.engine.outcomes import ERASED
+from perdure.engine.tables.coalescing import CoalescedInput
 from perdure.engine.tables.invocations import (
     FROM_SERVICES,
+    CallerSink,
+    Completed,
     HandlerKind,
     Inboxed,
+    Invocation,
     Scheduled,
     Spec,
     object_of,
     split_target_key,
 )
-from perdure.engine.tables.keys import after_prefix, object_group
+from perdure.engine.tables.keys import after_prefix, index_suffix, object_group, text_suffix
 from perdure.engine.tables.labels import label_prefix
+from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType
+
+_ERASED_KEY = "(erased)"
 
 
 def apply_command(context: ApplyContext, command: ErasureCommand) -> None:
@@ -34,6 +56,8 @@ def apply_command(context: ApplyContext, command: ErasureCommand) -> None:
             _erase(context, command)
         case EraseState():
             drop_object(context.store, context.object(command.service, command.key))
+        case ErasePool():
+            context.pool_tree().forget(command.pool.encode())
         case ScheduleScrub() if command.delay_ms is not None:
             before = context.store.scrubs.get(SCRUB_KEY) or NO_SCRUB
             scrub = before.add(context.lsn, context.now_ms, command.delay_ms)
@@ -48,7 +72,7 @@ def object_selector(group: bytes) -> bytes:
 def is_selected(spec: Spec, selector: bytes, label: str) -> bool:
     """Returns whether an invocation has the label or the object that a selector stands for."""
     if label:
-        return any(name == label and label_prefix(name, v) == selector for name, v in spec.labels)
+        return _has_value(spec.labels, selector, label)
     return spec.target.key is not None and object_selector(object_of(spec)) == selector
 
 
@@ -57,44 +81,217 @@ def caller_of(spec: Spec) -> InvocationId | None:
     return spec.source.invocation if spec.source.kind in FROM_SERVICES else None
 
 
+def calls_of(store: PartitionStore, target: InvocationId) -> dict[bytes, CallerSink]:
+    """Returns the calls that share an unfinished invocation, by their suffix in ``attachers``."""
+    return {
+        suffix: sink
+        for suffix, sink in store.attachers.scan(target)
+        if sink.type != MessageType.ATTACH_INVOCATION_COMPLETION
+    }
+
+
+def completed_promises(store: PartitionStore, target: InvocationId) -> list[str]:
+    """Returns the promises that an invocation has completed, according to its journal."""
+    names, attempted = list[str](), dict[int, str]()
+    for _, entry in store.journal.scan(target):
+        if entry.type == MessageType.COMPLETE_PROMISE_COMMAND:
+            command = pb.CompletePromiseCommandMessage.FromString(entry.payload)
+            attempted[command.result_completion_id] = command.key
+        elif entry.type == MessageType.COMPLETE_PROMISE_COMPLETION:
+            completion = pb.NotificationMessage.FromString(entry.payload)
+            if not completion.HasField("failure") and completion.completion_id in attempted:
+                names.append(attempted[completion.completion_id])
+    return names
+
+
+def has_workflow_started(store: PartitionStore, spec: Spec) -> bool:
+    """Returns whether the workflow that an invocation calls may have read its promises."""
+    group = object_of(spec)
+    return any(
+        row.spec.target.kind == HandlerKind.WORKFLOW_RUN
+        and object_of(row.spec) == group
+        and (row.spec.run is not None or not isinstance(row, Scheduled | Inboxed))
+        for _, row in _invocations_with_key(store, spec)
+    )
+
+
 def _erase(context: ApplyContext, command: Erase) -> None:
-    target, selector, label = command.id, command.selector, command.label
-    row = context.store.invocations.get(target)
+    row = context.store.invocations.get(command.id)
     if row is None:
         return
-    spec, caller = row.spec, caller_of(row.spec)
-    # A call may have joined someone else's invocation, or carry the label of another customer.
-    callers = {caller}
-    if command.is_joined:
-        callers = {sink.caller for _, sink in context.store.attachers.scan(target)}
-    is_child = command.parent is not None and callers == {command.parent}
+    spec = row.spec
     is_named = bool(command.object) and is_selected(spec, command.object, "")
-    if not (is_named or is_selected(spec, selector, label) or (is_child and _lacks(spec, label))):
+    if is_named or is_selected(spec, command.selector, command.label):
+        _delete(context, command, row)
+    elif context.store.apply_version < COMPLETE_ERASURE:
+        if _is_child_in_version_6(context.store, command, spec):
+            _delete(context, command, row)
+    elif _erase_calls(context, command, row):
+        _delete(context, command, row)
+    elif command.parent is not None and command.parent == spec.source.invocation:
+        _redact_source(context.store, command.id, row)
+
+
+def _is_child_in_version_6(store: PartitionStore, command: Erase, spec: Spec) -> bool:
+    callers = {caller_of(spec)}
+    if command.is_joined:
+        callers = {sink.caller for _, sink in store.attachers.scan(command.id)}
+    is_child = command.parent is not None and callers == {command.parent}
+    return is_child and _lacks(spec.labels, command.label)
+
+
+def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool:
+    """Removes the erased calls from an invocation. Returns True if it has no others.
+
+    A call with another value of the label belongs to someone else, whoever made it.
+    """
+    store, parent = context.store, command.parent
+    if isinstance(row, Scheduled) and (inputs := store.coalesced_inputs.scan(command.id)):
+        return _erase_inputs(context, command, row, dict(inputs))
+    if parent is None or not _lacks(row.spec.labels, command.label):
+        return False
+    if not command.is_joined:
+        is_rerun = isinstance(row, Completed) and row.rerun_as == parent
+        return is_rerun or row.spec.source.invocation == parent
+    calls = calls_of(store, command.id)
+    erased = [suffix for suffix, sink in calls.items() if sink.caller == parent]
+    if len(erased) == len(calls):
+        return bool(erased)
+    for suffix in erased:
+        store.attachers.delete(command.id, suffix)
+    return False
+
+
+def _erase_inputs(
+    context: ApplyContext, command: Erase, row: Scheduled, inputs: dict[bytes, CoalescedInput]
+) -> bool:
+    """Removes the erased inputs from a batch. Returns True if it has no others."""
+    store, batch = context.store, command.id
+    calls = calls_of(store, batch)
+    own = {suffix for suffix, sink in calls.items() if sink.caller == command.parent}
+    erased = {
+        number: item
+        for number, item in inputs.items()
+        if _has_value(item.labels, command.selector, command.label)
+        or (item.call in own and _lacks(item.labels or row.spec.labels, command.label))
+    }
+    if len(erased) == len(inputs):
+        return True
+    for number, item in inputs.items():
+        if number in erased:
+            store.coalesced_inputs.delete(batch, number)
+        elif item.call in own:
+            redacted = replace(item, sender=_without_key(item.sender))
+            store.coalesced_inputs.put(batch, number, redacted, len(item.value))
+    # All clients share one row, which has to stay for as long as any of them has an input.
+    remaining = {item.call for number, item in inputs.items() if number not in erased}
+    for suffix in sorted(({item.call for item in erased.values()} - remaining) & calls.keys()):
+        store.attachers.delete(batch, suffix)
+        _fail_call(context, command, calls[suffix])
+    group = store.coalescing_groups.get(row.group)
+    assert group is not None, "a batch has its group until it starts"
+    size = group.bytes - sum(len(item.value) for item in erased.values())
+    store.coalescing_groups.put(
+        row.group, replace(group, count=group.count - len(erased), bytes=size)
+    )
+    _clear_first_input(store, batch)
+    return False
+
+
+def _fail_call(context: ApplyContext, command: Erase, sink: CallerSink) -> None:
+    if sink.caller == command.parent or sink.type == MessageType.CALL_INVOCATION_ID_COMPLETION:
         return
-    erase = partial(Erase, selector=selector, label=label, object=command.object)
+    if sink.type == MessageType.CALL_COMPLETION:
+        context.send(sink.caller, _forward(command, sink.caller))
+    context.send(sink.caller, encode_completion(sink, ERASED))
+
+
+def _clear_first_input(store: PartitionStore, batch: InvocationId) -> None:
+    """Deletes the copy of the first call's input, which a batch replaces only when it starts."""
+    entry = store.journal.get(batch, index_suffix(0))
+    assert entry is not None
+    message = pb.InputCommandMessage.FromString(entry.payload)
+    message.value.content = b""
+    store.journal.put(batch, index_suffix(0), replace(entry, payload=message.SerializeToString()))
+
+
+def _redact_source(store: PartitionStore, target: InvocationId, row: Invocation) -> None:
+    """Removes the key of an erased caller from an invocation that stays."""
+    source = row.spec.source
+    if source.target and (redacted := _without_key(source.target)) != source.target:
+        spec = replace(row.spec, source=replace(source, target=redacted))
+        store.invocations.put(target, replace(row, spec=spec))
+
+
+def _without_key(target: str) -> str:
+    service, _, rest = target.partition("/")
+    _, slash, handler = rest.rpartition("/")
+    if len(target) >= EVENT_TEXT_CHARACTERS_MAX:  # it may have been truncated within the key
+        return f"{service}/{_ERASED_KEY}/"
+    return f"{service}/{_ERASED_KEY}/{handler}" if slash else target
+
+
+def _delete(context: ApplyContext, command: Erase, row: Invocation) -> None:
+    """Deletes an invocation, and passes the erasure on to its caller and its children."""
+    target, spec, caller = command.id, row.spec, caller_of(row.spec)
     if caller is not None and caller != command.parent:
         # This arrives before the failure, so a selected caller never gets to handle that.
-        context.send(caller, erase(caller))
+        context.send(caller, _forward(command, caller))
     if not isinstance(row, Scheduled | Inboxed):
-        for child in children.children(context, target, row.progress):
-            context.send(child, erase(child, parent=target))
-        for run in children.joined_runs(context, target):
-            context.send(run, erase(run, parent=target, is_joined=True))
+        for child in children(context, target, row.progress):
+            context.send(child, _forward(command, child, target))
+        for shared in joined_runs(context, target):
+            context.send(shared, _forward(command, shared, target, is_joined=True))
+    is_complete = context.store.apply_version >= COMPLETE_ERASURE
+    if is_complete and spec.target.kind == HandlerKind.WORKFLOW_SHARED:
+        _erase_promises(context, target, spec)
     cancellation.erase(context, target, row)
     if spec.target.kind == HandlerKind.WORKFLOW_RUN:
         _erase_workflow(context, spec, command)
 
 
-def _lacks(spec: Spec, label: str) -> bool:
-    return all(name != label for name, _ in spec.labels)
+def _forward(
+    command: Erase,
+    target: InvocationId,
+    parent: InvocationId | None = None,
+    *,
+    is_joined: bool = False,
+) -> Erase:
+    return replace(command, id=target, parent=parent, is_joined=is_joined)
+
+
+def _erase_promises(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
+    """Deletes the promises that a call has completed, unless the workflow may depend on them."""
+    names = completed_promises(context.store, target)
+    if names and not has_workflow_started(context.store, spec):
+        group = context.object_of(spec)
+        for name in names:
+            context.store.promises.delete(group, text_suffix(name))
 
 
 def _erase_workflow(context: ApplyContext, spec: Spec, command: Erase) -> None:
     """Erases a workflow's state, and the calls of its other handlers, except other customers'."""
     group, selector, label = context.object_of(spec), command.selector, command.label
-    prefix = object_group(spec.target.service, spec.target.key or "")
-    for key in list(context.store.targets.keys_back(prefix, after_prefix(prefix))):
-        other = split_target_key(key)[2]
-        row = context.store.invocations.get(other)
-        if row is not None and (_lacks(row.spec, label) or is_selected(row.spec, selector, label)):
+    drop_object(context.store, group)
+    for other, row in _invocations_with_key(context.store, spec):
+        if _lacks(row.spec.labels, label) or is_selected(row.spec, selector, label):
             context.send(other, Erase(other, selector, label, object=object_selector(group)))
+
+
+def _invocations_with_key(
+    store: PartitionStore, spec: Spec
+) -> Iterator[tuple[InvocationId, Invocation]]:
+    """Yields the invocations of the same service and key in all scopes, newest first."""
+    prefix = object_group(spec.target.service, spec.target.key or "")
+    for key in store.targets.keys_back(prefix, after_prefix(prefix)):
+        other = split_target_key(key)[2]
+        if (row := store.invocations.get(other)) is not None:
+            yield other, row
+
+
+def _has_value(labels: Labels, selector: bytes, label: str) -> bool:
+    return any(name == label and label_prefix(name, value) == selector for name, value in labels)
+
+
+def _lacks(labels: Labels, label: str) -> bool:
+    return all(name != label for name, _ in labels)

@@ -58,7 +58,7 @@ from perdure.engine.commands.commands import (
     StartRuns,
     TrimOutbox,
 )
-from perdure.engine.commands.erasure_commands import Erase, EraseState, ScheduleScrub
+from perdure.engine.commands.erasure_commands import Erase, ErasePool, EraseState, ScheduleScrub
 from perdure.engine.commands.pool_commands import (
     AcquireSlot,
     ForgetMembers,
@@ -276,7 +276,7 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             return sources.apply_command(context, command)
         case LeaveRun():
             leave_run(context, command)
-        case Erase() | EraseState() | ScheduleScrub():
+        case Erase() | EraseState() | ErasePool() | ScheduleScrub():
             erasure.apply_command(context, command)
         case DataLoss():
             data_loss_recovery.renumber_messages(context, command)

@@ -9,6 +9,7 @@ from typing import get_args
 from perdure.engine.commands.apply_version import (
     COALESCING,
     COMPARES_TABLES,
+    COMPLETE_ERASURE,
     ERASURE,
     FLOW_CONTROL,
     LABELS,
@@ -41,7 +42,7 @@ from perdure.engine.commands.commands import (
     SourceCommand,
     StartRuns,
 )
-from perdure.engine.commands.erasure_commands import ErasureCommand
+from perdure.engine.commands.erasure_commands import ErasePool, ErasureCommand
 from perdure.engine.commands.pool_commands import HoldPool, PoolMessage, RefreshPools
 from perdure.engine.commands.stream_commands import Publish, StreamCommand
 
@@ -56,6 +57,7 @@ _SINCE: dict[type[Command], int] = {
     **dict.fromkeys(get_args(PoolMessage), SHARED_POOLS),
     HoldPool: POOL_HOLDS,
     **dict.fromkeys(get_args(ErasureCommand), ERASURE),
+    ErasePool: COMPLETE_ERASURE,
     **dict.fromkeys(get_args(StreamCommand), STREAMS),
     **dict.fromkeys(get_args(ScheduleCommand), SCHEDULES),
     **dict.fromkeys(get_args(SourceCommand), SOURCES),

@@ -1,4 +1,4 @@
-"""Commands that erase a person's data. They need apply version 6."""
+"""Commands that erase a person's data."""
 
 import msgspec
 
@@ -6,11 +6,11 @@ from perdure.core.ids import InvocationId
 
 
 class Erase(msgspec.Struct, frozen=True, array_like=True, tag=61, gc=False):
-    """Kills and deletes an invocation if it matches ``selector``, or if ``parent`` has called it.
+    """Kills and deletes an invocation if it matches ``selector``, or if ``parent`` has caused it.
 
     ``selector`` is a hash of a label or an object, so the erased value isn't in the record.
-    ``label`` is the label's name, or empty for an object. ``is_joined``: ``parent`` has
-    joined a gathered run, which is erased only if it has no other callers. ``object`` selects an
+    ``label`` is the label's name, or empty for an object. ``is_joined`` means that other calls
+    may share the invocation, which is then erased only with the last of them. ``object`` selects an
     object's invocations in addition to the label, which still protects their descendants.
     """
 
@@ -38,4 +38,10 @@ class ScheduleScrub(msgspec.Struct, frozen=True, array_like=True, tag=63, gc=Fal
     delay_ms: int | None
 
 
-ErasureCommand = Erase | EraseState | ScheduleScrub
+class ErasePool(msgspec.Struct, frozen=True, array_like=True, tag=64, gc=False):
+    """Deletes the rate limit state and the hold of a pool, unless the pool is in use."""
+
+    pool: str
+
+
+ErasureCommand = Erase | EraseState | ErasePool | ScheduleScrub

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator
 
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.apply_version import COMPLETE_ERASURE
 from perdure.engine.commands.commands import Cancel, Kill, LeaveRun
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.invocations.transition_types import ContinueHandover, RerunHandover, Termination
@@ -89,10 +90,10 @@ def first_own_lsn(spec: Spec) -> int:
 
 def kill_all(end: Termination) -> None:
     """Propagates a kill. SDKs propagate cancellations, and an erasure has its own rules."""
-    if end.progress.pin is None:
+    context, is_erased = end.context, end.result is ERASED
+    if end.progress.pin is None or (is_erased and context.store.apply_version >= COMPLETE_ERASURE):
         return
-    context = end.context
-    for child in () if end.result is ERASED else children(context, end.id, end.progress):
+    for child in () if is_erased else children(context, end.id, end.progress):
         context.send(child, Kill(child))
     for run in joined_runs(context, end.id):
         context.send(run, LeaveRun(run, end.id, 0, first_own_lsn(end.spec)))

@@ -12,7 +12,7 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import COALESCED_BYTES_MAX
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import Accepted, Existing, Rejected, RunCoalesced
-from perdure.engine.commands.apply_version import LABELS, LIFECYCLE, RUNS
+from perdure.engine.commands.apply_version import COMPLETE_ERASURE, LABELS, LIFECYCLE, RUNS
 from perdure.engine.commands.commands import Complete, Invoke
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.admission import (
@@ -96,6 +96,8 @@ def coalesce_call(
     call = add_caller(context, group.run, command.sink or options.notified)
     if options.count:
         item = CoalescedInput(body, call)
+        if store.apply_version >= COMPLETE_ERASURE:
+            item = CoalescedInput(body, call, command.labels, command.source.target or "")
         store.coalesced_inputs.put(group.run, index_suffix(group.next_number), item, len(body))
     group = msgspec.structs.replace(
         group,

@@ -227,6 +227,15 @@ class PoolTree:
         self._rated[pool] = None
         self.refresh(pool)
 
+    def forget(self, pool: bytes) -> None:
+        """Deletes a pool that has a row only for its rate limit or hold."""
+        row = self._store.pools.get(pool)
+        if row is None or row.usage or row.waiting:
+            return
+        if row.look_at_ms:
+            self._store.pool_times.delete(time_key(row.look_at_ms, pool))
+        self._put(pool, replace(row, look_at_ms=0, held_until_ms=0))
+
     def wake_rate_limited(self, at_ms: int) -> bool:
         """Gives pools their turns again whose rates allow a start now.
 

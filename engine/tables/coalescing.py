@@ -12,6 +12,7 @@ The run is a scheduled invocation with the id of the first call.
 import msgspec
 
 from perdure.core.ids import InvocationId
+from perdure.core.labels import Labels
 from perdure.engine.tables.invocations import CallerSink
 
 
@@ -63,11 +64,14 @@ class CoalescedInput(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The input of a call in a batch, in JSON.
 
     ``call``: suffix of its row in ``attachers``. Rows that were stored before callers could leave
-    have none.
+    have none. ``labels`` and ``sender``, the target of the calling handler, tell an erasure whose
+    input this is. Both are empty before apply version 7.
     """
 
     value: bytes
     call: bytes = b""
+    labels: Labels = ()
+    sender: str = ""
 
 
 class OpenGroup(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -21,9 +21,12 @@ class Erasure(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         invocations: The number of matching invocations, not counting their descendants.
-        kept_objects: The service, key and scope of each object whose state the erased invocations
-            could have written. That state is retained, because other customers may share it.
+        kept_objects: The service, key and scope of each object whose state or promises the erased
+            invocations could have written. They are retained, because others may share them.
         kept_callers: The IDs of remaining invocations whose journals contain an erased call.
+        kept_shared: The IDs of remaining shared invocations, such as batches, that may hold
+            the input or headers of an erased call.
+        not_searched: The kinds of data that an erasure can't find.
         warnings: Descriptions of other data that may remain.
         failures: The reasons why the erasure is incomplete. If there are any, repeat it later.
         pending: Where the data may still be on disk, as reported by ``Client.pending_erasure``.
@@ -35,6 +38,8 @@ class Erasure(msgspec.Struct, frozen=True, kw_only=True):
     warnings: list[str]
     failures: list[str]
     pending: dict[str, datetime | None]
+    kept_shared: list[str] = []
+    not_searched: list[str] = []
 
 
 class _Files(msgspec.Struct):

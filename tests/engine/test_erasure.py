@@ -1,6 +1,7 @@
 """Erasure: what ``Erase`` deletes and what it spares, and when scrubs are due."""
 
 import pytest
+from msgspec.structs import replace
 from tests.engine.engine_harness import EngineHarness, replayed
 from tests.engine.entries import DAY_MS, SERVICE, call, output, resolve_promise, send, set_state
 from tests.engine.test_coalescing import BATCH, join, joining
@@ -8,9 +9,10 @@ from tests.engine.test_hooks import calls, hook, with_hooks
 
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import InvocationEnded
+from perdure.engine.commands.apply_version import VERSIONS
 from perdure.engine.commands.command_versions import needed_version
-from perdure.engine.commands.commands import Invoke
-from perdure.engine.commands.erasure_commands import Erase, EraseState, ScheduleScrub
+from perdure.engine.commands.commands import Invoke, RaiseApplyVersion
+from perdure.engine.commands.erasure_commands import Erase, ErasePool, EraseState, ScheduleScrub
 from perdure.engine.erasure import object_selector
 from perdure.engine.hook_events import EVENTS
 from perdure.engine.invocations.notifications import input_entry
@@ -144,7 +146,6 @@ def test_batch_is_erased_only_with_its_last_caller(is_shared: bool) -> None:
     erase(harness, parent)
     assert (harness.row(run) is not None) is is_shared
     assert not calls(harness)
-    harness.advance(BATCH.wait_ms)  # until a batch starts, its journal has the first call's input
     assert not has_secret(harness)
 
 
@@ -213,3 +214,16 @@ def test_later_erasures_never_postpone_a_scrub() -> None:
 def test_commands_wait_for_all_nodes() -> None:
     commands = (Erase(InvocationId(bytes(24)), b"", ""), EraseState("A", "k"), ScheduleScrub(0))
     assert set(map(needed_version, commands)) == {6}
+    assert needed_version(ErasePool("@model/c1")) == 7
+
+
+@pytest.mark.parametrize("version", [6, 7])
+def test_batch_with_another_label_outlives_its_only_caller(version: int) -> None:
+    harness = EngineHarness()
+    harness.propose(RaiseApplyVersion(version, VERSIONS[version]), harness.partitions[0])
+    parent, batch = start(harness, "c1"), harness.new_id()
+    command = joining(call(2, batch, SERVICE, b"1"), BATCH)
+    shared = replace(command.call, labels=(("customer", "shared"),))
+    harness.effects(parent, replace(command, call=shared))
+    erase(harness, parent)
+    assert (harness.row(batch) is not None) == (harness.partitions[0].store.apply_version == 7)

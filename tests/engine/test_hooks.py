@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from tests.engine.engine_harness import EngineHarness, replayed
-from tests.engine.entries import DAY_MS, SERVICE, call, output
+from tests.engine.entries import DAY_MS, SERVICE, call, output, output_failure
 
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
@@ -71,7 +71,8 @@ def test_each_event_calls_once() -> None:
     check("completed")
     harness.effects(harness.invoke(), Fail(BROKEN))
     check("failed")
-    harness.effects(harness.invoke(), Fail(Failure(409, "Cancelled")))  # as SDKs do
+    harness.operate(Cancel, cancelled := harness.invoke())
+    harness.end(cancelled, output_failure(409, "Cancelled"))  # as SDKs do
     check("canceled")
     harness.operate(Cancel, harness.invoke(execute_at_ms=harness.now_ms + 1))
     check("canceled")

@@ -1,0 +1,139 @@
+"""Lists everything that can hold users' data, and how an erasure reaches it.
+
+An erasure runs each search in ``TABLES`` on every partition, and reports each ``gap``. A new table
+needs an entry here.
+"""
+
+import msgspec
+
+from perdure.admin.api.erasure import searches
+from perdure.engine.tables.table_rows import TableId
+
+
+class NoUserData(msgspec.Struct, frozen=True):
+    """Holds only ids, hashes, numbers, and the names of services and handlers."""
+
+
+class Erased(msgspec.Struct, frozen=True):
+    """Holds users' data, which is deleted by the means that ``how`` describes.
+
+    ``gap`` describes the data that this misses, and ``label_gap`` what only an erasure by label
+    misses.
+    """
+
+    how: str
+    gap: str = ""
+    label_gap: str = ""
+
+
+class Searched(msgspec.Struct, frozen=True):
+    """Holds users' data. ``search`` finds it, and either erases or reports it."""
+
+    search: searches.Search
+    gap: str = ""
+
+
+class OutOfReach(msgspec.Struct, frozen=True):
+    """Holds users' data that an erasure can neither find nor delete."""
+
+    gap: str
+
+
+Treatment = NoUserData | Erased | Searched | OutOfReach
+
+_NO_USER_DATA = NoUserData()
+_WITH_INVOCATION = Erased("deleted with its invocation")
+_WITH_OBJECT = Erased(
+    "deleted with its object or workflow, which is otherwise listed in kept_objects",
+    label_gap="state and promises that were written by invocations that have expired",
+)
+_WITH_POOL = Erased("deleted with its pool, or when its invocation leaves the pool")
+_WITH_STREAM = Erased("deleted with its stream")
+_SCRUBBED = Erased("rewritten or deleted by the scrub, whose progress is in the report")
+_REDACTED = Erased("redacted on every node; a node that fails to do so is listed in failures")
+
+TABLES: dict[TableId, Treatment] = {
+    TableId.META: _NO_USER_DATA,
+    TableId.INVOCATIONS: Searched(
+        searches.find_links,
+        gap="unlabelled invocations that were started through a chain of expired invocations",
+    ),
+    TableId.INVOKED: _NO_USER_DATA,
+    TableId.RESULTS: _WITH_INVOCATION,
+    TableId.ATTACHERS: _NO_USER_DATA,
+    TableId.JOURNAL: Erased(
+        "deleted with its invocation; others are listed in kept_callers and kept_shared",
+        gap="signals, results and state that other invocations have recorded in their journals",
+    ),
+    TableId.NOTIFICATIONS: _WITH_INVOCATION,
+    TableId.EVENTS: _WITH_INVOCATION,
+    TableId.LOCKS: Erased("deleted with the last invocation of its object"),
+    TableId.INBOX: Erased("emptied when the last invocation of its object is deleted"),
+    TableId.STATE: _WITH_OBJECT,
+    TableId.PROMISES: _WITH_OBJECT,
+    TableId.NAMES: _WITH_OBJECT,
+    TableId.TIMERS: _NO_USER_DATA,
+    TableId.OUTBOX: Erased("each step waits until its messages have been delivered"),
+    TableId.SEQUENCES: _NO_USER_DATA,
+    TableId.EXPIRIES: _NO_USER_DATA,
+    TableId.LISTENERS: _WITH_OBJECT,
+    TableId.STATUSES: _NO_USER_DATA,
+    TableId.TARGETS: _WITH_INVOCATION,
+    TableId.BOOK: Searched(searches.find_rules),
+    TableId.POOLS: Searched(searches.find_pools),
+    TableId.POOL_TURNS: _WITH_POOL,
+    TableId.POOL_TIMES: _WITH_POOL,
+    TableId.POOL_TICKETS: _WITH_INVOCATION,
+    TableId.POOL_MEMBERS: _WITH_POOL,
+    TableId.SCHEDULES: Searched(searches.find_schedules),
+    TableId.SCHEDULE_RUNS: Erased("deleted with its schedule, which is reported"),
+    TableId.SCHEDULE_TIMES: Erased("deleted with its schedule, which is reported"),
+    TableId.STREAMS: Searched(searches.find_streams),
+    TableId.STREAM_ITEMS: _WITH_STREAM,
+    TableId.STREAM_WRITERS: _WITH_STREAM,
+    TableId.SOURCES: _NO_USER_DATA,
+    TableId.PARKED: Searched(searches.find_parked_records),
+    TableId.INVOKED_ORDER: _NO_USER_DATA,
+    TableId.INVOKED_COUNTS: _NO_USER_DATA,
+    TableId.GATHERING: _NO_USER_DATA,
+    TableId.GATHERED: Erased("deleted with its call, which the search of invocations finds"),
+    TableId.JOINED: _NO_USER_DATA,
+    TableId.CHUNKS: Erased("deleted with the last journal that refers to it"),
+    TableId.CHUNK_COUNTS: _NO_USER_DATA,
+    TableId.CHUNK_ROOTS: _NO_USER_DATA,
+    TableId.LABELS: _WITH_INVOCATION,
+    TableId.OUTCOMES: _WITH_INVOCATION,
+    TableId.LATE_AWAKEABLES: _WITH_INVOCATION,
+    TableId.AWAKEABLE_FORWARDS: _WITH_INVOCATION,
+    TableId.INITIAL_STATE: _WITH_INVOCATION,
+    TableId.UNIQUE: _NO_USER_DATA,
+    TableId.SCRUBS: _NO_USER_DATA,
+}
+
+OUTSIDE_TABLES: dict[str, Treatment] = {
+    "tables": _SCRUBBED,  # the free pages of their files
+    "log": _SCRUBBED,
+    "snapshots": _SCRUBBED,
+    "audit log": _REDACTED,
+    "jobs": _REDACTED,
+    "history": Erased("step names and examples are dropped when a scrub is scheduled"),
+    "metadata": OutOfReach("saved views and other settings that operators have entered"),
+    "other systems": OutOfReach("process logs, traces, and copies of snapshots or audit logs"),
+}
+
+SEARCHES: dict[int, searches.Search] = {
+    table: treatment.search
+    for table, treatment in TABLES.items()
+    if isinstance(treatment, Searched)
+}
+
+
+def list_gaps(*, has_label: bool) -> list[str]:
+    """Returns the kinds of data that an erasure can't find."""
+    gaps = list[str]()
+    for treatment in (*TABLES.values(), *OUTSIDE_TABLES.values()):
+        if not isinstance(treatment, NoUserData):
+            gaps.append(treatment.gap)
+        if has_label and isinstance(treatment, Erased):
+            gaps.append(treatment.label_gap)
+    return [*dict.fromkeys(filter(None, gaps))]

@@ -1,0 +1,127 @@
+"""Works out which invocations descend from erased ones, from links that arrive in any order."""
+
+from collections.abc import Iterable
+
+from perdure.admin.api.erasure.pages import ErasedCall, ErasedObject, ErasureLink
+from perdure.admin.api.erasure.searches import hash_object, partition_key_of_object
+from perdure.core.ids import parse_invocation_id, partition_key_of
+
+# Links that may still turn out to matter take about 100 MB at this limit. Further ones are dropped,
+# and the search is repeated until it finds nothing new.
+LINKS_MAX = 200_000
+
+
+class Lineage:
+    """The invocations and objects that an erasure covers.
+
+    Attributes:
+        erased: Their ids and hashes, including those of invocations that have expired.
+        shared: Shared invocations that may hold the data of an erased call.
+        cleaned: Batches that haven't started, so the erased inputs can be removed.
+        has_dropped_links: Whether the current search has exceeded ``LINKS_MAX``.
+    """
+
+    def __init__(self, objects: Iterable[ErasedObject]) -> None:
+        self.erased = {hash_object(named) for named in objects}
+        self.shared = set[str]()
+        self.cleaned = set[str]()
+        self.has_dropped_links = False
+        self._partition_keys = {partition_key_of_object(named) for named in objects}
+        self._waiting = dict[str, list[ErasureLink]]()
+        self._waiting_count = 0
+        self._calls = dict[ErasedCall, ErasureLink]()
+        self._taken = set[ErasedCall]()
+        self._found = list[str]()
+
+    def begin_search(self) -> None:
+        """Forgets the links of the previous search."""
+        self._waiting.clear()
+        self._waiting_count, self.has_dropped_links = 0, False
+
+    def add_erased(self, names: Iterable[str]) -> None:
+        """Adds ids of invocations or hashes of objects, and everything that descends from them."""
+        pending = [*names]
+        while pending:
+            if (name := pending.pop()) not in self.erased:
+                self.erased.add(name)
+                for link in self._waiting.pop(name, ()):
+                    pending += self._follow(link)
+
+    def add_link(self, link: ErasureLink) -> None:
+        """Follows a link now, and again whenever something that it refers to is erased."""
+        names = {*link.origins, *link.callers, *(owner for _, owner in link.owners)}
+        if link.workflow is not None:
+            names.add(hash_object(link.workflow))
+        if self._waiting_count < LINKS_MAX:
+            self._waiting_count += 1
+            for name in names - self.erased:
+                self._waiting.setdefault(name, []).append(link)
+        else:
+            self.has_dropped_links = True
+        self.add_erased(self._follow(link))
+
+    def take_found(self) -> list[str]:
+        """Returns the descendants that were found since the last call."""
+        found, self._found = self._found, []
+        return found
+
+    def take_calls(self) -> tuple[list[ErasedCall], list[ErasedCall]]:
+        """Returns the new calls to erase before the matching invocations, and those to erase after.
+
+        Descendants go first, because an interrupted erasure can find them again only through their
+        ancestors. The exception is an awaited one, whose caller would get to handle its failure.
+        """
+        calls = [*reversed(self._calls.items())]
+        calls.sort(key=lambda item: item[1].has_started)  # so that a freed lock starts none of them
+        self._taken.update(self._calls)
+        self._calls = {}
+        return (
+            [call for call, link in calls if not link.is_awaited],
+            [call for call, link in calls if link.is_awaited],
+        )
+
+    def _follow(self, link: ErasureLink) -> list[str]:
+        """Plans the calls for a link. Returns the ids that it adds to the erasure."""
+        senders = [id for id, owner in link.owners if owner in self.erased]
+        origins = [id for id in link.origins if id in self.erased or id in senders]
+        callers = [id for id in link.callers if id in self.erased or id in senders]
+        if link.workflow and not link.is_spared and hash_object(link.workflow) in self.erased:
+            self._plan(ErasedCall(link.id, workflow=link.workflow), link)
+            is_erased = True
+        elif link.is_shared:
+            is_erased = self._follow_shared(link, origins, callers)
+        else:
+            # An invocation that is spared still has to forget the key of its caller.
+            for parent in origins if link.owners or not link.is_spared else ():
+                self._plan(ErasedCall(link.id, parent), link)
+            is_erased = bool(origins) and not link.is_spared
+        if not is_erased or link.id in self.erased:
+            return []
+        self._found.append(link.id)
+        return [link.id]
+
+    def _follow_shared(self, link: ErasureLink, origins: list[str], callers: list[str]) -> bool:
+        for parent in dict.fromkeys((*origins, *callers)):
+            self._plan(ErasedCall(link.id, parent, is_shared=True), link)
+        if link.has_input:
+            self._plan(ErasedCall(link.id, is_shared=True), link)
+        if link.is_open_batch and (callers or link.has_input) and not link.is_spared:
+            self.cleaned.add(link.id)
+        # A batch that hasn't started gives up its inputs, but keeps the headers of its first call.
+        if origins or link.is_first_input or (not link.is_open_batch and self._may_hold(link)):
+            self.shared.add(link.id)
+        if link.is_spared or link.is_open_batch:  # the labels of a batch's inputs may differ
+            return False
+        return bool(callers) and len(callers) == len(link.callers)
+
+    def _may_hold(self, link: ErasureLink) -> bool:
+        """Returns whether a caller is erased, or may be an expired call of an erased object."""
+        return any(
+            id in self.erased or partition_key_of(parse_invocation_id(id)) in self._partition_keys
+            for id in link.callers
+            if id != link.id
+        )
+
+    def _plan(self, call: ErasedCall, link: ErasureLink) -> None:
+        if call not in self._taken:
+            self._calls[call] = link

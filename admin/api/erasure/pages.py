@@ -1,0 +1,100 @@
+"""The requests that an erasure sends to the leaders of partitions, and their responses."""
+
+import msgspec
+
+from perdure.admin.api.http.json_types import Count
+
+
+class ErasedObject(msgspec.Struct, frozen=True, order=True):
+    """An object or workflow. `scope` is empty outside of scopes."""
+
+    service: str
+    key: str
+    scope: str = ""
+
+
+class ErasedCall(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An invocation that `parent` has caused, or that is a call to an erased `workflow`.
+
+    `is_shared` means that the invocation may have other callers.
+    """
+
+    id: str
+    parent: str | None = None
+    is_shared: bool = False
+    workflow: ErasedObject | None = None
+
+
+class ErasureStep(msgspec.Struct, kw_only=True):
+    """One page of work in a partition.
+
+    The step searches `table` if that is set. Otherwise, it erases the `calls`, or else the
+    invocations of `object`, or else those with `label`. `values` are the erased label value and
+    keys, and `pools` are the pools that were named after them.
+    """
+
+    partition: Count
+    label: tuple[str, str] | None = None
+    object: ErasedObject | None = None
+    cursor: str = ""
+    dry_run: bool = False
+    table: Count | None = None
+    calls: list[ErasedCall] = []
+    values: set[str] = set()
+    pools: set[str] = set()
+
+
+class ErasureLink(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How an invocation is related to other invocations and to objects.
+
+    `origins` are the invocations that caused it, and `callers` are those that share it.
+    `owners` gives the hash of the object that one of these belongs to. `workflow` is set for a call
+    to one of a workflow's other handlers. `has_input` means that it is a batch with an input that
+    has the label, and `is_first_input` that its first input does. `is_spared` means that it has
+    another value of the label.
+    """
+
+    id: str
+    origins: tuple[str, ...] = ()
+    callers: tuple[str, ...] = ()
+    owners: tuple[tuple[str, str], ...] = ()
+    workflow: ErasedObject | None = None
+    is_shared: bool = False
+    is_spared: bool = False
+    has_started: bool = False
+    is_awaited: bool = False
+    has_input: bool = False
+    is_first_input: bool = False
+    is_open_batch: bool = False
+
+
+class ErasedPage(msgspec.Struct, kw_only=True):
+    """What a step has found.
+
+    `ids` are the invocations that it erases. `callers`, `callees`, `shared`, `objects`, `workflows`
+    and `pools` are what these have dealt with. `links` and `warnings` come from searching a table.
+    """
+
+    count: Count = 0
+    callers: set[str] = set()
+    objects: set[ErasedObject] = set()
+    workflow_keys: set[str] = set()
+    cursor: str = ""
+    ids: set[str] = set()
+    callees: set[str] = set()
+    shared: set[str] = set()
+    workflows: set[ErasedObject] = set()
+    pools: set[str] = set()
+    links: list[ErasureLink] = []
+    warnings: set[str] = set()
+
+
+def merge_page(total: ErasedPage, page: ErasedPage) -> None:
+    """Adds the parts of a page that the report and later steps need to ``total``."""
+    total.callers |= page.callers
+    total.objects |= page.objects
+    total.workflow_keys |= page.workflow_keys
+    total.shared |= page.shared
+    total.workflows |= page.workflows
+    total.pools |= page.pools
+    total.warnings |= page.warnings

@@ -1,0 +1,248 @@
+"""Searches one page of a table for data that the indexes and journals don't lead to.
+
+No index is maintained for these searches, so that ordinary calls don't pay for erasures.
+"""
+
+import re
+from collections.abc import Callable
+from hashlib import blake2b
+from typing import TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from perdure.admin.api.erasure.pages import ErasedObject, ErasedPage, ErasureLink, ErasureStep
+from perdure.core.errors import BadRequest
+from perdure.core.hashing import key_partition_key
+from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
+from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
+from perdure.engine.commands.commands import Command
+from perdure.engine.commands.erasure_commands import ErasePool
+from perdure.engine.erasure import calls_of
+from perdure.engine.tables.invocations import (
+    Completed,
+    HandlerKind,
+    Inboxed,
+    Invocation,
+    Scheduled,
+    SourceKind,
+    Spec,
+)
+from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.partition_store import PartitionStore, Rows
+from perdure.engine.tables.pools import home_key, is_pool
+from perdure.engine.tables.sources import split_source_partition_key
+from perdure.engine.tables.streams import StreamState, split_stream_name
+from perdure.node.registry.catalogue import Catalogue
+from perdure.node.registry.pool_members import as_name
+from perdure.proto.frames import MessageType
+
+# Reading this many rows blocks other calls for only a few milliseconds.
+SEARCH_PAGE_ROWS = 500
+
+V = TypeVar("V")
+
+
+class SearchContext(msgspec.Struct):
+    """A search adds its findings to ``page``, and its deletions to ``commands``.
+
+    Each command comes with its partition key.
+    """
+
+    store: PartitionStore
+    catalogue: Catalogue
+    step: ErasureStep
+    page: ErasedPage = msgspec.field(default_factory=ErasedPage)
+    commands: list[tuple[Command, int]] = []
+
+
+Search = Callable[[SearchContext], None]
+
+
+def find_links(search: SearchContext) -> None:
+    """Lists the invocations that others have caused, except for those with the erased label."""
+    label = search.step.label
+    for key, row in _read_page(search, search.store.invocations):
+        if label is None or label not in row.spec.labels:
+            link = _link(search, InvocationId(key), row)
+            if link.origins or link.callers or link.workflow or link.has_input:
+                search.page.links.append(link)
+
+
+def find_pools(search: SearchContext) -> None:
+    """Erases the pools that are named after an erased value, or reports them if they are in use."""
+    step = search.step
+    names = {*map(as_name, step.values)}
+    for key, row in _read_page(search, search.store.pools):
+        if not is_pool(key):
+            continue
+        pool = key.decode()
+        if pool not in step.pools and names.isdisjoint(pool.split("/")):
+            continue
+        if not (row.usage or row.waiting):
+            search.commands.append((ErasePool(pool), home_key(pool)))
+        elif not step.dry_run:
+            search.page.warnings.add(f"the pool {pool} was kept, because it is still in use")
+
+
+def find_rules(search: SearchContext) -> None:
+    """Reports the rules that mention an erased value. Each partition has all of them."""
+    if search.step.partition == 0:
+        for key in search.store.ruleset.rows:
+            kind, _, name = key.partition(":")
+            if mentions(name, search.step.values):
+                search.page.warnings.add(f"the {kind} {name} was kept: remove it yourself")
+
+
+def find_schedules(search: SearchContext) -> None:
+    """Reports the schedules that mention an erased value."""
+    for key, schedule in _read_page(search, search.store.schedules):
+        name, definition = key.rstrip(b"\0").decode(), schedule.definition
+        texts = [name, definition.call, definition.input.decode(errors="replace")]
+        texts += [value for _, value in definition.headers]
+        if definition.flow is not None:
+            texts += [definition.flow.scope, definition.flow.limit_key]
+        if mentions(" ".join(texts), search.step.values):
+            search.page.warnings.add(f"the schedule {name} mentions an erased value, and was kept")
+
+
+def find_streams(search: SearchContext) -> None:
+    """Reports streams that don't belong to an invocation, so nobody knows whose data they hold."""
+    for _, stream in _read_page(search, search.store.streams):
+        owner = split_stream_name(stream.spec.name)
+        if owner is None and mentions(stream.spec.name, search.step.values):
+            search.page.warnings.add(f"the stream {stream.spec.name} was kept: delete it yourself")
+        elif stream.state == StreamState.DELETED:
+            search.page.warnings.add("deleted streams are stored until their forks are deleted")
+        elif owner is None:
+            search.page.warnings.add("standalone and forked streams were not searched")
+        elif search.store.invocations.get(owner[0]) is None:
+            search.page.warnings.add("streams that outlived their invocations were not searched")
+
+
+def find_parked_records(search: SearchContext) -> None:
+    """Reports the subscriptions that have parked records."""
+    for key, source in _read_page(search, search.store.sources):
+        if source.parked_count:
+            name = split_source_partition_key(key)[0]
+            search.page.warnings.add(f"the parked records of subscription {name} were not searched")
+
+
+def mentions(text: str, values: set[str]) -> bool:
+    """Returns whether a text contains one of the values, other than as part of a longer word."""
+    return any(
+        value and value in text and re.search(rf"(?<![^\W_]){re.escape(value)}(?![^\W_])", text)
+        for value in values
+    )
+
+
+def object_called_by(spec: Spec) -> ErasedObject:
+    """Returns the object or workflow that an invocation calls."""
+    scope = spec.flow.scope if spec.flow is not None else ""
+    return ErasedObject(spec.target.service, spec.target.key or "", scope)
+
+
+def partition_key_of_object(named: ErasedObject) -> int:
+    return key_partition_key(named.scope or named.key)
+
+
+def hash_object(named: ErasedObject) -> str:
+    """Returns the hash that stands for an object in ``ErasureLink.owners``."""
+    return _hash(partition_key_of_object(named), f"{named.service}/{named.key}")
+
+
+def _hash(partition_key: int, name: str) -> str:
+    # The stored target of a caller has no scope, but its partition key tells scopes apart.
+    text = f"{partition_key}:{name[:EVENT_TEXT_CHARACTERS_MAX]}"
+    return blake2b(text.encode(), digest_size=16).hexdigest()
+
+
+def _owners(sender: InvocationId, target: str | None) -> list[tuple[str, str]]:
+    """Returns the sender's id with the hash of its object, given ``Service/key/handler``."""
+    text = target or ""
+    names = [text.rpartition("/")[0]]
+    if len(text) >= EVENT_TEXT_CHARACTERS_MAX:  # it may have been truncated within the key
+        names.append(text)
+    id, partition_key = format_invocation_id(sender), partition_key_of(sender)
+    return [(id, _hash(partition_key, name)) for name in names if "/" in name]
+
+
+def _link(search: SearchContext, id: InvocationId, row: Invocation) -> ErasureLink:
+    spec, label = row.spec, search.step.label
+    sender, is_completed = spec.source.invocation, isinstance(row, Completed)
+    origins = (sender, row.rerun_as if isinstance(row, Completed) else None)
+    is_workflow_call = spec.target.kind == HandlerKind.WORKFLOW_SHARED
+    sinks = [] if is_completed else [sink for _, sink in search.store.attachers.scan(id)]
+    link = ErasureLink(
+        format_invocation_id(id),
+        origins=tuple(format_invocation_id(each) for each in origins if each not in (None, id)),
+        owners=() if sender is None else tuple(_owners(sender, spec.source.target)),
+        workflow=object_called_by(spec) if is_workflow_call else None,
+        is_spared=label is not None and any(name == label[0] for name, _ in spec.labels),
+        has_started=not isinstance(row, Scheduled | Inboxed),
+        is_awaited=(spec.sink is not None and not is_completed)
+        or any(sink.type != MessageType.CALL_INVOCATION_ID_COMPLETION for sink in sinks),
+    )
+    if spec.sink is not None:
+        return link
+    # A completed invocation no longer knows its callers, so only its handler can tell.
+    rule = search.catalogue.coalescing_rule(spec.target.service, spec.target.handler)
+    is_coalesced = rule is not None and not spec.unique
+    is_open = isinstance(row, Scheduled) and bool(row.group)
+    if is_coalesced and not (is_open or link.is_spared):
+        search.page.warnings.add(
+            f"{spec.target.handler_name()} combines several calls, and its invocations that have "
+            "already started may hold erased inputs"
+        )
+    if is_completed:
+        return replace(link, is_shared=is_coalesced)
+    is_rerun = spec.source.kind == SourceKind.RESTART
+    return _add_callers(search, id, link, is_rerun=is_rerun) if sinks else link
+
+
+def _add_callers(
+    search: SearchContext, id: InvocationId, link: ErasureLink, *, is_rerun: bool
+) -> ErasureLink:
+    calls = calls_of(search.store, id)
+    if not calls:
+        return link
+    if is_rerun and all(sink.caller == id for sink in calls.values()):
+        return link  # it has this row from the start, and the input of the original
+    inputs = dict(search.store.coalesced_inputs.scan(id))
+    owners = [
+        owner
+        for item in inputs.values()
+        if item.sender and item.call in calls
+        for owner in _owners(_as_invocation(calls[item.call].caller, id), item.sender)
+    ]
+    labelled = {number for number, item in inputs.items() if search.step.label in item.labels}
+    callers = {format_invocation_id(_as_invocation(sink.caller, id)) for sink in calls.values()}
+    return replace(
+        link,
+        callers=tuple(sorted(callers)),
+        owners=tuple(dict.fromkeys((*link.owners, *owners))),
+        is_shared=True,
+        has_input=bool(labelled),
+        is_first_input=index_suffix(0) in labelled,
+        is_open_batch=bool(inputs),
+    )
+
+
+def _as_invocation(caller: InvocationId, shared: InvocationId) -> InvocationId:
+    """Represents a schedule or a subscription like a client: by the shared invocation's own id."""
+    return caller if len(caller) == len(shared) else shared
+
+
+def _read_page(search: SearchContext, table: Rows[V]) -> list[tuple[bytes, V]]:
+    """Returns the rows at the step's cursor, and sets the cursor of the next page."""
+    rows = table.scan(parse_cursor(search.step), SEARCH_PAGE_ROWS)
+    if len(rows) == SEARCH_PAGE_ROWS:
+        search.page.cursor = table.after(rows[-1][0]).hex()
+    return rows
+
+
+def parse_cursor(step: ErasureStep) -> bytes:
+    try:
+        return bytes.fromhex(step.cursor)
+    except ValueError as error:
+        raise BadRequest("the cursor is not valid") from error

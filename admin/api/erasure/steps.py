@@ -1,0 +1,217 @@
+"""Carries out one step of an erasure on the leader of a partition."""
+
+import asyncio
+
+from perdure.admin.api.erasure.inventory import SEARCHES
+from perdure.admin.api.erasure.pages import ErasedCall, ErasedObject, ErasedPage, ErasureStep
+from perdure.admin.api.erasure.searches import (
+    SearchContext,
+    mentions,
+    object_called_by,
+    parse_cursor,
+    partition_key_of_object,
+)
+from perdure.admin.api.http.context import Context
+from perdure.admin.api.http.requests import parse_invocation
+from perdure.core.errors import BadRequest, PartitionUnavailable
+from perdure.core.ids import (
+    INVOCATION_ID_BYTES,
+    InvocationId,
+    PartitionId,
+    format_invocation_id,
+    partition_key_of,
+)
+from perdure.engine.commands.apply_version import COMPLETE_ERASURE
+from perdure.engine.commands.erasure_commands import Erase, EraseState
+from perdure.engine.erasure import (
+    caller_of,
+    completed_promises,
+    has_workflow_started,
+    is_selected,
+    object_selector,
+)
+from perdure.engine.tables.invocations import (
+    TIME_AND_ID_BYTES,
+    Completed,
+    FlowControl,
+    HandlerKind,
+    Invocation,
+    SourceKind,
+    filed_service,
+    object_of,
+)
+from perdure.engine.tables.journal import CallInfo
+from perdure.engine.tables.keys import after_prefix, object_group, outbox_key
+from perdure.engine.tables.labels import label_prefix
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.pools import path_of, pools_of
+from perdure.engine.tables.timers import outbox_counter
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType
+
+# An erasure proposes this many deletions at a time, so other calls wait only milliseconds.
+ERASURE_PAGE_ROWS = 200
+# It retries a page for long enough to outlast a failover.
+ERASURE_RETRY_MS = 30_000
+_POLL_S = 0.05
+
+
+async def run_step(context: Context, step: ErasureStep) -> ErasedPage:
+    """Reads one page and, unless this is a dry run, erases what it has found."""
+    if step.partition >= context.gateway.partition_count:
+        raise BadRequest(f"there is no partition {step.partition}")
+    await context.gateway.confirm(PartitionId(step.partition))
+    store = context.runtime.partitions[step.partition].processor.store
+    search = SearchContext(store, context.registry.catalogue, step)
+    if (step.calls or step.table is not None) and store.apply_version < COMPLETE_ERASURE:
+        raise PartitionUnavailable(f"partition {step.partition} is still being upgraded")
+    if step.table is not None:
+        if step.table not in SEARCHES:
+            raise BadRequest(f"table {step.table} can't be searched")
+        SEARCHES[step.table](search)
+    elif step.calls:
+        _read_calls(search)
+    else:
+        _read_matches(search)
+    if step.dry_run:
+        return search.page
+    await asyncio.gather(*(context.propose(*each) for each in search.commands))
+    if search.page.cursor:
+        return search.page
+    if (named := step.object) is not None:
+        service = filed_service(named.service, FlowControl(named.scope))
+        group = object_group(service, named.key)
+        if not (store.state.is_empty(group) and store.promises.is_empty(group)):
+            await context.propose(EraseState(service, named.key), partition_key_of_object(named))
+    await _wait_until_delivered(store, context.gateway.partition_count)
+    return search.page
+
+
+def _read_matches(search: SearchContext) -> None:
+    """Reads the newest matches first, so that erasing a lock's holder starts none of them."""
+    store, step = search.store, search.step
+    if (named := step.object) is not None:
+        index, prefix = store.targets, object_group(named.service, named.key)
+        selector, label = _selector_of(named), ""
+    elif step.label is not None:
+        index, label = store.labels, step.label[0]
+        prefix = selector = label_prefix(*step.label)
+    else:
+        raise BadRequest("each erasure step requires `label` or `object`")
+    upper = prefix + parse_cursor(step) if step.cursor else after_prefix(prefix)
+    for number, key in enumerate(index.keys_back(prefix, upper), 1):
+        id = InvocationId(key[-INVOCATION_ID_BYTES:])
+        row = store.invocations.get(id)
+        if row is not None and is_selected(row.spec, selector, label):
+            search.commands.append((_command(step, id, named), partition_key_of(id)))
+            _describe(search, id, row)
+        if number == ERASURE_PAGE_ROWS:
+            search.page.cursor = key[-TIME_AND_ID_BYTES:].hex()
+            break
+    search.page.count = len(search.commands)
+
+
+def _read_calls(search: SearchContext) -> None:
+    for call in search.step.calls:
+        id = parse_invocation(call.id)
+        if (row := search.store.invocations.get(id)) is None:
+            continue
+        if search.step.dry_run:
+            _describe(search, id, row)
+        else:
+            command = _command(search.step, id, call.workflow, call)
+            search.commands.append((command, partition_key_of(id)))
+
+
+def _command(
+    step: ErasureStep, id: InvocationId, named: ErasedObject | None, call: ErasedCall | None = None
+) -> Erase:
+    parent = parse_invocation(call.parent) if call is not None and call.parent else None
+    is_shared = call is not None and call.is_shared
+    selector = b"" if named is None else _selector_of(named)
+    if step.label is None:
+        return Erase(id, selector, "", parent, is_shared)
+    # The label spares descendants with another value, even those of an object.
+    return Erase(id, label_prefix(*step.label), step.label[0], parent, is_shared, selector)
+
+
+def _selector_of(named: ErasedObject) -> bytes:
+    service = filed_service(named.service, FlowControl(named.scope))
+    return object_selector(object_group(service, named.key))
+
+
+def _describe(search: SearchContext, id: InvocationId, row: Invocation) -> None:
+    """Adds everything that an erased invocation has dealt with to the page."""
+    page, spec = search.page, row.spec
+    page.ids.add(format_invocation_id(id))
+    if (caller := caller_of(spec)) is not None:
+        page.callers.add(format_invocation_id(caller))
+    if spec.source.kind == SourceKind.RESTART and spec.source.invocation is not None:
+        page.callees.add(format_invocation_id(spec.source.invocation))
+    if spec.target.kind == HandlerKind.WORKFLOW_RUN and spec.target.key:
+        page.workflow_keys.add(spec.target.key)
+        page.workflows.add(object_called_by(spec))
+    if _leaves_data_in_object(search.store, id, row):
+        page.objects.add(object_called_by(spec))
+    if spec.flow is not None:
+        paths = [*map(path_of, spec.flow.pools), pools_of(spec.flow) if spec.flow.scope else ()]
+        # The first part of a shared pool's name is never filled in from a call.
+        pools = (pool.decode() for path in paths for pool in path)
+        page.pools.update(
+            pool
+            for pool in pools
+            if mentions(pool.partition("/")[2] if pool[0] == "@" else pool, search.step.values)
+        )
+    _describe_calls(search, id)
+
+
+def _leaves_data_in_object(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
+    spec = row.spec
+    if spec.target.kind == HandlerKind.EXCLUSIVE:
+        return not store.state.is_empty(object_of(spec))
+    if spec.target.kind != HandlerKind.WORKFLOW_SHARED or store.promises.is_empty(object_of(spec)):
+        return False
+    if spec.run is not None or (isinstance(row, Completed) and not row.progress.journal_length):
+        return True  # the journal that would show its promises is gone
+    return bool(completed_promises(store, id)) and has_workflow_started(store, spec)
+
+
+def _describe_calls(search: SearchContext, id: InvocationId) -> None:
+    coalesced = set[int]()
+    for _, entry in search.store.journal.scan(id):
+        if (call := entry.call) is not None:
+            is_one_way = entry.type == MessageType.ONE_WAY_CALL_COMMAND
+            kind = pb.OneWayCallCommandMessage if is_one_way else pb.CallCommandMessage
+            message = kind.FromString(entry.payload)
+            if call.coalescing is not None:
+                if not call.coalescing.on_conflict:
+                    coalesced.add(message.invocation_id_notification_idx)
+            elif not _has_other_value(search.step, call):
+                # Someone else may have started an invocation whose id follows from a key.
+                has_key = call.kind == HandlerKind.WORKFLOW_RUN or message.idempotency_key
+                callees = search.page.shared if has_key else search.page.callees
+                callees.add(format_invocation_id(call.child))
+        elif coalesced and entry.type == MessageType.CALL_INVOCATION_ID_COMPLETION:
+            completion = pb.NotificationMessage.FromString(entry.payload)
+            if completion.completion_id in coalesced:
+                search.page.shared.add(completion.invocation_id)
+
+
+def _has_other_value(step: ErasureStep, call: CallInfo) -> bool:
+    return step.label is not None and any(
+        name == step.label[0] and value not in ("", step.label[1]) for name, value in call.labels
+    )
+
+
+async def _wait_until_delivered(store: PartitionStore, partition_count: int) -> None:
+    """Waits until the messages that are now in the outbox have left it."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + ERASURE_RETRY_MS / 1000 / 6
+    last = {each: store.sequences.get(outbox_counter(each)) or 0 for each in range(partition_count)}
+    for partition, sequence in last.items():
+        while store.outbox.get(outbox_key(partition, sequence)) is not None:
+            if loop.time() >= deadline:
+                raise PartitionUnavailable(
+                    f"partition {partition} is not accepting messages at the moment"
+                )
+            await asyncio.sleep(_POLL_S)

@@ -1,0 +1,219 @@
+"""Takes an erasure through all partitions, one page at a time."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable, Sequence
+from typing import TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from perdure.admin.api.erasure.inventory import SEARCHES
+from perdure.admin.api.erasure.lineage import Lineage
+from perdure.admin.api.erasure.pages import (
+    ErasedCall,
+    ErasedObject,
+    ErasedPage,
+    ErasureStep,
+    merge_page,
+)
+from perdure.admin.api.erasure.progress import ERASURE_AT
+from perdure.admin.api.erasure.searches import hash_object, partition_key_of_object
+from perdure.admin.api.erasure.steps import ERASURE_PAGE_ROWS, ERASURE_RETRY_MS
+from perdure.admin.api.http.context import Context
+from perdure.admin.api.http.forwarding import ForwardRequest
+from perdure.admin.api.invocations.listing import read_by_id
+from perdure.core.errors import NotImplementedHere, OutcomeUnknown, PartitionUnavailable
+from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
+from perdure.engine.commands.apply_version import COMPLETE_ERASURE
+from perdure.engine.tables.table_rows import TableId
+
+# An erasure gives up after this many passes if matching invocations keep arriving.
+ERASURE_ROUNDS_MAX = 6
+# Even this many of the longest pool names fit into a request.
+_POOLS_PER_STEP = 5_000
+_RETRY_DELAY_S = 0.5
+
+STEP_AT = f"{ERASURE_AT}/step"
+
+T = TypeVar("T")
+
+
+class Traversal:
+    """One erasure of a label value and some objects.
+
+    Attributes:
+        values: The label value and the keys of the objects.
+        found: What the erased invocations have dealt with, and the warnings for the report.
+    """
+
+    def __init__(
+        self, context: Context, label: tuple[str, str] | None, objects: Sequence[ErasedObject]
+    ) -> None:
+        self.values = {named.key for named in objects} | ({label[1]} if label else set())
+        self.found = ErasedPage()
+        self._context = context
+        self._label = label
+        self._objects = objects
+        self._partitions = range(context.gateway.partition_count)
+        self._lineage = Lineage(objects)
+        self._callees = set[str]()
+        self._link_warnings = set[str]()  # only those of the latest search still apply
+        self._can_search = True
+        try:
+            context.gateway.check_version(COMPLETE_ERASURE, "complete erasures")
+        except NotImplementedHere as error:
+            self._can_search = False
+            self.found.warnings.add(
+                f"delayed calls, hook events, batches and pools were not searched: {error.message}"
+            )
+
+    async def preview(self) -> int:
+        """Finds the matching invocations and their descendants. Returns the number of matches."""
+        count = await self._visit_matches(dry_run=True)
+        await self._find_descendants()
+        return count
+
+    async def erase(self) -> bool:
+        """Erases what ``preview`` has found. Returns False if new matches keep arriving."""
+        # Calls may be on their way between partitions, so only an empty round proves the end.
+        for number in range(ERASURE_ROUNDS_MAX):
+            if number:
+                await self._find_descendants()
+            before, after = self._lineage.take_calls()
+            await self._visit_calls(before, dry_run=False)
+            count = await self._visit_matches(dry_run=False)
+            await self._visit_calls(after, dry_run=False)
+            if number and not (count or before or after):
+                return True
+        return False
+
+    async def search_other_tables(self, *, dry_run: bool) -> None:
+        """Runs the remaining searches of the inventory, once the invocations are gone."""
+        self.found.warnings |= self._link_warnings
+        pools = sorted(self.found.pools)
+        for table in SEARCHES if self._can_search else ():
+            if table == TableId.INVOCATIONS:
+                continue
+            parts = _chunks(pools, _POOLS_PER_STEP) if table == TableId.POOLS and pools else [[]]
+            for part in parts:
+                for partition in self._partitions:
+                    step = self._step(partition, dry_run=dry_run)
+                    async for page in self._read_pages(replace(step, table=table, pools={*part})):
+                        merge_page(self.found, page)
+
+    async def find_kept(self, *, dry_run: bool) -> tuple[list[str], list[str]]:
+        """Returns the callers of erased invocations that stay, and the shared invocations."""
+        shared = (self.found.shared - self._lineage.cleaned) | self._lineage.shared
+        callers = self.found.callers
+        if dry_run:
+            callers, shared = callers - self._lineage.erased, shared - self._lineage.erased
+        existing, _ = await self._look_up(callers | shared)
+        return sorted(callers & existing), sorted(shared & existing)
+
+    async def _visit_matches(self, *, dry_run: bool) -> int:
+        partitions = self._partitions if self._label else ()
+        steps = [self._step(partition, dry_run=dry_run) for partition in partitions]
+        for named in dict.fromkeys(self._objects):
+            partition = partition_of(partition_key_of_object(named), len(self._partitions))
+            values = {named.key, *(self._label or ())[1:]}
+            steps.append(
+                replace(self._step(partition, dry_run=dry_run), object=named, values=values)
+            )
+        count = 0
+        for step in steps:
+            async for page in self._read_pages(step):
+                count += page.count
+                self._add_page(page)
+        return count
+
+    async def _visit_calls(self, calls: list[ErasedCall], *, dry_run: bool) -> None:
+        for chunk in _chunks(calls, ERASURE_PAGE_ROWS):
+            by_partition = dict[int, list[ErasedCall]]()
+            for call in chunk:
+                by_partition.setdefault(self._partition_of(call.id), []).append(call)
+            for partition, own in by_partition.items():
+                step = replace(self._step(partition, dry_run=dry_run), calls=own)
+                self._add_page(await self._query_leader(step))
+
+    async def _find_descendants(self) -> None:
+        lineage = self._lineage
+        while self._can_search:
+            count = len(lineage.erased)
+            lineage.begin_search()
+            self._link_warnings.clear()
+            for partition in self._partitions:
+                step = ErasureStep(
+                    partition=partition, label=self._label, table=TableId.INVOCATIONS, dry_run=True
+                )
+                async for page in self._read_pages(step):
+                    self._link_warnings |= page.warnings
+                    for link in page.links:
+                        lineage.add_link(link)
+            while (found := lineage.take_found()) or self._callees:
+                await self._visit_calls([*map(ErasedCall, found)], dry_run=True)
+                # A callee that has expired has no link, but may have left descendants behind.
+                callees, self._callees = self._callees - lineage.erased, set()
+                lineage.add_erased((await self._look_up(callees))[1])
+            if not lineage.has_dropped_links or len(lineage.erased) == count:
+                break
+
+    def _add_page(self, page: ErasedPage) -> None:
+        merge_page(self.found, page)
+        self._callees |= page.callees
+        self._lineage.add_erased((*page.ids, *map(hash_object, page.workflows)))
+
+    async def _look_up(self, ids: set[str]) -> tuple[set[str], set[str]]:
+        """Returns the invocations that exist, and those that certainly don't."""
+        existing, absent = set[str](), set[str]()
+        for chunk in _chunks(sorted(ids), ERASURE_PAGE_ROWS):
+            await asyncio.sleep(0)
+            rows, missing = await read_by_id(
+                self._context, [*map(parse_invocation_id, chunk)], None
+            )
+            existing.update(rows)
+            absent.update(id for id in chunk if self._partition_of(id) not in missing)
+            self.found.warnings.update(
+                f"related invocations in partition {each} could not be checked" for each in missing
+            )
+        return existing, absent - existing
+
+    def _step(self, partition: int, *, dry_run: bool) -> ErasureStep:
+        return ErasureStep(
+            partition=partition, label=self._label, values=self.values, dry_run=dry_run
+        )
+
+    def _partition_of(self, id: str) -> int:
+        return partition_of(partition_key_of(parse_invocation_id(id)), len(self._partitions))
+
+    async def _read_pages(self, step: ErasureStep) -> AsyncIterator[ErasedPage]:
+        """Runs all pages of a step, one at a time, so that other calls get their turn."""
+        while True:
+            page = await self._query_leader(step)
+            yield page
+            if not page.cursor:
+                return
+            step = replace(step, cursor=page.cursor)
+
+    async def _query_leader(self, step: ErasureStep) -> ErasedPage:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + ERASURE_RETRY_MS / 1000
+        request = make_request(step.partition, STEP_AT, step)
+        while True:
+            await asyncio.sleep(0)
+            try:
+                document = await self._context.forwarder.query_leader(request, wait_for_leader=True)
+                return msgspec.convert(document, ErasedPage)
+            except (PartitionUnavailable, OutcomeUnknown):
+                if loop.time() >= deadline:
+                    raise
+            await asyncio.sleep(_RETRY_DELAY_S)
+
+
+def make_request(partition: int, path: str, body: msgspec.Struct) -> ForwardRequest:
+    """Returns a request to another node."""
+    content = msgspec.json.encode(body)
+    return ForwardRequest(partition, "POST", path, "application/json", None, content)
+
+
+def _chunks(items: list[T], size: int) -> Iterable[list[T]]:
+    return (items[start : start + size] for start in range(0, len(items), size))
