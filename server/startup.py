@@ -528,7 +528,7 @@ class Startup:
             stores.rule_store,
             runtime,
             client,
-            process=(self._clock, self.entropy),
+            process=(self._clock, self.entropy, self._supervisor.start),
             socket=self._listeners.socket_address,
             audit=lambda: self._audit,
             cluster=(others, stores.authenticators.ingress),

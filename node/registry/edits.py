@@ -288,8 +288,12 @@ def patch_service(registry: Registry, name: str, patch: SettingsPatch) -> tuple[
     return Registry(deployments, registry.latest), changed
 
 
-def make_latest(registry: Registry, name: str, deployment_id: str) -> Registry:
+def make_latest(
+    registry: Registry, name: str, deployment_id: str, *, stands_in_for: str = ""
+) -> Registry:
     """Makes the revision of a service in a deployment the latest one, which gets new calls.
+
+    ``stands_in_for`` is stored in the revision: see ``Service``.
 
     Raises:
         ServiceNotFound, DeploymentNotFound: there is no such service; no such deployment has it.
@@ -301,7 +305,11 @@ def make_latest(registry: Registry, name: str, deployment_id: str) -> Registry:
     if deployment is None or name not in deployment.services:
         raise DeploymentNotFound(f"there is no deployment {deployment_id} with service {name!r}")
     _check_type(latest, deployment.services[name])
-    return Registry(registry.deployments, {**registry.latest, name: deployment_id})
+    service = msgspec.structs.replace(deployment.services[name], stands_in_for=stands_in_for)
+    services = {**deployment.services, name: service}
+    return _install(
+        registry, msgspec.structs.replace(deployment, services=services), {name: deployment_id}
+    )
 
 
 def _next_revision(registry: Registry, name: str) -> int:

@@ -129,7 +129,14 @@ class Handler(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Service(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A revision of a service, with its handlers."""
+    """A revision of a service, with its handlers.
+
+    Attributes:
+        digest: In a connected program, the hash of the service as it was declared. An operator's
+            overrides don't change it. Empty if release 0.6.0 or earlier registered the service.
+        stands_in_for: The deployment that was the latest until its workers left, and that becomes
+            the latest again if they return. It only has a meaning in the latest revision.
+    """
 
     name: str
     type: ServiceType
@@ -139,6 +146,8 @@ class Service(msgspec.Struct, frozen=True, omit_defaults=True):
     options: Options = Options()
     documentation: str | None = None
     metadata: dict[str, str] = {}
+    digest: str = ""
+    stands_in_for: str = ""
 
 
 class Function(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -45,7 +45,15 @@ def find_version(registry: Registry, service: str, presence: Presence) -> str | 
     deployment = registry.deployments[latest]
     if not is_program(deployment):
         return latest
-    return _newest(_versions(registry, service, deployment), deployment, presence) or latest
+    preferred = preferred_version(registry, service)
+    return _newest(_versions(registry, service, deployment), preferred, presence) or latest
+
+
+def preferred_version(registry: Registry, service: str) -> Deployment:
+    """Returns the deployment of a service that was last registered, or chosen by an operator."""
+    latest = registry.deployments[registry.latest[service]]
+    preferred = registry.deployments.get(latest.services[service].stands_in_for)
+    return preferred if preferred is not None and service in preferred.services else latest
 
 
 def find_former(registry: Registry, service: str, presence: Presence) -> list[str]:

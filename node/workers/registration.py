@@ -14,8 +14,9 @@ from msgspec.structs import replace
 
 from perdure.core.errors import BadRequest, Conflict
 from perdure.core.ids import format_deployment_id
+from perdure.node.registry.digests import is_same_declaration, with_digest
 from perdure.node.registry.edits import Candidate, Change, Registered, find_by_address, register
-from perdure.node.registry.model import Deployment, Registry
+from perdure.node.registry.model import Deployment, Registry, Service
 from perdure.node.registry.versions import PROGRAM
 from perdure.node.workers.ownership import (
     OWNER,
@@ -108,42 +109,69 @@ def announce(
 ) -> Registered:
     """Registers a version of a program, with those services that are its own.
 
-    The services of a deployment never change, because each of its workers must have all of them.
-    A known name and version with other services becomes a separate deployment.
+    The services of a deployment never change, because any of its workers may receive any of its
+    calls. A known name and version with other services, or with other options for them, becomes a
+    separate deployment.
 
     Raises:
         BadRequest: it has no services.
         Conflict: all its services belong to others.
         ServiceTypeChanged: a service would change its type.
     """
-    services = candidate.discovered.services
-    if not services:
+    declared = {each.name: with_digest(each) for each in candidate.discovered.services}
+    if not declared:
         raise BadRequest(f"the program {announcement.name} declares no services")
-    declared = {each.name for each in services}
-    owners = find_owners(registry, announcement, claimant, declared)
-    own = declared - owners.keys()
+    owners = find_owners(registry, announcement, claimant, set(declared))
+    own = declared.keys() - owners.keys()
     registry = claimant.claim(registry, announcement.name, own)
-    known = find_by_address(registry, candidate.address)
-    if known is not None and not (
-        own <= known.services.keys() <= declared
-        and not is_other_project(known, announcement.project)
-        and claimant.may_serve(known, known.services)
-    ):
-        uri = uri_of(announcement, announcement.project, *sorted(own))
-        candidate = replace(candidate, id=id_of(uri), uri=uri)
-        known = find_by_address(registry, uri)
-    if known is not None:
+    variant = announcement.project, *sorted(own)
+    digests = [declared[name].digest for name in sorted(declared)]
+    uris = candidate.uri, uri_of(announcement, *variant), uri_of(announcement, *variant, *digests)
+    deployments = {uri: find_by_address(registry, uri) for uri in uris}
+    for uri, known in deployments.items():
+        if known is None or not _has_declarations(known, own, declared):
+            continue
+        if uri == candidate.uri and (
+            is_other_project(known, announcement.project)
+            or not claimant.may_serve(known, known.services)
+        ):
+            continue
         claimant.check(known)
-        if announcement.project and PROJECT not in known.metadata:  # registered by release 0.5.0
-            known = replace(known, metadata={**known.metadata, PROJECT: announcement.project})
-            registry = replace(registry, deployments={**registry.deployments, known.id: known})
-        return Registered(registry, known, Change.UNCHANGED)
+        return _rejoin(registry, known, announcement.project, declared)
     if not own:
         first, owner = min(owners.items())
         raise Conflict(_describe_conflict(announcement, first, registry.deployments[owner]))
-    discovered = replace(candidate.discovered, services=tuple(s for s in services if s.name in own))
-    metadata = {**candidate.metadata, **_identity(registry, announcement, claimant, own)}
-    return register(registry, replace(candidate, discovered=discovered, metadata=metadata))
+    uri = next((uri for uri, known in deployments.items() if known is None), uris[-1])
+    services = tuple(service for name, service in declared.items() if name in own)
+    candidate = replace(
+        candidate,
+        id=id_of(uri),
+        uri=uri,
+        discovered=replace(candidate.discovered, services=services),
+        metadata={**candidate.metadata, **_identity(registry, announcement, claimant, own)},
+    )
+    return register(registry, candidate)
+
+
+def _has_declarations(known: Deployment, own: set[str], declared: dict[str, Service]) -> bool:
+    return own <= known.services.keys() <= declared.keys() and all(
+        is_same_declaration(service, declared[name]) for name, service in known.services.items()
+    )
+
+
+def _rejoin(
+    registry: Registry, known: Deployment, project: str, declared: dict[str, Service]
+) -> Registered:
+    """Returns a known deployment, with the project and digests that older releases didn't store."""
+    metadata = {PROJECT: project, **known.metadata} if project else known.metadata
+    services = {
+        name: replace(service, digest=declared[name].digest)
+        for name, service in known.services.items()
+    }
+    updated = replace(known, metadata=metadata, services=services)
+    if updated != known:
+        registry = replace(registry, deployments={**registry.deployments, known.id: updated})
+    return Registered(registry, updated, Change.UNCHANGED)
 
 
 def _latest(registry: Registry, names: set[str]) -> dict[str, Deployment]:

@@ -23,7 +23,7 @@ from perdure.node.registry.model import Registry
 from perdure.node.registry.registration import make_candidate
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.registry.versions import PROGRAM, VERSION
-from perdure.node.ruleset.store import RuleStore
+from perdure.node.ruleset.store import RuleStore, StartTask
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.service_registration import check_discovered, prepare_hooks
 from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo
@@ -37,6 +37,7 @@ from perdure.node.workers.registration import (
     uri_of,
 )
 from perdure.node.workers.workers import Workers
+from perdure.server.setup.latest_revisions import LatestRevisions
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin
 from perdure.web.reverse_pool import WorkerPresence
@@ -58,7 +59,7 @@ class ConnectedPrograms:
         rule_store: RuleStore,
         runtime: Runtime,
         client: HttpClient,
-        process: tuple[Clock, Entropy],
+        process: tuple[Clock, Entropy, StartTask],
         socket: Callable[[], str],
         audit: Callable[[], AuditLog | None],
         cluster: "tuple[OtherNodes | None, Authenticator]",
@@ -68,7 +69,8 @@ class ConnectedPrograms:
         self._registry = registry
         self._rule_store = rule_store
         self._runtime = runtime
-        self._clock, self._entropy = process
+        self._clock, self._entropy, start_task = process
+        self._latest = LatestRevisions(registry, start_task)
         self._returning: dict[str, asyncio.TimerHandle] = {}
         client.on_workers_changed = self._on_workers_changed
         others, self._gate = cluster
@@ -121,9 +123,10 @@ class ConnectedPrograms:
             )
         self._registry.catalogue.on_workers_changed()
         self._runtime.on_workers_changed(host, connected.count)
+        self._latest.on_workers_changed(has_left=not connected.count and not connected.is_lost)
 
     async def _announce(self, announcement: Announcement, caller: Caller) -> Announced:
-        """Registers a version of a program. A known one costs no write.
+        """Registers a version of a program. A known one costs no write, except in a rollback.
 
         Raises:
             RightMissing: the caller may not serve one of its services, or not take it over.
@@ -163,6 +166,7 @@ class ConnectedPrograms:
                 return outcome.registry
 
             await self._registry.change(edit)
+        await self._latest.on_announced(outcome.deployment)
         return self._describe(announcement, claimant, names, outcome)
 
     def _describe(

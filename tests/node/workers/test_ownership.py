@@ -20,10 +20,10 @@ FIRST, SECOND = (Caller(f"key/{name}", [make_grant("service")]) for name in ("fi
 LOCAL = Caller("socket/ada", [make_grant("admin")])
 
 
-def _service(name: str) -> Service:
+def _service(name: str, options: dict) -> Service:
     service = Service(name, elsewhere=True)
 
-    @service.handler
+    @service.handler(**options)
     async def who() -> str:
         return name
 
@@ -46,8 +46,9 @@ class Server:
         *,
         replaces: bool = False,
         is_beside: bool = False,
+        **options,
     ) -> Deployment:
-        app = App(*map(_service, services.split()))
+        app = App(*(_service(name, options) for name in services.split()))
         _, manifest = app.discover(CONTENT_TYPE.format(VERSIONS[-1]), is_streaming=True)
         announcement = Announcement(
             name="main",

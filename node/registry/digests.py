@@ -1,0 +1,76 @@
+"""Compares the declarations of services by content. Pure.
+
+All workers with the same code and settings must agree on a digest. It therefore leaves out the
+sample values in JSON schemas, which are often computed at import time, such as ``datetime.now()``.
+"""
+
+import json
+from hashlib import sha256
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from perdure.node.registry import input_history
+from perdure.node.registry.model import Handler, Options, Service
+
+_DIGITS = 16
+_SAMPLE_VALUES = frozenset({"default", "example", "examples"})
+
+
+def with_digest(service: Service) -> Service:
+    """Returns a service from a manifest with its ``digest`` set."""
+    return replace(service, digest=_digest(service))
+
+
+def is_same_declaration(registered: Service, declared: Service) -> bool:
+    """Returns whether a manifest declares a service as it was registered.
+
+    Args:
+        registered: The stored revision, whose settings an operator may have overridden.
+        declared: The result of ``with_digest``.
+    """
+    if registered.digest:
+        return registered.digest == declared.digest
+    return _digest(_without_overridable(registered)) == _digest(_without_overridable(declared))
+
+
+def _digest(service: Service) -> str:
+    handlers = {name: _normalize(handler) for name, handler in service.handlers.items()}
+    content = replace(service, handlers=handlers, revision=1, digest="", stands_in_for="")
+    return sha256(msgspec.msgpack.encode(content, order="sorted")).hexdigest()[:_DIGITS]
+
+
+def _normalize(handler: Handler) -> Handler:
+    metadata = dict(handler.metadata)
+    metadata.pop(input_history.METADATA, None)  # its checksum covers the sample values
+    return replace(
+        handler,
+        input=replace(handler.input, json_schema=_normalize_schema(handler.input.json_schema)),
+        output=replace(handler.output, json_schema=_normalize_schema(handler.output.json_schema)),
+        metadata=metadata,
+    )
+
+
+def _normalize_schema(schema: bytes | None) -> bytes | None:
+    if schema is None:
+        return None
+    return json.dumps(json.loads(schema, object_hook=_without_samples), sort_keys=True).encode()
+
+
+def _without_samples(members: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in members.items() if name not in _SAMPLE_VALUES}
+
+
+def _without_overridable(service: Service) -> Service:
+    """Removes the settings that ``edits.patch_service`` may have changed."""
+    handlers = {
+        name: replace(each, options=replace(each.options, workflow_completion_retention_ms=None))
+        for name, each in service.handlers.items()
+    }
+    options = Options(
+        lazy_state=service.options.lazy_state,
+        preloaded_keys=service.options.preloaded_keys,
+        retry=service.options.retry,
+    )
+    return replace(service, handlers=handlers, public=True, options=options)

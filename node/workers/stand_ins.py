@@ -1,0 +1,61 @@
+"""Keeps the latest revision of each service on the version that receives its calls. Pure.
+
+Pools, limits, batching and schedules are read from the latest revision. After a rollback, of code
+or of settings, that revision has no workers, so an older one stands in for it.
+"""
+
+from collections.abc import Container
+
+from perdure.node.registry.edits import make_latest
+from perdure.node.registry.model import Deployment, Registry
+from perdure.node.registry.versions import PROGRAM, host_of, is_program, preferred_version
+from perdure.node.workers.ownership import OWNER, PROJECT
+
+
+def follow_workers(registry: Registry, hosts: Container[str], *, may_fall_back: bool) -> Registry:
+    """Returns the registry with its latest revisions updated, or the same one if they are current.
+
+    Args:
+        registry: The current registry.
+        hosts: The hosts of the versions that have workers.
+        may_fall_back: Whether an older version may take over. Nodes can see different workers, so
+            a node that reacts to another node's change must pass False, or they could alternate.
+    """
+    present = [each for each in registry.deployments.values() if host_of(each) in hosts]
+    for name in registry.latest:
+        registry = _follow(registry, name, present, may_fall_back)
+    return registry
+
+
+def _follow(
+    registry: Registry, name: str, present: list[Deployment], may_fall_back: bool
+) -> Registry:
+    latest = registry.deployments[registry.latest[name]]
+    if not is_program(latest):
+        return registry
+    preferred = preferred_version(registry, name)
+
+    def rank(version: Deployment) -> tuple[bool, int]:
+        return version.id == preferred.id, version.created_at_ms
+
+    best = max((v for v in present if _can_replace(v, latest, name)), key=rank, default=latest)
+    if best.id == latest.id or (rank(best) <= rank(latest) and not may_fall_back):
+        return registry
+    if best.id == preferred.id:
+        return make_latest(registry, name, best.id)
+    digest = best.services[name].digest
+    if digest and digest == latest.services[name].digest:
+        return registry  # only the code differs, and routing doesn't need a write
+    return make_latest(registry, name, best.id, stands_in_for=preferred.id)
+
+
+def _can_replace(version: Deployment, latest: Deployment, name: str) -> bool:
+    """The latest revision also determines a service's owner and type, which must not change."""
+    return (
+        name in version.services
+        and version.services[name].type is latest.services[name].type
+        and all(
+            version.metadata.get(key) == latest.metadata.get(key)
+            for key in (PROGRAM, OWNER, PROJECT)
+        )
+    )

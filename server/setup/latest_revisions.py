@@ -1,0 +1,82 @@
+"""Stores the decisions of ``node/workers/stand_ins.py`` as workers come and go."""
+
+import asyncio
+
+from perdure.core.errors import MetadataConflict, MetadataUnavailable
+from perdure.core.limits import CONNECTED_RETURN_MS, REGISTER_RETRY_MS
+from perdure.core.structured_logging import logger
+from perdure.node.registry.model import Deployment, Registry
+from perdure.node.registry.registry_store import RegistryStore
+from perdure.node.registry.versions import host_of
+from perdure.node.ruleset.store import StartTask
+from perdure.node.workers.stand_ins import follow_workers
+
+log = logger("handlers")
+
+
+class LatestRevisions:
+    """Updates the latest revisions after a rollback, and again if the newer version returns."""
+
+    def __init__(self, registry: RegistryStore, start_task: StartTask) -> None:
+        self._registry = registry
+        self._start_task = start_task
+        self._is_starting = True
+        self._may_fall_back = False
+        self._events = 0  # each one allows a single fallback
+        self._is_writing = False
+        registry.on_change(self._write_if_outdated)
+        start_task("handlers.reconnect", self._wait_for_workers())
+
+    async def on_announced(self, deployment: Deployment) -> None:
+        """Applies the declarations of a worker that is about to connect, unless it is outranked.
+
+        Raises:
+            MetadataConflict, MetadataUnavailable: The registry can't be written now.
+        """
+
+        def edit(registry: Registry) -> Registry:
+            hosts = self._hosts() | {host_of(deployment)}
+            return follow_workers(registry, hosts, may_fall_back=True)
+
+        if edit(self._registry.registry) is not self._registry.registry:
+            await self._registry.change(edit)
+
+    def on_workers_changed(self, has_left: bool) -> None:
+        """Called when a version's workers have changed. ``has_left`` means that none remain."""
+        # Workers reconnect to a restarted node in any order, so the first one proves nothing.
+        if has_left or not self._is_starting:
+            self._may_fall_back = True
+            self._events += 1
+        self._write_if_outdated()
+
+    async def _wait_for_workers(self) -> None:
+        await asyncio.sleep(CONNECTED_RETURN_MS / 1000)
+        self._is_starting = False
+        self.on_workers_changed(has_left=False)
+
+    def _hosts(self) -> set[str]:
+        presence = self._registry.presence
+        return presence.connected | presence.reserve | presence.returning
+
+    def _follow(self, registry: Registry) -> Registry:
+        return follow_workers(registry, self._hosts(), may_fall_back=self._may_fall_back)
+
+    def _write_if_outdated(self) -> None:
+        if self._is_writing:
+            return
+        if self._follow(self._registry.registry) is self._registry.registry:
+            self._may_fall_back = False
+        else:
+            self._is_writing = True
+            self._start_task("handlers.latest", self._write())
+
+    async def _write(self) -> None:
+        events = self._events
+        try:
+            await self._registry.change(self._follow)
+            self._may_fall_back = self._events != events
+        except (MetadataConflict, MetadataUnavailable) as failure:
+            log.warning("handlers.declarations.delayed", reason=failure)
+            await asyncio.sleep(REGISTER_RETRY_MS / 1000)
+        self._is_writing = False
+        self._write_if_outdated()
