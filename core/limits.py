@@ -26,6 +26,10 @@ NAME_BYTES_MAX = 255
 # Object key, workflow id or idempotency key. Percent-encoding can triple its size, and the request
 # that contains it in its path still has to fit into HEADER_LIST_BYTES_MAX.
 KEY_BYTES_MAX = 16 * KIB
+# A unique key. Only its hash is stored, so this merely bounds the work of computing that hash.
+UNIQUE_KEY_BYTES_MAX = 1 * MIB
+# A unique key that a client sends, percent-encoded. It has to leave room for the other headers.
+UNIQUE_HEADER_BYTES_MAX = 60 * KIB
 # Labels of one invocation. They are in its row, which is written again with each journal entry.
 LABELS_MAX = 16
 LABEL_NAME_CHARACTERS_MAX = 63
@@ -519,7 +523,7 @@ PERSISTENT_FAILURES = 3
 STEP_PROGRESS_MS = 1_000
 # Progress is stored in the invocation's row, which is rewritten with every journal entry.
 STEP_PROGRESS_BYTES_MAX = 1_024
-# The encoded value of a context variable that a client sends. Many proxies refuse requests with
+# The encoded value of a propagated context variable. Many proxies refuse requests with
 # 8 KiB of headers, and every call that inherits the value stores a copy.
 CONTEXT_VALUE_BYTES_MAX = 2 * KIB
 # Handlers without ``await`` that run at the same time.

@@ -1,25 +1,54 @@
 """Finds the values that ``{input:/pointer}`` templates refer to.
 
 The server can't read an input that a payload codec has encoded. So the caller looks up the values
-before encoding, and sends them in a header, as a JSON object of texts by pointer.
+before encoding, and sends them in a header, as a JSON object of texts by pointer. Its member
+``missing`` lists the pointers that have no value, each in braces. Release 0.6.0 doesn't send it.
+
+Callers may omit arguments that have a default, so a handler publishes the defaults that its
+templates refer to in its metadata.
 """
 
 import json
 import re
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 import msgspec
 
 from perdure.core.limits import INPUT_VALUE_CHARACTERS_MAX
 
 HEADER = "x-perdure-input-values"
+ENCODED_PREFIXES = b"\xffPE1", b'["[encoded item: '
+"""The first bytes of inputs from ``AesGcmCodec``, and of the items of a batch from any codec."""
+DEFAULTS_METADATA = "perdure.defaults"
+"""The metadata of a handler that holds its ``Defaults`` as JSON."""
 TEMPLATE_INPUT_BYTES_MAX = 1 << 20
 """Larger values are only scanned for one member, which is much faster than parsing them."""
 
 _INDEX = re.compile(r"0|[1-9][0-9]*", re.ASCII)
 _VALUES = msgspec.json.Decoder(dict[str, str])
+_MISSING = "missing"  # no pointer can have this name
+_SCANNED_ITEMS_MAX = 100  # each item that is skipped in a large array needs a field in a struct
+
+
+class Default(NamedTuple):
+    """The value of a pointer in a call that omits an argument.
+
+    Attributes:
+        pointer: The JSON Pointer in the template.
+        text: Its value.
+        argument: The argument's name, or None if it is the handler's only one.
+        is_first: Whether an input that isn't an object is this argument's value.
+    """
+
+    pointer: str
+    text: str
+    argument: str | None
+    is_first: bool
+
+
+Defaults = tuple[Default, ...]
 
 
 def find_in_input(body: bytes, pointer: str) -> str | None:
@@ -28,8 +57,8 @@ def find_in_input(body: bytes, pointer: str) -> str | None:
     try:
         while len(body) > TEMPLATE_INPUT_BYTES_MAX:
             if not names:
-                return None
-            body = bytes(_member_decoder(names.pop(0)).decode(body).value)
+                return msgspec.json.decode(body, type=str)  # no other scalar is this large
+            body = _scan_member(body, names.pop(0))
         value = parse_json(body)
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return None
@@ -46,16 +75,35 @@ def find_in_input(body: bytes, pointer: str) -> str | None:
     return text if _can_be_stored(text) else None
 
 
-def make_header(body: bytes, pointers: Iterable[str]) -> str:
+def find_default(body: bytes, pointer: str, defaults: Defaults) -> str | None:
+    """Returns the value of a pointer into an argument that the input omits, or None."""
+    default = next((each for each in defaults if each.pointer == pointer), None)
+    return default.text if default is not None and _is_omitted(body, default) else None
+
+
+def read_defaults(metadata: Mapping[str, str]) -> Defaults:
+    """Returns the defaults in a handler's metadata. Malformed ones are ignored."""
+    text = metadata.get(DEFAULTS_METADATA)
+    try:
+        return () if text is None else msgspec.json.decode(text, type=Defaults)
+    except msgspec.MsgspecError:
+        return ()
+
+
+def make_header(body: bytes, pointers: Iterable[str], defaults: Defaults = ()) -> str:
     """Returns the header for an input. Long values are shortened, but remain distinct."""
-    values = dict[str, str]()
+    values = {_MISSING: ""}
     for pointer in pointers:
         text = find_in_input(body, pointer)
+        if text is None:
+            text = find_default(body, pointer, defaults)
         if text is not None and len(text) > INPUT_VALUE_CHARACTERS_MAX:
             from hashlib import sha256  # rarely needed, and it loads OpenSSL
 
             text = text[:INPUT_VALUE_CHARACTERS_MAX] + sha256(text.encode()).hexdigest()
-        if text is not None:
+        if text is None:
+            values[_MISSING] += f"{{{pointer}}}"
+        else:
             values[pointer] = text
     return json.dumps(values, separators=(",", ":"))
 
@@ -67,6 +115,27 @@ def find_in_header(headers: Mapping[str, str], pointer: str) -> str | None:
         return None if header is None else _VALUES.decode(header).get(pointer)
     except (msgspec.MsgspecError, UnicodeError):
         return None
+
+
+def is_missing_in_header(headers: Mapping[str, str], pointer: str) -> bool:
+    """Returns whether the caller has looked up a pointer, and reports that it has no value."""
+    try:
+        values = _VALUES.decode(headers.get(HEADER, ""))
+    except (msgspec.MsgspecError, UnicodeError):
+        return False
+    return _MISSING not in values or f"{{{pointer}}}" in values[_MISSING]
+
+
+def is_json(body: bytes) -> bool:
+    """Returns whether ``parse_json`` accepts the input."""
+    try:
+        if len(body) > TEMPLATE_INPUT_BYTES_MAX:
+            msgspec.json.decode(body, type=msgspec.Raw)
+        else:
+            parse_json(body)
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return False
+    return True
 
 
 def parse_json(body: bytes) -> object:
@@ -95,8 +164,36 @@ def _can_be_stored(text: str) -> bool:
     return True
 
 
+def _is_omitted(body: bytes, default: Default) -> bool:
+    if not body:
+        return True
+    if default.argument is None or not is_json(body):
+        return False
+    if not body.lstrip().startswith(b"{"):
+        return not default.is_first
+    try:
+        _scan_member(body, default.argument)
+    except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+        return isinstance(error, msgspec.ValidationError)
+    return False
+
+
+def _scan_member(body: bytes, name: str) -> bytes:
+    """Returns one member of an object or item of an array, without parsing the others."""
+    is_array = body.lstrip().startswith(b"[")
+    is_item = is_array and _INDEX.fullmatch(name) and int(name) < _SCANNED_ITEMS_MAX
+    decoder = _item_decoder(int(name)) if is_item else _member_decoder(name)
+    return bytes(decoder.decode(body).value)
+
+
 @lru_cache(maxsize=256)
 def _member_decoder(name: str) -> msgspec.json.Decoder[Any]:
-    """Returns a decoder that finds one member of an object, and skips the others."""
     kind = msgspec.defstruct("Member", [("value", msgspec.Raw)], rename={"value": name})
+    return msgspec.json.Decoder(kind)
+
+
+@lru_cache(maxsize=_SCANNED_ITEMS_MAX)
+def _item_decoder(index: int) -> msgspec.json.Decoder[Any]:
+    names = [*(f"skipped_{position}" for position in range(index)), "value"]
+    kind = msgspec.defstruct("Item", [(name, msgspec.Raw) for name in names], array_like=True)
     return msgspec.json.Decoder(kind)

@@ -14,6 +14,7 @@ from perdure.node.registry.coalescing import CoalescingRule
 from perdure.node.registry.model import Handler, Registry, Service, declaring
 from perdure.node.registry.templates import Template
 from perdure.node.ruleset.register import Ruleset
+from perdure.proto.input_values import read_defaults
 
 log = logger("gathering")
 
@@ -167,7 +168,7 @@ def rules_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, Coalescin
                 settings = ruleset.gatherings.get(path) or declared_settings(handler)
                 if settings is not None and not settings.is_off:
                     check_handler(service, handler, settings)
-                    rules[path] = CoalescingRule(settings)
+                    rules[path] = CoalescingRule(settings, read_defaults(handler.metadata))
             except PerdureError as error:
                 log.warning("gathering.settings.invalid", handler=path, reason=error)
     return rules

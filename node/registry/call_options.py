@@ -24,21 +24,37 @@ from perdure.core.limits import DELAY_MS_MAX
 from perdure.core.timestamps import parse_time
 from perdure.node.registry.model import Service
 from perdure.node.registry.templates import Template, TemplateValues
+from perdure.proto.input_values import (
+    ENCODED_PREFIXES,
+    HEADER,
+    is_json,
+    is_missing_in_header,
+    read_defaults,
+)
 
 OPTION_HEADERS = frozenset({LABELS_HEADER, DEADLINE_HEADER})
 LABELS_NEED_UPGRADE = "labels and deadlines need all nodes to run release 0.6.0: upgrade them"
 
 
 class DeclaredOptions(msgspec.Struct, frozen=True):
-    """A handler's label templates and its deadline as a duration, or why they are invalid."""
+    """A handler's label templates and its deadline as a duration, or why they are invalid.
+
+    ``expects_json`` is set if the handler takes JSON, so that any other input must be encoded.
+    """
 
     labels: tuple[tuple[str, Template], ...] = ()
     deadline_ms: int | None = None
     problem: str = ""
+    expects_json: bool = False
 
 
-def read_declared(metadata: Mapping[str, str]) -> DeclaredOptions | None:
-    """Returns the options in a handler's metadata, or None if it has none."""
+def read_declared(
+    metadata: Mapping[str, str], content_type: str | None = None
+) -> DeclaredOptions | None:
+    """Returns the options in a handler's metadata, or None if it has none.
+
+    ``content_type`` is that of the handler's input.
+    """
     labels = tuple(
         (key.removeprefix(LABEL_METADATA), text)
         for key, text in metadata.items()
@@ -49,10 +65,12 @@ def read_declared(metadata: Mapping[str, str]) -> DeclaredOptions | None:
         return None
     try:
         check_label_count(labels)
-        templates = tuple((name, Template(text)) for name, text in labels)
+        templates = tuple((name, Template(text, read_defaults(metadata))) for name, text in labels)
         for name, template in templates:
             check_label(name, template.text if template.is_constant else "")
-        return DeclaredOptions(templates, None if deadline is None else _duration_ms(deadline))
+        deadline_ms = None if deadline is None else _duration_ms(deadline)
+        expects_json = (content_type or "").startswith("application/json")
+        return DeclaredOptions(templates, deadline_ms, expects_json=expects_json)
     except (ValueError, BadRequest) as error:  # a node of an older release may have registered it
         return DeclaredOptions(
             problem=error.message if isinstance(error, BadRequest) else str(error)
@@ -80,15 +98,14 @@ def resolve_options(
     ``due_ms`` is when the call is due to start. A duration counts from then.
 
     Raises:
-        ValueError: A label or the deadline is invalid.
+        ValueError: A label or the deadline is invalid, or a label can't be evaluated.
     """
     declared = declared or DeclaredOptions()
     if declared.problem:
         raise ValueError(f"{values.service}/{values.handler}: {declared.problem}")
     labels = dict(parse_labels(values.headers.get(LABELS_HEADER, "")))
     for name, template in declared.labels:
-        if name not in labels and (value := template.fill_if_complete(values)):
-            check_label(name, value)
+        if name not in labels and (value := evaluate_label(declared, name, template, values)):
             labels[name] = value
     changes = tuple(sorted(labels.items()))
     check_label_count(changes)
@@ -96,6 +113,35 @@ def resolve_options(
     if text is None:
         return changes, 0 if declared.deadline_ms is None else due_ms + declared.deadline_ms
     return changes, _time_ms(text) if is_absolute_deadline(text) else due_ms + _duration_ms(text)
+
+
+def evaluate_label(
+    declared: DeclaredOptions, name: str, template: Template, values: TemplateValues
+) -> str | None:
+    """Returns the value of a declared label, or None if the call has no value for it.
+
+    Raises:
+        ValueError: The value is too long, or it is hidden in an encoded input.
+    """
+    if (value := template.fill_if_complete(values)) is not None:
+        check_label(name, value)
+        return value
+    pointers = template.missing_pointers(values)
+    hidden = [each for each in pointers if not is_missing_in_header(values.headers, each)]
+    if hidden and _is_encoded(values, declared.expects_json):
+        raise ValueError(
+            f"{values.service}/{values.handler} has the label {name}={template.text}, which can't "
+            "be evaluated because the input is encoded or isn't valid JSON. Declare the same "
+            "labels in the caller's copy of the handler, or set the label on the call, with "
+            f"using(labels=...) or the header {LABELS_HEADER}"
+        )
+    return None
+
+
+def _is_encoded(values: TemplateValues, expects_json: bool) -> bool:
+    if HEADER in values.headers or values.input.startswith(ENCODED_PREFIXES):
+        return True
+    return expects_json and bool(values.input) and not is_json(values.input)
 
 
 def _duration_ms(text: str) -> int:

@@ -289,7 +289,7 @@ class Catalogue:
             ignores_runs=deployment.sdk_version == _SDK_BEFORE_0_6,
             inputs=accepted_inputs(self.registry, service_name, handler_name),
             is_sticky=origin.is_connected and STICKY in handler.metadata,
-            call_options=read_declared(handler.metadata),
+            call_options=read_declared(handler.metadata, handler.input.content_type),
         )
 
     def service(self, name: str) -> Service | None:

@@ -10,7 +10,8 @@ from perdure.core.hashing import key_partition_key
 from perdure.core.limits import COALESCED_BYTES_MAX
 from perdure.engine.tables.coalescing import CoalescingOptions, CoalescingRow
 from perdure.engine.tables.invocations import FlowControl
-from perdure.node.registry.templates import Template, TemplateValues
+from perdure.node.registry.templates import MISSING, Template, TemplateValues
+from perdure.proto.input_values import Defaults
 
 _GROUP_BYTES = 16
 
@@ -28,9 +29,9 @@ class CoalescedCall(msgspec.Struct, frozen=True, kw_only=True):
 class CoalescingRule:
     """The settings of a handler that gathers calls, ready for use."""
 
-    def __init__(self, settings: CoalescingRow) -> None:
+    def __init__(self, settings: CoalescingRow, defaults: Defaults = ()) -> None:
         self.settings = settings
-        self._by = Template(settings.by)
+        self._by = Template(settings.by, defaults)
 
     @property
     def is_batch(self) -> bool:
@@ -60,18 +61,20 @@ class CoalescingRule:
         settings, flow = self.settings, call.flow
         if self.is_batch:
             _check_input(call.input, settings.takes_lists)
-        text = self._by.fill(
+        identity = self._by.identify(
             TemplateValues(
                 service=call.service,
                 handler=call.handler,
                 scope=flow.scope if flow is not None else None,
                 headers=call.headers,
                 input=call.input,
-            )
+            ),
+            missing=MISSING,
         )
+        assert identity is not None
         kind = "last" if not self.is_batch else "lists" if settings.takes_lists else "batch"
         scope = ("", "") if flow is None else (flow.scope, flow.limit_key)
-        parts = (call.service, call.handler, kind, *scope, text)
+        parts = (call.service, call.handler, kind, *scope, *identity)
         group = blake2b(msgspec.msgpack.encode(parts), digest_size=_GROUP_BYTES).digest()
         key = int.from_bytes(group[:8]) if flow is None else key_partition_key(flow.scope)
         return key, CoalescingOptions(

@@ -10,6 +10,7 @@ from perdure.engine.tables.ruleset import Membership
 from perdure.node.registry.templates import Template
 from perdure.node.ruleset.ranks import Ranks, first_name
 from perdure.node.ruleset.register import Ruleset
+from perdure.proto.input_values import Defaults
 
 PRIORITY_LOWEST = 7
 
@@ -77,7 +78,7 @@ def is_shared_name(text: str) -> bool:
     return _NAME.fullmatch(text) is not None
 
 
-def parse_pool(pool: str) -> tuple[Template, ...]:
+def parse_pool(pool: str, defaults: Defaults = ()) -> tuple[Template, ...]:
     """Returns the templates of the parts of a shared pool's name. The first part is spelled out.
 
     Raises:
@@ -95,6 +96,6 @@ def parse_pool(pool: str) -> tuple[Template, ...]:
             "@openai/{header:x-tenant}, with one to three parts"
         )
     try:
-        return tuple(map(Template, parts))
+        return tuple(Template(part, defaults) for part in parts)
     except BadRequest as error:
         raise Unprocessable(error.message) from error

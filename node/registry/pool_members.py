@@ -20,6 +20,7 @@ from perdure.node.registry.model import Handler, Registry, Service
 from perdure.node.registry.templates import Template, TemplateValues
 from perdure.node.ruleset.ranks import first_name
 from perdure.node.ruleset.register import Ruleset
+from perdure.proto.input_values import read_defaults
 
 METADATA = "perdure.pool"
 PRIORITY_HEADER = "x-perdure-urgency"
@@ -124,7 +125,8 @@ def _pools_of(
             continue
         try:
             rank = ranks.get(name, RANK_DEFAULT)
-            pools.append(Pool(rank, name, parse_pool(membership.pool), membership.urgency))
+            parts = parse_pool(membership.pool, read_defaults(handler.metadata))
+            pools.append(Pool(rank, name, parts, membership.urgency))
         except Unprocessable as error:
             log.warning("pools.metadata.invalid", handler=target.text(), reason=error)
     if len(pools) > SHARED_POOLS_PER_CALL_MAX:

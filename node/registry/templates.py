@@ -7,19 +7,29 @@
 | ``{input:/a/0/b}`` | a value in the JSON input, by JSON Pointer (RFC 6901); ``{input:}``: all |
 
 A part that the request lacks is ``none``. So are objects and arrays, and parts of an input that is
-not JSON. Values larger than ``TEMPLATE_INPUT_BYTES_MAX`` are searched only if they are objects.
-A caller that encrypts its input sends these values in a header: see ``proto/input_values.py``.
+not JSON. An omitted argument has its default, and a caller that encrypts its input sends the values
+in a header: see ``proto/input_values.py``.
 """
 
 import re
 from collections.abc import Mapping
+from itertools import pairwise
 
 import msgspec
 
 from perdure.core.errors import BadRequest
-from perdure.proto.input_values import find_in_header, find_in_input
+from perdure.proto.input_values import (
+    HEADER,
+    Defaults,
+    find_default,
+    find_in_header,
+    find_in_input,
+)
 
 MISSING = "none"
+
+Identity = tuple[str, *tuple[int, ...]]
+"""A filled-in template, and the lengths of its parts if its text is ambiguous."""
 
 _PART = re.compile(r"\{([^{}]*)\}")
 _NAMES = frozenset({"service", "handler", "key", "scope"})
@@ -38,15 +48,16 @@ class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Template:
-    """A parsed template. ``text`` is its source."""
+    """A parsed template. ``text`` is its source, and ``defaults`` are those of its handler."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, defaults: Defaults = ()) -> None:
         """Parses ``text``, and checks its parts.
 
         Raises:
             BadRequest: it has an unknown part, or a brace without its counterpart.
         """
         self.text = text
+        self._defaults = defaults
         # Literal texts at even positions, parts at odd ones.
         self._parts = _PART.split(text)
         for position, part in enumerate(self._parts):
@@ -67,19 +78,52 @@ class Template:
         """Returns the text with the parts of a request."""
         if self.is_constant:
             return self.text
-        return "".join(
-            _value(part, values) if position % 2 else part
-            for position, part in enumerate(self._parts)
-        )
+        return "".join([MISSING if text is None else text for text in self._resolve(values)])
 
     def fill_if_complete(self, values: TemplateValues) -> str | None:
         """Like ``fill``, but returns None if the request lacks one of the parts."""
-        texts = list(self._parts)
-        for position in range(1, len(texts), 2):
-            if (resolved := _find(texts[position], values)) is None:
+        texts = self._resolve(values)
+        return None if None in texts else "".join(filter(None, texts))
+
+    def identify(self, values: TemplateValues, *, missing: str | None = None) -> Identity | None:
+        """Returns the filled-in text, followed by whatever distinguishes it from equal texts.
+
+        ``{input:/a}/{input:/b}`` gives ``a/b/c`` for two different inputs. The one whose values end
+        at the first separator is identified by its text alone, as stored keys require. The other
+        also gets the lengths of its parts. Callers must add the target and the scope themselves.
+
+        An absent part is replaced by ``missing``. If that is None, so is the result.
+        """
+        texts: list[str] = []
+        for text in self._resolve(values):
+            if (text := missing if text is None else text) is None:
                 return None
-            texts[position] = resolved
-        return "".join(texts)
+            texts.append(text)
+        key = "".join(texts)
+        return (key, *map(len, texts)) if self._is_ambiguous(texts) else (key,)
+
+    def missing_pointers(self, values: TemplateValues) -> list[str]:
+        """Returns the pointers into the input for which the request has no value."""
+        return [
+            part.removeprefix("input:")
+            for part, text in zip(self._parts, self._resolve(values), strict=True)
+            if text is None and part.startswith("input:")
+        ]
+
+    def _resolve(self, values: TemplateValues) -> list[str | None]:
+        texts: list[str | None] = [*self._parts]
+        for position in range(1, len(texts), 2):
+            texts[position] = _find(self._parts[position], values, self._defaults)
+        return texts
+
+    def _is_ambiguous(self, texts: list[str]) -> bool:
+        """Returns whether a value could end earlier, and leave the rest to the next value."""
+        variable = [at for at in range(1, len(texts), 2) if self._parts[at] not in _NAMES]
+        for start, end in pairwise(variable):
+            value, separator = texts[start], "".join(texts[start + 1 : end])
+            if (value + separator).find(separator) < len(value):
+                return True
+        return False
 
 
 def _is_known(part: str) -> bool:
@@ -91,12 +135,7 @@ def _is_known(part: str) -> bool:
     )
 
 
-def _value(part: str, values: TemplateValues) -> str:
-    resolved = _find(part, values)
-    return MISSING if resolved is None else resolved
-
-
-def _find(part: str, values: TemplateValues) -> str | None:
+def _find(part: str, values: TemplateValues, defaults: Defaults) -> str | None:
     kind, colon, rest = part.partition(":")
     if not colon:
         resolved: str | None = getattr(values, kind)
@@ -104,6 +143,8 @@ def _find(part: str, values: TemplateValues) -> str | None:
         resolved = values.headers.get(rest.lower())
     else:
         resolved = find_in_input(values.input, rest)
-        if resolved is None:
+        if resolved is None and HEADER in values.headers:
             resolved = find_in_header(values.headers, rest)
+        elif resolved is None:
+            resolved = find_default(values.input, rest, defaults)
     return resolved

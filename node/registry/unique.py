@@ -13,12 +13,14 @@ import msgspec
 
 from perdure.core.errors import BadRequest
 from perdure.core.ids import InvocationId, make_invocation_id
+from perdure.core.limits import UNIQUE_KEY_BYTES_MAX
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import FlowControl, HandlerKind, Target
 from perdure.engine.tables.unique import OnConflict
 from perdure.node.registry.model import Handler, Service
-from perdure.node.registry.templates import Template, TemplateValues
+from perdure.node.registry.templates import Identity, Template, TemplateValues
+from perdure.proto.input_values import read_defaults
 
 METADATA = "perdure.unique"
 HEADER = "x-perdure-unique"
@@ -63,7 +65,7 @@ def identify_call(
         raise BadRequest(_WORKFLOW)
     if HEADER in headers:
         on_conflict, text = _split(headers[HEADER])
-        key: str | None = unquote(text)
+        key: Identity | None = (unquote(text),)
     else:
         on_conflict, text = _split(handler.metadata[METADATA])
         values = TemplateValues(
@@ -74,13 +76,18 @@ def identify_call(
             headers=headers,
             input=body,
         )
-        key = _template(text).fill_if_complete(values)
+        key = _template(text, read_defaults(handler.metadata)).identify(values)
     if key is None:  # or unrelated calls would share a key, and replace each other
         raise BadRequest(
             f"{target.handler_name()} has the unique key {text!r}, and the call has no string, "
             "number or boolean for it"
         )
-    parts = ("unique", target.service, target.handler, target.key, scope, key)
+    if (size := len(key[0].encode())) > UNIQUE_KEY_BYTES_MAX:
+        raise BadRequest(
+            f"the unique key of {target.handler_name()} has {size} bytes, and the limit is "
+            f"{UNIQUE_KEY_BYTES_MAX}: use an ID or a hash instead"
+        )
+    parts = ("unique", target.service, target.handler, target.key, scope, *key)
     group = blake2b(msgspec.msgpack.encode(parts), digest_size=_GROUP_BYTES).digest()
     if not scope and target.key is None:
         id = make_invocation_id(int.from_bytes(group[:8]), int.from_bytes(id[8:]))

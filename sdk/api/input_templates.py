@@ -1,14 +1,23 @@
-"""Lets ``{input:/name}`` templates refer to a handler's only argument by its name.
+"""Maps ``{input:/name}`` templates to a handler's arguments and their defaults.
 
 Several arguments are sent as a JSON object, but a single one is sent as its bare value. The server
 sees only the JSON, so the SDK removes that argument's name from the pointer.
 """
 
 import re
-from typing import Any
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any
 
+import msgspec
+
+from perdure.proto.input_values import Default, Defaults, find_in_input
 from perdure.sdk.serialization.signature import Signature
 
+if TYPE_CHECKING:
+    from perdure.sdk.api.handlers import Handler
+
+_POINTER = re.compile(r"\{input:([^{}]*)\}")
 _WITHOUT_MEMBERS = "string", "integer", "number", "boolean", "null", "array"
 
 
@@ -24,6 +33,41 @@ def adapt_template(template: str, signature: Signature) -> str:
     if _may_have_field(schema, name, schema.get("$defs", {})):
         return template
     return re.sub(rf"\{{input:/{re.escape(name)}(?=[/}}])", "{input:", template)
+
+
+@lru_cache(maxsize=4096)
+def find_pointers(handler: "Handler[..., Any]") -> tuple[str, ...]:
+    """Returns the pointers in all templates among the options of a handler and its service."""
+    options = msgspec.structs.replace(handler.options, schedule=None)
+    texts = [adapt_template(text, handler.signature) for text in _texts_in(options)]
+    texts += _texts_in(handler.service.service_options)
+    return tuple(sorted({pointer for text in texts for pointer in _POINTER.findall(text)}))
+
+
+@lru_cache(maxsize=4096)
+def find_defaults(handler: "Handler[..., Any]") -> Defaults:
+    """Returns the defaults that a handler's templates refer to. Others may be secret."""
+    signature, defaults = handler.signature, list[Default]()
+    is_single = len(signature.arguments) == 1
+    for pointer in find_pointers(handler):
+        for position, name in enumerate(signature.arguments):
+            prefix = "" if is_single else f"/{name}"
+            if not f"{pointer}/".startswith(f"{prefix}/") or name in signature.required:
+                continue
+            text = find_in_input(signature.encode_default(name), pointer.removeprefix(prefix))
+            if text is not None:
+                defaults.append(Default(pointer, text, None if is_single else name, position == 0))
+    return tuple(defaults)
+
+
+def _texts_in(value: object) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, msgspec.Struct):
+        yield from _texts_in(msgspec.structs.astuple(value))
+    elif isinstance(value, Mapping | list | tuple):
+        for each in value.values() if isinstance(value, Mapping) else value:
+            yield from _texts_in(each)
 
 
 def _may_have_field(schema: dict[str, Any], name: str, definitions: dict[str, Any]) -> bool:

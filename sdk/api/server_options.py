@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from perdure.core.labels import DEADLINE_HEADER, LABELS_HEADER, format_labels
-from perdure.sdk.api.encoded_inputs import find_pointers
+from perdure.core.limits import UNIQUE_HEADER_BYTES_MAX
+from perdure.sdk.api.input_templates import find_pointers
 from perdure.sdk.api.labels import LabelValues, format_deadline, to_labels
 from perdure.sdk.api.pools import LIMITS, pool_metadata
 from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
@@ -40,6 +41,19 @@ def add_option_headers(
     if unique is not None:
         found[UNIQUE_HEADER] = quote(unique_text(unique), safe=":")
     return found
+
+
+def check_unique_header(headers: Mapping[str, str]) -> None:
+    """Checks that a client's unique key fits in an HTTP request.
+
+    Raises:
+        ValueError: The key is too long.
+    """
+    if (size := len(headers.get(UNIQUE_HEADER, ""))) > UNIQUE_HEADER_BYTES_MAX:
+        raise ValueError(
+            f"the unique key is {size:,} bytes when percent-encoded, which exceeds the limit of "
+            f"{UNIQUE_HEADER_BYTES_MAX:,}. Use an ID or a hash instead"
+        )
 
 
 def warn_of_call_options(handler: "Handler[..., Any]", headers: Mapping[str, str]) -> None:

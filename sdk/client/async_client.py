@@ -23,7 +23,12 @@ from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.propagation import add_context, propagated
-from perdure.sdk.api.server_options import OPTION_HEADERS, add_option_headers, warn_of_call_options
+from perdure.sdk.api.server_options import (
+    OPTION_HEADERS,
+    add_option_headers,
+    check_unique_header,
+    warn_of_call_options,
+)
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
@@ -176,6 +181,7 @@ class Client:
                 name: value for name, value in (labels or {}).items() if value not in (None, "")
             }
             found = add_option_headers(found, given, deadline, unique)
+            check_unique_header(found)
         if limit_key is not None:
             found["x-restate-limit-key"] = limit_key
         return ClientCall(self, idempotency_key, found, delay, scope)

@@ -88,17 +88,17 @@ class Signature(NamedTuple):
             return b""
         if len(self.arguments) == 1:
             (name,) = self.arguments
-            return self._encode(name, given[name]) if given else self._encode_default(name)
+            return self._encode(name, given[name]) if given else self.encode_default(name)
         return msgspec.json.encode(
             {name: msgspec.Raw(self._encode(name, value)) for name, value in given.items()}
         )
 
-    def _encode_default(self, name: str) -> bytes:
-        """Serializes a default for handlers in other languages. It is omitted if it is invalid."""
-        default = self.parameters[name].default
-        if self._only.content_type != BINARY:
+    def encode_default(self, name: str) -> bytes:
+        """Serializes an argument's default. The result is empty if the default is invalid."""
+        codec, default = self.arguments[name], self.parameters[name].default
+        if codec.content_type != BINARY:
             with suppress(TypeError, ValueError):
-                return self._only.encode(default)
+                return codec.encode(default)
             return b""
         return self._encode(name, default)
 

@@ -5,11 +5,12 @@ from typing import Any
 
 import msgspec
 
+from perdure.proto.input_values import DEFAULTS_METADATA
 from perdure.sdk.api import inputs, schedules, unique
 from perdure.sdk.api.gathering import gather_metadata
 from perdure.sdk.api.handler_options import Options
 from perdure.sdk.api.handlers import Handler, Object, ServiceLike
-from perdure.sdk.api.input_templates import adapt_template
+from perdure.sdk.api.input_templates import adapt_template, find_defaults
 from perdure.sdk.api.labels import option_metadata
 from perdure.sdk.api.mappings import MappingField
 from perdure.sdk.api.pools import pool_metadata
@@ -117,6 +118,8 @@ def _declared(handler: Handler[..., Any]) -> dict[str, str]:
     if handler.options.pools:
         found |= pool_metadata(handler.options.pools)
     found = {name: adapt_template(text, handler.signature) for name, text in found.items()}
+    if defaults := find_defaults(handler):
+        found[DEFAULTS_METADATA] = msgspec.json.encode(defaults).decode()
     if handler.options.schedule is not None:  # its input is data, not a template
         found[schedules.METADATA] = schedules.schedule_text(handler.options.schedule)
     return found

@@ -5,6 +5,8 @@ import pytest
 from perdure.core.labels import format_labels, parse_labels
 from perdure.node.registry.call_options import read_declared, resolve_options
 from perdure.node.registry.templates import TemplateValues
+from perdure.proto.input_values import HEADER, make_header
+from perdure.sdk.serialization.payloads import ENCRYPTED
 
 DECLARED = {
     "perdure.label.customer": "c-{input:/customer}",
@@ -68,3 +70,30 @@ def test_invalid_declaration_refuses_calls(metadata: dict[str, str]) -> None:
     assert declared.problem
     with pytest.raises(ValueError, match=declared.problem[:8]):
         resolve(metadata)
+
+
+@pytest.mark.parametrize(
+    ("content_type", "body", "header", "is_rejected"),
+    [
+        ("application/json", b"\x00opaque", None, True),
+        ("application/json", b'["[encoded item: AA==]"]', None, True),
+        ("*/*", ENCRYPTED + b"opaque", None, True),
+        ("*/*", b"plain bytes", None, False),
+        ("application/json", b"\x00opaque", make_header(b"{}", ["/other"]), True),
+        ("application/json", b"\x00opaque", make_header(b"{}", ["/customer"]), False),
+        ("application/json", b"\x00opaque", "{}", False),  # from release 0.6.0
+    ],
+)
+def test_label_that_is_hidden_in_an_encoded_input(content_type, body, header, is_rejected) -> None:
+    declared = read_declared(DECLARED, content_type)
+    values = TemplateValues(headers={HEADER: header} if header else {}, input=body)
+    if is_rejected:
+        with pytest.raises(ValueError, match="label customer"):
+            resolve_options(declared, values, 0)
+    else:
+        assert resolve_options(declared, values, 0)[0] == (("team", "video"),)
+
+
+def test_huge_value_is_rejected_like_a_long_one() -> None:
+    with pytest.raises(ValueError, match="5000002 bytes"):
+        resolve(DECLARED, b'{"customer": "%b"}' % (b"x" * 5_000_000))

@@ -1,5 +1,7 @@
 """Templates: parts of a request in names and settings."""
 
+from itertools import product
+
 import msgspec
 import pytest
 from hypothesis import given
@@ -10,7 +12,7 @@ from perdure.node.registry.templates import (
     Template,
     TemplateValues,
 )
-from perdure.proto.input_values import HEADER, TEMPLATE_INPUT_BYTES_MAX, make_header
+from perdure.proto.input_values import HEADER, TEMPLATE_INPUT_BYTES_MAX, Default, make_header
 
 VALUES = TemplateValues(
     service="Mail",
@@ -60,7 +62,9 @@ def test_members_of_a_large_input() -> None:
     large = "x" * TEMPLATE_INPUT_BYTES_MAX
     body = msgspec.json.encode({"args": [large], "a": {"text": large, "b/c": [7]}, "queue": "mail"})
     template = Template('{input:/queue} {input:/a/b~1c/0} {input:/a/text} {input:/no} {input:/"}')
-    assert template.fill(TemplateValues(input=body)) == "mail 7 none none none"
+    assert template.fill(TemplateValues(input=body)) == f"mail 7 {large} none none"
+    body = msgspec.json.encode([large, {"id": 7}, 8])
+    assert Template("{input:/1/id} {input:/3}").fill(TemplateValues(input=body)) == "7 none"
 
 
 @pytest.mark.parametrize(
@@ -104,3 +108,33 @@ def test_values_of_an_encoded_input_come_from_the_header() -> None:
     assert template.fill(TemplateValues(headers=headers, input=b"\xff")) == "café 7 none"
     assert template.fill(TemplateValues(headers=headers, input=b'{"id": 8}')) == "café 8 none"
     assert template.fill(TemplateValues(headers={HEADER: "[1"}, input=b"\xff")) == "none none none"
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        (b"", "all delta"),
+        (b"{}", "all delta"),
+        (b'{"account": "a", "mode": "full"}', "a full"),
+        (b'{"mode": null}', "all none"),
+        (b'"a"', "none delta"),  # the bare value of the first argument
+        (b'"\xff', "none none"),
+    ],
+)
+def test_defaults_apply_only_to_omitted_arguments(body: bytes, expected: str) -> None:
+    defaults = Default("/account", "all", "account", True), Default("/mode", "delta", "mode", False)
+    template = Template("{input:/account} {input:/mode}", defaults)
+    assert template.fill(TemplateValues(input=body)) == expected
+
+
+@pytest.mark.parametrize("separator", ["/", "", "//", "/{key}/"])
+def test_different_values_have_different_identities(separator: str) -> None:
+    template = Template(separator.join(f"{{input:/{index}}}" for index in range(3)))
+    inputs = [*product(["", "a", "/", "a/", "/a", "//", "/a/"], repeat=3)]
+    requests = (TemplateValues(key="a", input=msgspec.json.encode(each)) for each in inputs)
+    assert len({template.identify(each) for each in requests}) == len(inputs)
+
+
+def test_unambiguous_values_are_identified_by_their_text() -> None:
+    values = TemplateValues(key="k/1", input=b'["a", "b/c"]')
+    assert Template("{key}/{input:/0}/{input:/1}").identify(values) == ("k/1/a/b/c",)

@@ -10,12 +10,16 @@ from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import BadRequest
 from perdure.core.ids import partition_key_of
 from perdure.engine.commands.commands import Invoke
+from perdure.engine.tables.coalescing import CoalescingRow
+from perdure.engine.tables.invocations import Target
 from perdure.engine.tables.ruleset import Rule, Subscription
 from perdure.node.config.declared_limits import declared_rules, with_defaults
 from perdure.node.registry.catalogue import Catalogue, Defaults
+from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
 from perdure.node.registry.edits import Candidate, register
 from perdure.node.registry.manifest import parse_manifest
 from perdure.node.registry.model import Registry
+from perdure.node.registry.unique import identify_call
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.runtime.service_registration import check_discovered
 from perdure.node.sources.calls import RecordCalls, find_callee
@@ -56,6 +60,24 @@ def test_records_with_the_same_key_meet_in_one_partition() -> None:
     assert partition_key_of(one.id) == partition_key_of(two.id) != partition_key_of(other.id)
     with pytest.raises(ValueError, match="unique key"):  # the record is parked
         call("0", b"{}")
+
+
+def test_separator_in_a_value_does_not_merge_keys_or_groups() -> None:
+    template = "{input:/0}/{input:/1}"
+    handler = registered({"perdure.unique": f"join:{template}"}).service("S").handlers["h"]
+    rule = CoalescingRule(CoalescingRow(by=template, quiet_ms=1, wait_ms=1))
+
+    def key(body: bytes, headers: dict[str, str]) -> bytes:
+        target = Target("S", "h", None, handler.kind)
+        return identify_call(bytes(24), target, None, handler, headers, body)[1].group
+
+    def group(body: bytes) -> int:
+        call = CoalescedCall(service="S", handler="h", input=body, headers={}, flow=None)
+        return rule.assign_group(call)[0]
+
+    first, second = b'["a/b", "c"]', b'["a", "b/c"]'
+    assert key(first, {}) != key(second, {}) == key(b"", {"x-perdure-unique": "join:a/b/c"})
+    assert group(first) != group(second)
 
 
 def test_declared_rule_disappears_with_its_code_but_an_override_stays() -> None:
