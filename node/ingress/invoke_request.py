@@ -115,7 +115,7 @@ def make_invoke(
         handler=call.handler,
         key=call.key,
         input=request.body,
-        headers=_forwarded(request.target, recorded.select(fields)) + _priority(flow, fields),
+        headers=_forwarded(request.target, recorded.select(fields)) + _priority(fields),
         idempotency_key=idempotency_key,
         execute_at_ms=0 if delay_ms is None else clock.now_ms() + delay_ms,
         flow=flow,
@@ -153,9 +153,9 @@ def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str],
     return (PATH_HEADER, path), *(each for each in fields.items() if _is_forwarded(each[0]))
 
 
-def _priority(flow: FlowControl | None, fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Keeps the priority header if no flow records it, since it orders waits for worker slots."""
-    if flow is None and PRIORITY_HEADER in fields:
+def _priority(fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+    """Returns the priority header, which is always recorded: worker slots and reruns need it."""
+    if PRIORITY_HEADER in fields:
         return ((PRIORITY_HEADER, fields[PRIORITY_HEADER]),)
     return ()
 
