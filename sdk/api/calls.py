@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 from perdure.sdk import strict_mode
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.labels import LabelValues
-from perdure.sdk.api.propagation import add_context, propagated
+from perdure.sdk.api.propagation import add_handler_context, propagated
 from perdure.sdk.api.server_options import add_option_headers, warn_of_call_options
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import OutsideHandler, TerminalError
@@ -256,7 +256,7 @@ class CallOptions(Generic[P, R]):
             handler.name,
             self._key,
             argument,
-            add_context(headers) if propagated else headers,
+            add_handler_context(invocation, headers) if propagated else headers,
             self._idempotency_key,
             *self._limits,
         )

@@ -34,7 +34,8 @@ class Attempt:
         key: The key of the object or workflow, or an empty string in a service.
         step: The name of the step, or an empty string in handler middleware.
         headers: The headers of the call that started the invocation.
-        is_replay: Whether the handler starts by replaying work that earlier attempts recorded.
+        is_replay: Whether the invocation has already done some work, either in earlier attempts or
+            before ``continue_as_new``.
         outcome: None before the ``yield``. Afterwards it is ``"succeeded"``, ``"failed"``,
             ``"cancelled"``, ``"suspended"``, ``"continued"`` (after ``continue_as_new``) or
             ``"checked"`` (if the journal was only checked for compatibility).
@@ -51,7 +52,7 @@ class Attempt:
         self.key = invocation.start.key
         self.step = step
         self.headers = invocation.journal.headers
-        self.is_replay = not step and _has_recorded_work(invocation)
+        self.is_replay = not step and _has_started(invocation)
 
 
 def handler_middleware(function: M) -> M:
@@ -101,7 +102,7 @@ def enter_handler(invocation: Invocation) -> None:
         with invocation.loop.hidden():
             stack.enter(around_handlers)
     except TerminalError as error:
-        if not _has_recorded_work(invocation):
+        if not _has_started(invocation):
             raise
         raise RuntimeError(
             f"middleware can't reject an invocation that has already started: {error}. Skip the "
@@ -165,8 +166,10 @@ def _declare(function: Middleware, declared: list[Middleware]) -> None:
     declared.append(function)
 
 
-def _has_recorded_work(invocation: Invocation) -> bool:
+def _has_started(invocation: Invocation) -> bool:
     """Signals don't count, because they can arrive before the first attempt."""
+    if (run := invocation.start.run) is not None and run.continued_lsn:
+        return True
     first = invocation.journal.peek()
     return first is not None and first.kind != MessageType.OUTPUT_COMMAND
 

@@ -3,10 +3,14 @@
 import re
 from collections.abc import Mapping
 from contextvars import Context, ContextVar, copy_context
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote, unquote
 
 from perdure.core.limits import CONTEXT_VALUE_BYTES_MAX
+from perdure.sdk.errors import NeedsCorrection
+
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.invocation import Invocation
 
 T = TypeVar("T", bound=str | None)
 _PREFIX = "x-perdure-context-"
@@ -50,8 +54,7 @@ def add_context(headers: Mapping[str, str], *, is_limited: bool = False) -> dict
 
     Args:
         headers: The headers that the caller has passed.
-        is_limited: Whether to check the size. Handlers don't, because they must be able to pass on
-            any value that the server has accepted.
+        is_limited: Whether to raise ``ValueError`` for a value that exceeds the size limit.
     """
     found, explicit = dict[str, str](), {name.lower() for name in headers}
     for variable, header in propagated.items():
@@ -65,12 +68,26 @@ def add_context(headers: Mapping[str, str], *, is_limited: bool = False) -> dict
             )
         found[header] = quote(value, safe="/:@")
         if is_limited and len(found[header]) > CONTEXT_VALUE_BYTES_MAX:
-            raise ValueError(
-                f"context variable {variable.name!r} is {len(found[header]):,} bytes when "
-                f"percent-encoded, which exceeds the limit of {CONTEXT_VALUE_BYTES_MAX:,}. Pass "
-                "large values as arguments"
-            )
+            raise ValueError(_describe_excess(variable, found[header]))
     return {**found, **headers}
+
+
+def add_handler_context(invocation: "Invocation", headers: Mapping[str, str]) -> dict[str, str]:
+    """Like ``add_context``, but pauses the invocation if the handler has set too large a value.
+
+    Recorded calls are exempt, so that their journals replay. So are inherited values, which the
+    server has already accepted. A replay wouldn't repeat the error, so the handler can't catch it.
+    """
+    extended, journal = add_context(headers), invocation.journal
+    for variable, header in propagated.items():
+        encoded = extended.get(header, "")
+        if len(encoded) <= CONTEXT_VALUE_BYTES_MAX or header in headers:
+            continue
+        inherited = {name.lower(): value for name, value in journal.headers.items()}.get(header, "")
+        is_new_call = invocation.runs_steps and journal.peek() is None
+        if is_new_call and unquote(inherited) != variable.get():
+            invocation.abort(NeedsCorrection(_describe_excess(variable, encoded)))
+    return extended
 
 
 def make_context(headers: Mapping[str, str], base: Context | None = None) -> Context:
@@ -89,3 +106,10 @@ def set_variables(headers: Mapping[str, str]) -> None:
     for variable, header in propagated.items():
         if header in values:
             variable.set(unquote(values[header]))
+
+
+def _describe_excess(variable: ContextVar[Any], encoded: str) -> str:
+    return (
+        f"context variable {variable.name!r} is {len(encoded):,} bytes when percent-encoded, which "
+        f"exceeds the limit of {CONTEXT_VALUE_BYTES_MAX:,}. Pass large values as arguments"
+    )

@@ -283,6 +283,27 @@ def test_middleware_can_be_added_in_flight_but_cannot_reject_then(durable, skips
             _ = started.result
 
 
+def test_later_runs_of_a_loop_are_not_rejected(durable):
+    @make
+    async def loop(count: int) -> int:
+        if count < 2:
+            continue_as_new(count + 1)
+        return count
+
+    admitted = []
+
+    @handler_middleware
+    def admit_once(attempt):
+        if not attempt.is_replay:
+            if admitted:
+                raise TerminalError("the token has expired", code=401)
+            admitted.append(attempt.invocation_id)
+        yield
+
+    durable.serve(loop.service, replay="never")
+    assert durable.run(loop, 0).result == 2
+
+
 def test_early_signal_does_not_make_the_first_attempt_a_replay():
     replays = []
 

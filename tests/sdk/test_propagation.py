@@ -17,7 +17,9 @@ from perdure import (
     step,
     sync,
 )
+from perdure.sdk.api import propagation
 from perdure.sdk.api.propagation import propagated
+from perdure.testing import Stuck
 
 HEADER = "x-perdure-context-tenant-id"
 tenant = ContextVar("Tenant_id", default="nobody")
@@ -132,14 +134,46 @@ def test_clients_send_the_value_of_their_caller():
         assert asyncio.run(call_both()) == ["a", "b"]
 
 
-def test_clients_refuse_bad_values_but_handlers_pass_on_large_ones(durable):
-    @Service("LargeContext", elsewhere=True).handler
+def test_handlers_pass_on_large_values_that_they_inherit(durable):
+    @Service("InheritedContext", elsewhere=True).handler
     async def relay() -> int:
-        tenant.set("x" * 10_000)
         return len(await child())
 
     durable.serve(shop, relay.service)
-    assert durable.run(relay).result == 10_000
+    assert durable.client.using(headers={HEADER: "x" * 10_000}).call(relay) == 10_000
+
+
+def test_handler_that_sets_a_large_value_is_paused(durable):
+    @Service("LargeContext", elsewhere=True).handler
+    async def relay() -> str:
+        tenant.set("x" * 10_000)
+        try:
+            return await child()
+        except Exception:
+            return "caught"
+
+    durable.serve(shop, relay.service)
+    with pytest.raises(Stuck, match="'Tenant_id' is 10,000 bytes"):
+        _ = durable.run(relay).result
+
+
+def test_recorded_call_with_a_large_value_replays(durable, monkeypatch):
+    @Service("RecordedContext", elsewhere=True).handler
+    async def relay() -> int:
+        tenant.set("x" * 10_000)
+        size = len(await child())
+        await signal("go", int)
+        return size
+
+    durable.serve(shop, relay.service, replay="each")
+    with monkeypatch.context() as patch:
+        patch.setattr(propagation, "CONTEXT_VALUE_BYTES_MAX", 20_000)
+        started = durable.start(relay)
+    started.signal("go", 1)
+    assert started.result == 10_000
+
+
+def test_clients_refuse_bad_values():
     for value, error in ((7, TypeError), ("é" * 400, ValueError)):
         tenant.set(value)
         with pytest.raises(error, match="Tenant_id"):
