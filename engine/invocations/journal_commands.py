@@ -207,7 +207,8 @@ def _clear_all_state(invocation: CommandContext, command: Append) -> None:
 def _save_for_rollback(invocation: CommandContext, key: bytes | None) -> None:
     """Saves a value that is about to change, or all values, if a rerun couldn't reconstruct it."""
     store, group, run = invocation.context.store, invocation.group, invocation.spec.run
-    if run is not None and run.continued_lsn:
+    is_workflow = invocation.spec.target.kind == HandlerKind.WORKFLOW_RUN
+    if is_workflow and run is not None and run.continued_lsn:
         keys = [key] if key is not None else [row.key for _, row in store.state.scan(group)]
         save_initial_values(store, invocation.id, group, keys)
 

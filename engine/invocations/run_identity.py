@@ -5,6 +5,7 @@ import msgspec
 from perdure.core.hashing import random_seed, random_seed_of_run
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.engine.invocations.transition_types import ContinueHandover, RerunHandover
 from perdure.engine.tables.invocations import Spec
 from perdure.proto.runs import Retained, Run
@@ -28,6 +29,8 @@ def renew(handover: ContinueHandover) -> None:
         number=handover.run.number + 1, seed=seed, retained=(), declared_input=declared_input
     )
     handover.set_spec(random_seed=seed)
+    if handover.context.store.apply_version >= LIFECYCLE:
+        handover.set_run(continued_lsn=handover.context.lsn)
 
 
 def renew_after_kept_commands(rerun: RerunHandover) -> None:

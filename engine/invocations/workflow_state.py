@@ -11,7 +11,7 @@ from perdure.core.ids import InvocationId
 from perdure.engine import objects
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import WorkflowDropped
-from perdure.engine.commands.apply_version import ALL_DROP_WORKFLOWS, LIFECYCLE
+from perdure.engine.commands.apply_version import ALL_DROP_WORKFLOWS
 from perdure.engine.invocations.transition_types import (
     ContinueHandover,
     Removal,
@@ -42,11 +42,8 @@ def save_initial_values(
 
 def commit(handover: ContinueHandover) -> None:
     """Makes the current state and promises the earliest point that a rerun can go back to."""
-    context = handover.context
-    is_workflow = handover.spec.target.kind == HandlerKind.WORKFLOW_RUN
-    if is_workflow and context.store.apply_version >= LIFECYCLE:
-        context.store.initial_state.clear(handover.id)
-        handover.set_run(continued_lsn=context.lsn)
+    if handover.spec.target.kind == HandlerKind.WORKFLOW_RUN and handover.run.continued_lsn:
+        handover.context.store.initial_state.clear(handover.id)
 
 
 def roll_back(rerun: RerunHandover) -> None:

@@ -36,6 +36,7 @@ from perdure.engine.commands.apply_version import LIFECYCLE, RUNS
 from perdure.engine.commands.commands import (
     Cancel,
     Command,
+    CurrentOptions,
     FireTimers,
     Kill,
     Move,
@@ -56,6 +57,7 @@ from perdure.engine.tables.invocations import (
     Paused,
     Pin,
     Scheduled,
+    Spec,
     Started,
     Suspended,
     Target,
@@ -65,6 +67,7 @@ from perdure.engine.tables.timers import TimerKind
 from perdure.node.access.permissions import Permission
 from perdure.node.registry.catalogue import Route
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
+from perdure.node.registry.rerun_options import options_for_rerun
 
 log = logger("admin")
 
@@ -212,7 +215,10 @@ async def restart(
     if route is not None:
         replay_pin = pin or (row.progress.pin if from_index else None)
         serving = _serving_route(context, spec.target, replay_pin) or route
-        command = msgspec.structs.replace(command, keeps_awakeables=serving.takes_stream_frames)
+        options = _current_options(context, target, spec, route)
+        command = msgspec.structs.replace(
+            command, keeps_awakeables=serving.takes_stream_frames, options=options
+        )
     outcome = await context.propose(command, partition_key_of(target))
     if outcome is OperatorResult.NOT_RESTARTABLE:
         raise Unprocessable(
@@ -300,7 +306,18 @@ def _plan_rerun(
         *route.effective.retention(spec.target.kind, False),
         declared_input=declared or route.declared_input(spec.created_at_ms),
         keeps_awakeables=serving.takes_stream_frames,
+        options=_current_options(context, target, spec, route),
         interrupts=interrupts,
+    )
+
+
+def _current_options(
+    context: Context, target: InvocationId, spec: Spec, route: Route
+) -> CurrentOptions:
+    entry = context.gateway.store(partition_key_of(target)).journal.get(target, index_suffix(0))
+    assert entry is not None, "the caller has checked that the journal is retained"
+    return CurrentOptions(
+        *options_for_rerun(context.registry.catalogue, route, spec, entry.payload)
     )
 
 
