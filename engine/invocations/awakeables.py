@@ -7,6 +7,7 @@ the answer may arrive after the invocation has failed, or while its rerun runs u
 import msgspec
 
 from perdure.core.ids import InvocationId
+from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.engine.commands.commands import Signal
 from perdure.engine.invocations.notifications import FIRST_AWAKEABLE
@@ -31,13 +32,15 @@ def reruns_awaiting(store: PartitionStore, signal: Signal) -> list[InvocationId]
     return [InvocationId(rerun) for rerun, _ in store.awakeable_forwards.scan(signal.id)]
 
 
-def keep_late(store: PartitionStore, target: InvocationId, row: Completed, signal: Signal) -> None:
+def keep_late(context: ApplyContext, target: InvocationId, row: Completed, signal: Signal) -> None:
     """Stores the first answer to an awakeable, for as long as its invocation can be rerun."""
+    store = context.store
     if signal.index is None or signal.index < FIRST_AWAKEABLE or store.apply_version < LIFECYCLE:
         return
     suffix = index_suffix(signal.index)
     if row.progress.journal_length and store.late_awakeables.get(target, suffix) is None:
-        store.late_awakeables.put(target, suffix, signal.payload, len(signal.payload))
+        entry = Entry(MessageType.SIGNAL_NOTIFICATION, signal.payload, context.now_ms)
+        store.late_awakeables.put(target, suffix, entry, len(signal.payload))
 
 
 def drop_all(handover: ContinueHandover) -> None:
@@ -48,11 +51,11 @@ def drop_all(handover: ContinueHandover) -> None:
 
 def keep_retained(rerun: RerunHandover) -> None:
     """Passes the awakeables of the kept commands on, along with any late answers."""
-    context, store = rerun.context, rerun.context.store
+    store = rerun.context.store
     # Other SDKs restart their numbering, so an old answer could complete a new awakeable.
     keeps = rerun.command.keeps_awakeables and rerun.last_command > 0
-    for _, payload in store.late_awakeables.scan(rerun.id) if keeps else ():
-        rerun.entries.append(Entry(MessageType.SIGNAL_NOTIFICATION, payload, context.now_ms))
+    if keeps:
+        rerun.entries += (entry for _, entry in store.late_awakeables.scan(rerun.id))
     if rerun.new_id == rerun.id:
         store.late_awakeables.clear(rerun.id)
         _stop_forwarding(store, rerun.id, rerun.row.spec)

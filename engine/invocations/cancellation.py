@@ -46,22 +46,24 @@ def cancel(
     store, row = context.store, context.store.invocations.get(target)
     if row is None or isinstance(row, Completed):
         return rejection_for(row)
+    if store.apply_version < LIFECYCLE and legacy.is_repeated_cancel(store, target, reason):
+        return OperatorResult.ACCEPTED
     request = Cancellation(reason, context.now_ms, is_awaited)
     if isinstance(row, Scheduled | Inboxed) or _has_expired_unused(store, target, row, reason):
         progress = msgspec.structs.replace(progress_of(context, row), cancellation=request)
         end(context, target, row, progress, CANCELED, InvocationOutcome.CANCELLED)
         return OperatorResult.DONE
-    known = cancellation_of(store, target, row.spec, row.progress)
     if store.apply_version < LIFECYCLE:
-        needs_signal = known is None or reason not in legacy.IDEMPOTENT_REASONS
-    else:
-        needs_signal = known is None or reason == CancelReason.REQUESTED
-        if known is not None:  # interrupting the cleanup also ends the wait for that of children
-            is_awaited = not needs_signal and (is_awaited or known.is_awaited)
-            request = msgspec.structs.replace(known, is_awaited=is_awaited)
-        progress = msgspec.structs.replace(row.progress, cancellation=request)
-        row = msgspec.structs.replace(row, progress=progress)
-        store.invocations.put(target, row)
+        _deliver(context, target, row)
+        return OperatorResult.ACCEPTED
+    known = cancellation_of(store, target, row.spec, row.progress)
+    needs_signal = known is None or reason == CancelReason.REQUESTED
+    if known is not None:  # interrupting the cleanup also ends the wait for that of children
+        is_awaited = not needs_signal and (is_awaited or known.is_awaited)
+        request = msgspec.structs.replace(known, is_awaited=is_awaited)
+    progress = msgspec.structs.replace(row.progress, cancellation=request)
+    row = msgspec.structs.replace(row, progress=progress)
+    store.invocations.put(target, row)
     if needs_signal:
         _deliver(context, target, row)
     return OperatorResult.ACCEPTED
@@ -88,7 +90,7 @@ def is_cancelling(store: PartitionStore, target: InvocationId) -> bool:
     """Returns whether an invocation was cancelled, and has yet to end."""
     row = store.invocations.get(target)
     if not isinstance(row, Started):
-        return False
+        return store.apply_version < LIFECYCLE and legacy.has_cancel_signal(store, target)
     return cancellation_of(store, target, row.spec, row.progress) is not None
 
 

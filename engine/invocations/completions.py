@@ -50,7 +50,7 @@ def complete(context: ApplyContext, command: Complete) -> None:
     row = context.store.invocations.get(sink.caller)
     if not awaits_results(row):
         return
-    if row.spec.accepted_lsn != sink.accepted_lsn and not _is_adopted(row.spec, sink):
+    if row.spec.accepted_lsn != sink.accepted_lsn and not is_adopted(row.spec, sink):
         return
     entry = (sink.type, command.payload)
     key = (completion_suffix(sink.completion_id), command.failed)
@@ -82,7 +82,7 @@ def _receive_signal(
     if row is None:
         return
     if isinstance(row, Completed):
-        awakeables.keep_late(context.store, target, row, command)
+        awakeables.keep_late(context, target, row, command)
         return
     suffix = (
         signal_suffix(command.index)
@@ -158,7 +158,7 @@ def _wake(
         _notify(context, target, row, entry, (completion_suffix(completion_id), False))
 
 
-def _is_adopted(spec: Spec, sink: CallerSink) -> bool:
+def is_adopted(spec: Spec, sink: CallerSink) -> bool:
     """Returns whether a result is for a command that the current run kept from an earlier one."""
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return any(sink.accepted_lsn == lsn and sink.completion_id <= last for lsn, last in adopted)

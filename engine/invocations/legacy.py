@@ -15,6 +15,7 @@ from perdure.engine.invocations import (
     callers,
     invocation_streams,
     key_holders,
+    notifications,
     workflow_state,
 )
 from perdure.engine.invocations.admission import start_or_queue
@@ -35,14 +36,23 @@ from perdure.engine.tables.invocations import (
     Spec,
     Status,
 )
-from perdure.engine.tables.journal import Entry
+from perdure.engine.tables.journal import Entry, signal_suffix
+from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import deadline_key
 from perdure.engine.tables.unique import KeyHolder
 from perdure.proto.frames import is_command
 from perdure.proto.runs import Run
 
-IDEMPOTENT_REASONS = (CancelReason.REPLACED, CancelReason.ABANDONED)
-"""All other cancellations interrupt cleanup that has begun."""
+
+def has_cancel_signal(store: PartitionStore, target: InvocationId) -> bool:
+    """Returns whether the journal has a cancel signal, even one that a rerun has retained."""
+    return store.notifications.get(target, signal_suffix(notifications.CANCEL_SIGNAL)) is not None
+
+
+def is_repeated_cancel(store: PartitionStore, target: InvocationId, reason: int) -> bool:
+    """Returns whether a cancellation is ignored. For all other reasons, it interrupts cleanup."""
+    is_guarded = reason in (CancelReason.REPLACED, CancelReason.ABANDONED)
+    return is_guarded and has_cancel_signal(store, target)
 
 
 def adjust(end: Termination, reason: int | None) -> None:

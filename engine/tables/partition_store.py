@@ -20,7 +20,7 @@ from perdure.core.invariant import invariant
 from perdure.engine.tables.coalescing import CoalescedInput, OpenGroup
 from perdure.engine.tables.invocations import CallerSink, Invocation, Result, Status
 from perdure.engine.tables.invoked_index import InvokedIndex
-from perdure.engine.tables.journal import Event
+from perdure.engine.tables.journal import Entry, Event
 from perdure.engine.tables.journal_table import JournalTable
 from perdure.engine.tables.keys import after_prefix, group_length
 from perdure.engine.tables.memtable import Group, Memtable
@@ -119,7 +119,7 @@ class PartitionStore(Layers):
         self.journal = JournalTable(self)
         self.notifications: Groups[int] = Groups(self, TableId.NOTIFICATIONS, int)
         self.events: Groups[Event] = Groups(self, TableId.EVENTS, Event)
-        self.late_awakeables: Groups[bytes] = Groups(self, TableId.LATE_AWAKEABLES, bytes)
+        self.late_awakeables: Groups[Entry] = Groups(self, TableId.LATE_AWAKEABLES, Entry)
         self.awakeable_forwards: Groups[int] = Groups(self, TableId.AWAKEABLE_FORWARDS, int)
         self.locks: Rows[Lock] = Rows(self, TableId.LOCKS, Lock)
         self.inbox: Groups[Waiting] = Groups(self, TableId.INBOX, Waiting)

@@ -67,6 +67,7 @@ from perdure.engine.tables.invocations import (
     Status,
     Suspended,
     Target,
+    outcome_key,
     split_status_key,
     status_key,
     target_key,
@@ -422,12 +423,15 @@ def check_indexes(store: PartitionStore) -> None:
     statuses: dict[bytes, int] = {}
     targets: dict[bytes, int] = {}
     labels: dict[bytes, int] = {}
+    outcomes: dict[bytes, int] = {}
     for key, row in store.invocations.scan(b"", 100_000):
         created_at_ms, id = row.spec.created_at_ms, InvocationId(key)
         status = status_key(STATUS_OF[type(row)], created_at_ms, id)
         statuses[status] = row.session if isinstance(row, Invoked) else 0
         targets[target_key(row.spec.target, created_at_ms, id)] = 0
         labels |= {label_key(label, created_at_ms, id): 0 for label in row.spec.labels}
+        if isinstance(row, Completed) and row.outcome and not row.is_success:
+            outcomes[outcome_key(row.outcome, created_at_ms, id)] = 0
         if isinstance(row, Invoked) and store.apply_version >= INVOKED_INDEX:
             invoked.setdefault(row.spec.target.handler_name(), []).append((row.session, id))
     assert sorted(store.invoked.oldest()) == sorted(map(min, invoked.values()))
@@ -435,6 +439,7 @@ def check_indexes(store: PartitionStore) -> None:
         assert store.invoked.read(handler, (0, InvocationId(b"")), 100_000) == sorted(positions)
         assert store.invoked.count(handler) == len(positions)
     assert dict(store.statuses.scan(b"", 100_000)) == statuses
+    assert dict(store.outcomes.scan(b"", 100_000)) == outcomes
     assert dict(store.targets.scan(b"", 100_000)) == targets
     for key, _ in store.timers.scan(b"", 100_000):
         at_ms, kind, id, _ = split_timer_key(key)

@@ -16,6 +16,7 @@ import msgspec
 import pytest
 from hypothesis import is_hypothesis_test
 from tests.engine import (
+    test_cancellation,
     test_chunked_state,
     test_coalescing,
     test_deadlines,
@@ -26,6 +27,7 @@ from tests.engine import (
     test_pool_order,
     test_pools,
     test_pools_random,
+    test_reruns,
     test_schedules,
     test_shared_pools,
     test_sources,
@@ -47,7 +49,9 @@ _STEPS = 120
 _SEEDS = 3
 """So many histories are recorded of each test that plays random ones."""
 _MODULES = (
+    test_cancellation,
     test_chunked_state,
+    test_reruns,
     test_deadlines,
     test_erasure,
     test_coalescing,

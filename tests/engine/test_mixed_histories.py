@@ -31,6 +31,7 @@ from perdure.engine.commands.commands import (
     AdoptRules,
     Cancel,
     Command,
+    CurrentOptions,
     Effects,
     Invoke,
     Kill,
@@ -44,6 +45,7 @@ from perdure.engine.commands.commands import (
     Rerun,
     Restart,
     Resume,
+    Signal,
     StartRuns,
 )
 from perdure.engine.commands.effects import (
@@ -59,12 +61,14 @@ from perdure.engine.commands.effects import (
 )
 from perdure.engine.commands.erasure_commands import Erase, EraseState
 from perdure.engine.erasure import object_selector
+from perdure.engine.invocations.completions import is_adopted
 from perdure.engine.invocations.kept_entries import completion_ids
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL, input_entry
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import (
     CallerSink,
+    CancelReason,
     Completed,
     Failure,
     FlowControl,
@@ -73,6 +77,7 @@ from perdure.engine.tables.invocations import (
     Invoked,
     Source,
     SourceKind,
+    Started,
     filed_service,
     object_of,
 )
@@ -184,8 +189,11 @@ class History:
             attachers = self.harness.partition_for(id).store.attachers.scan(id)
             sinks: list[CallerSink | None] = [row.spec.sink, *(sink for _, sink in attachers)]
             for sink in sinks:
-                if sink is not None and sink.type != T.CALL_INVOCATION_ID_COMPLETION:
-                    yield sink.caller, sink.accepted_lsn, sink.completion_id
+                if sink is None or sink.type == T.CALL_INVOCATION_ID_COMPLETION:
+                    continue
+                yield sink.caller, sink.accepted_lsn, sink.completion_id
+                if (caller := running.get(sink.caller)) and is_adopted(caller.spec, sink):
+                    yield sink.caller, caller.spec.accepted_lsn, sink.completion_id
         for partition in self.harness.partitions:
             for key, lsn in partition.store.timers.scan(b"", _ALL):
                 _, kind, id, number = split_timer_key(key)
@@ -312,22 +320,29 @@ class History:
         id, row = found
         commands: list[Command] = [
             *(kind(id) for kind in (Cancel, Kill, Pause, Resume, Resume, Purge, PurgeJournal)),
+            Cancel(id, self.dice.choice([*CancelReason]), self.dice.random() < 0.5),
+            Signal(id, 17, "", pb.NotificationMessage(signal_idx=17).SerializeToString(), False),
             Erase(id, label_prefix("customer", "a"), "customer"),
             Erase(id, object_selector(object_of(row.spec)), ""),
         ]
         self._propose(partition_key_of(id), self.dice.choice(commands))
 
     def _rerun(self) -> None:
-        if (found := self._choose(Completed)) is None:
+        kinds = self.dice.choice((Completed, Completed, Started))
+        if (found := self._choose(kinds)) is None:
             return
         (id, row), dice = found, self.dice
         entries = enumerate(self.harness.entries(id))
         cuts = [index or 1 for index, (_, entry) in entries if is_command(entry.type)] or [1]
         cut, fresh = dice.choice((cuts[-1], *cuts[-2:], 1)), id
-        if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
+        if row.spec.target.kind != HandlerKind.WORKFLOW_RUN and kinds is Completed:
             fresh = make_invocation_id(partition_key_of(id), dice.getrandbits(128))
-        rerun = Rerun(id, row.spec.accepted_lsn, fresh, cut, PIN, 5000, 5000)
-        restart = Restart(id, fresh, cut - 1, None, 5000, 5000)
+        scope, pools = row.spec.flow.scope if row.spec.flow else "", dice.choice(((), ("@p/x",)))
+        flow = FlowControl(scope, pools=pools) if scope or pools else None
+        shared = {"keeps_awakeables": True, "options": CurrentOptions(flow, row.spec.labels)}
+        rerun = Rerun(id, row.spec.accepted_lsn, fresh, cut, PIN, 5000, 5000, **shared)
+        rerun = replace(rerun, interrupts=kinds is Started)
+        restart = Restart(id, fresh, cut - 1, None, 5000, 5000, **shared)
         self._propose(partition_key_of(id), dice.choice((rerun, rerun, rerun, restart)))
 
     def _wait(self) -> None:
@@ -362,7 +377,7 @@ def play_with_loss(seed: int) -> None:
 
 
 def play_with_upgrade(seed: int) -> None:
-    history = History(harness := EngineHarness(2), seed, version=5)
+    history = History(harness := EngineHarness(2), seed, version=5 + seed % 2)
     for partition in harness.partitions:
         history.play(100, checks_waits=False)  # version 5 can lose a result if an id is reused
         harness.propose(RaiseApplyVersion(APPLY_VERSION, VERSIONS[APPLY_VERSION]), partition)

@@ -6,7 +6,7 @@ from tests.engine.engine_harness import PIN, EngineHarness
 
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import Accepted, OperatorResult, Outcome
-from perdure.engine.commands.apply_version import RUNS, VERSIONS
+from perdure.engine.commands.apply_version import APPLY_VERSION, RUNS, VERSIONS
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import Cancel, Kill, Pause, RaiseApplyVersion, Rerun
 from perdure.engine.commands.effects import Append
@@ -17,7 +17,7 @@ from perdure.proto import runs
 from perdure.sdk.protocol import commands
 
 
-def upgraded(partitions: int = 1, version: int = RUNS) -> EngineHarness:
+def upgraded(partitions: int = 1, version: int = APPLY_VERSION) -> EngineHarness:
     harness = EngineHarness(partitions)
     for partition in harness.partitions:
         harness.propose(RaiseApplyVersion(version, VERSIONS[version]), partition)
@@ -175,7 +175,7 @@ def test_repeated_command_does_not_replace_the_next_run_of_a_workflow() -> None:
 
 
 def test_workflow_whose_rerun_is_killed_in_a_queue_leaves_no_state() -> None:
-    harness = upgraded()
+    harness = upgraded(version=RUNS)  # later versions keep its record, and with it the state
     harness.set_rules(s=1)
     id = harness.invoke(e.workflow("w"), flow=FlowControl("s"))
     group = object_of(harness.row(id).spec)

@@ -12,6 +12,7 @@ import pytest
 from tests.engine import entries as e
 from tests.engine.engine_harness import FINGERPRINT, PIN, EngineHarness, Partition, check_indexes
 from tests.engine.shared_pool_checks import check_shared_pools
+from tests.engine.test_runs import continuation
 
 from perdure.core.errors import SnapshotDamaged
 from perdure.core.hashing import key_partition_key
@@ -28,6 +29,8 @@ from perdure.engine.commands.commands import (
     PlannedRun,
     PutSchedule,
     RaiseApplyVersion,
+    Rerun,
+    Signal,
     StartRuns,
     decode_command,
 )
@@ -102,7 +105,7 @@ class Program:
         """Starts each kind of work once or twice, in random order."""
         kinds: list[Callable[[], None]] = [
             *(self._object, self._workflow, self._calls, self._scope, self._rate, self._pool),
-            *(self._schedule, self._stream, self._source, self._batch),
+            *(self._schedule, self._stream, self._source, self._batch, self._rerun),
         ]
         kinds += self._dice.sample(kinds, 5)
         self._dice.shuffle(kinds)
@@ -170,6 +173,17 @@ class Program:
         sends = [e.send(number, self._id(key), e.exclusive(key)) for number in (3, 4, 5)]
         attaches = e.attach(6, running), e.attach(7, done)
         self._effects(caller, e.call(2, self._id(), e.OTHER), *sends, *attaches)
+
+    def _rerun(self) -> None:
+        key = self._name()
+        failed, loop = self.harness.invoke(id=self._id(key)), self._id(key)
+        self._effects(failed, e.run(1), e.run(2), e.output_failure(500, "no"), End())
+        self._propose(key_partition_key(key), Signal(failed, 17, "", b"\x10\x11", False))
+        lsn = self.harness.row(failed).spec.accepted_lsn
+        rerun = Rerun(failed, lsn, self._id(key), 2, PIN, e.DAY_MS, e.DAY_MS, keeps_awakeables=True)
+        self._propose(key_partition_key(key), rerun)
+        self._effects(self.harness.invoke(e.workflow(key), id=loop), continuation(), End())
+        self._effects(loop, e.set_state(b"a", b"b"))
 
     def _scope(self) -> None:
         scope, target = f"scope{self._serial}", e.exclusive(self._name())

@@ -1,0 +1,211 @@
+"""What a rerun keeps: awakeables, state, promises, children, and an unfinished run's callers."""
+
+import pytest
+from msgspec.structs import replace
+from tests.engine import entries as e
+from tests.engine.engine_harness import PIN, EngineHarness
+from tests.engine.test_coalescing import BATCH, joining, send
+from tests.engine.test_runs import continuation, rerun, upgraded
+from tests.engine.test_unique import JOIN, REPLACE
+
+from perdure.core.hashing import workflow_invocation_id
+from perdure.core.ids import InvocationId
+from perdure.engine.commands.actions import AbortAttempt, Accepted, OperatorResult, Outcome, Stale
+from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import Cancel, CurrentOptions, Kill, Purge, Rerun, Restart
+from perdure.engine.invocations.cancellation import is_cancelling
+from perdure.engine.objects import peek_promise, state_entries
+from perdure.engine.tables.invocations import FlowControl, Success, object_of
+from perdure.engine.tables.table_rows import TableId
+
+
+def interrupt(harness: EngineHarness, id: InvocationId, cut: int, **options) -> Outcome:
+    lsn = harness.row(id).spec.accepted_lsn
+    command = Rerun(id, lsn, id, cut, PIN, e.DAY_MS, e.DAY_MS, interrupts=True, **options)
+    assert needed_version(command) == LIFECYCLE
+    outcome = harness.propose(command, harness.partition_for(id))
+    harness.deliver_messages()
+    return outcome
+
+
+def tables(harness: EngineHarness) -> set[TableId]:
+    return {TableId(key[0]) for key in harness.partitions[0].tables()}
+
+
+def failed_after_a_step(harness: EngineHarness) -> InvocationId:
+    id = harness.invoke()
+    harness.end(id, e.run(1), e.run_result(1, b""), e.run(2), e.output_failure(500, "no"))
+    return id
+
+
+@pytest.mark.parametrize("when", ["before the rerun", "during it", "after a purge"])
+def test_awakeable_of_a_kept_step_reaches_the_rerun(when: str) -> None:
+    harness = upgraded()
+    id = failed_after_a_step(harness)
+    if when == "before the rerun":
+        harness.signal(id, 17, b"yes")
+    again, _ = rerun(harness, id, 3, keeps_awakeables=True)
+    if when == "after a purge":
+        harness.operate(Purge, id)
+    if when != "before the rerun":
+        harness.signal(id, 17, b"yes")
+    assert (harness.journal(again)[3:], harness.last(again)) == (["Signal(#17)"], "value yes")
+    harness.end(again, e.output())
+    harness.advance(e.DAY_MS)
+    assert tables(harness) <= {TableId.META, TableId.SEQUENCES}
+
+
+def test_awakeable_reaches_the_rerun_of_a_rerun_once() -> None:
+    harness = upgraded()
+    first = failed_after_a_step(harness)
+    second, _ = rerun(harness, first, 3, keeps_awakeables=True)
+    harness.end(second, e.run(2), e.run_result(2, b""), e.run(3), e.output_failure(500, "no"))
+    third, _ = rerun(harness, second, 5, keeps_awakeables=True)
+    harness.signal(first, 17)
+    assert harness.journal(third).count("Signal(#17)") == 1
+
+
+def test_awakeables_of_other_sdks_are_not_forwarded() -> None:
+    harness = upgraded()
+    id = failed_after_a_step(harness)
+    again, _ = rerun(harness, id, 3)
+    harness.signal(id, 17)
+    assert "Signal(#17)" not in harness.journal(again)
+
+
+@pytest.mark.parametrize(("cut", "limits"), [(3, ()), (4, (2,))])
+def test_rerun_is_not_cancelled_with_its_original(cut: int, limits: tuple[int, ...]) -> None:
+    harness = upgraded()
+    id = harness.invoke()
+    harness.effects(id, e.run(1))
+    harness.operate(Cancel, id)
+    harness.end(id, e.run(2), e.run(3), e.output_failure(409, "cancelled"))
+    again, _ = rerun(harness, id, cut)
+    assert harness.journal(again).count("Signal(#1)") == len(limits)
+    assert harness.row(again).spec.run.earlier_cancels == limits
+    assert not is_cancelling(harness.partitions[0].store, again)
+
+
+@pytest.mark.parametrize("change", [e.set_state(b"a", b"2"), e.clear_all_state()])
+def test_rollback_stops_where_the_workflow_continued(change) -> None:
+    harness = upgraded()
+    id, store = harness.invoke(e.workflow("w")), harness.partitions[0].store
+    group = object_of(harness.row(id).spec)
+    harness.end(id, e.set_state(b"a", b"1"), e.resolve_promise(1, "old", b"x"), continuation())
+    for _ in range(2):
+        reads = e.get_promise(1, "old"), e.resolve_promise(2, "new", b"y")
+        harness.end(id, *reads, change, e.set_state(b"b", b""), e.output_failure(500, "no"))
+        rerun(harness, id, 1)
+        assert [(row.key, row.value) for row in state_entries(store, group)] == [(b"a", b"1")]
+        assert [peek_promise(store, group, name) for name in ("old", "new")] == [
+            Success(b"x"),
+            None,
+        ]
+    harness.operate(Kill, id)
+    harness.operate(Purge, id)
+    assert TableId.INITIAL_STATE not in tables(harness)
+
+
+def test_rerun_attaches_to_a_workflow_that_an_earlier_run_started() -> None:
+    harness = upgraded()
+    target = e.workflow("child")
+    child = workflow_invocation_id(target.service, "child", None)
+    parent, stranger = harness.invoke(), harness.invoke()
+    harness.effects(parent, e.call(2, child, target))
+    for id in (child, parent):
+        harness.fail(id, 500, "no")
+    rerun(harness, child, 1)
+    again, _ = rerun(harness, parent, 1)
+    harness.effects(again, e.call(2, child, target))
+    harness.end(child, e.output(b"fixed"))
+    assert harness.last(again) == "value fixed"
+    harness.fail(stranger, 500, "no")
+    other, _ = rerun(harness, stranger, 1)
+    harness.effects(other, e.call(2, child, target))
+    assert "already invoked" in harness.last(other)
+
+
+def test_restart_with_another_sdk_still_cannot_start_a_workflow_twice() -> None:
+    harness = upgraded()
+    target, parent, again = e.workflow("child"), harness.invoke(), harness.new_id()
+    child = workflow_invocation_id(target.service, "child", None)
+    harness.effects(parent, e.call(2, child, target))
+    harness.fail(parent, 500, "no")
+    harness.propose(Restart(parent, again, 0, None, e.DAY_MS, e.DAY_MS), harness.partitions[0])
+    harness.effects(again, e.call(2, child, target))
+    assert "already invoked" in harness.last(again)
+
+
+def test_unfinished_invocation_is_rerun_only_on_request() -> None:
+    harness = upgraded()
+    assert rerun(harness, harness.invoke(), 1)[1] is OperatorResult.NOT_COMPLETED
+
+
+def test_interrupted_run_keeps_its_lock_and_callers_but_not_its_deadline() -> None:
+    harness = upgraded()
+    id = harness.invoke(e.exclusive("a"), deadline_ms=harness.now_ms + 10)
+    queued, caller = harness.invoke(e.exclusive("a")), harness.invoke()
+    harness.effects(caller, e.attach(1, id))
+    harness.effects(id, e.run(1), e.run_result(1, b""), e.run(2))
+    old_session = harness.session(id)
+    harness.take_actions()
+    assert interrupt(harness, id, 3) == Accepted(0)
+    assert isinstance(harness.take_actions()[0], AbortAttempt)
+    assert harness.effects(id, e.run_result(2, b""), session=old_session) == Stale()
+    harness.advance(10)
+    assert harness.journal(id) == ["Input", "Run(1)", "RunCompletion(1)"]
+    assert harness.status(queued) == "inboxed"
+    harness.end(id, e.output(b"fixed"))
+    assert (harness.last(caller), harness.status(queued)) == ("value fixed", "invoked")
+    harness.check()
+
+
+def test_interrupted_run_adopts_kept_calls_and_cancels_later_ones() -> None:
+    harness = upgraded(2)
+    id = harness.invoke()
+    kept, sent, later, flow = (harness.new_id(1) for _ in range(4))
+    harness.effects(id, e.call(2, kept, e.OTHER, retention=(0, 0)), e.send(3, sent, e.OTHER))
+    harness.effects(id, e.call(5, later, e.OTHER), e.call(7, flow, e.workflow("w")))
+    for _ in range(2):
+        interrupt(harness, id, 5)
+    store = harness.partitions[1].store
+    cancelled = [child for child in (kept, sent, later, flow) if is_cancelling(store, child)]
+    assert cancelled == [later]
+    harness.end(later, e.output())
+    harness.end(kept, e.output())
+    assert harness.journal(id)[5:] == ["CallCompletion(2)"]
+    harness.operate(Kill, id)
+    assert harness.status(sent) == "completed"
+    harness.check()
+
+
+def test_interrupted_run_takes_only_later_inputs_out_of_a_batch() -> None:
+    harness = upgraded()
+    id, batch, options = harness.invoke(), harness.new_id(), replace(BATCH, count=10)
+    harness.effects(id, joining(e.send(1, batch, e.SERVICE, b"1"), options))
+    harness.effects(id, joining(e.send(2, harness.new_id(), e.SERVICE, b"2"), options))
+    interrupt(harness, id, 3)
+    inputs = harness.partitions[0].store.coalesced_inputs.scan(batch)
+    assert [item.value for _, item in inputs] == [b"1"]
+
+
+def test_interrupted_run_keeps_its_unique_key_unless_it_is_being_replaced() -> None:
+    harness = upgraded()
+    holder = send(harness, b"1", JOIN)
+    assert interrupt(harness, holder, 1) == Accepted(0)
+    assert send(harness, b"2", JOIN) == holder
+    send(harness, b"3", REPLACE)
+    assert interrupt(harness, holder, 1) is OperatorResult.KEY_HELD
+
+
+def test_interrupted_run_moves_to_the_pools_and_labels_of_the_current_code() -> None:
+    harness = upgraded()
+    harness.set_rules(**{"@old": 1, "@new": 1})
+    old, new = (FlowControl("", pools=(name,)) for name in ("@old", "@new"))
+    id, behind, ahead = (harness.invoke(flow=flow) for flow in (old, old, new))
+    interrupt(harness, id, 1, options=CurrentOptions(new, (("team", "a"),)))
+    assert (harness.status(id), harness.status(behind)) == ("queued", "invoked")
+    harness.end(ahead, e.output())
+    assert (harness.status(id), harness.row(id).spec.labels) == ("invoked", (("team", "a"),))
+    harness.check()
