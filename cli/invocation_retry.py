@@ -60,12 +60,15 @@ def retry(
         if chosen:
             confirm(f"Retry up to {len(chosen)} invocations from the start?", yes)
     found: dict[str, list[Document]] = {"succeeded": [], "skipped": [], "failed": []}
+    callers: set[str] = set()
     for start in range(0, len(chosen), BATCH_INVOCATIONS_MAX):
         body: Document = {"invocation_ids": chosen[start : start + BATCH_INVOCATIONS_MAX]}
         path = "/internal/invocations_batch_operations/retry"
         response = context.client.request("POST", path, body).document
         for name, rows in found.items():
             rows.extend(rows_of(response, name))
+        callers.update(str(row["caller_id"]) for row in rows_of(response, "pending_callers"))
+    unselected = sorted(callers.difference(chosen))
     for row in found["failed"]:
         print_error(str(row["error"]), None, where=str(row["invocation_id"]))
 
@@ -73,8 +76,12 @@ def retry(
         print_message(f"retry: {len(found['succeeded'])} of {len(chosen)} started")
         for reason, count in Counter(row["reason"] for row in found["skipped"]).items():
             print_message(f"{count} skipped: {reason}")
+        if unselected:
+            print_message("Some calls are repeated only if you also retry their callers:")
+            print_message(f"perdure invocations retry {' '.join(unselected)}")
 
-    context.emit({"operation": "retry", **found}, show)
+    advice = {"unselected_callers": unselected} if unselected else {}
+    context.emit({"operation": "retry", **found, **advice}, show)
     if found["failed"]:
         raise click.exceptions.Exit(1)
 

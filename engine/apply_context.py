@@ -10,6 +10,7 @@ from perdure.engine.commands.actions import Action, Rejected, SendMessage, SetTi
 from perdure.engine.commands.commands import (
     Attach,
     Cancel,
+    ClaimKey,
     Complete,
     Effects,
     Invoke,
@@ -36,6 +37,7 @@ TIME_MS_MAX = 0xFFFF_FFFF_FFFF_FFFF
 
 Message = (
     Invoke
+    | ClaimKey
     | Signal
     | Complete
     | Attach

@@ -291,6 +291,7 @@ DIVISIONS: dict[int, Division] = {
     TableId.UNIQUE: _by_run,
     TableId.GATHERED: _by(_leading_invocation),
     TableId.JOINED: _by(_leading_invocation),
+    TableId.CALLS: _by(_leading_invocation),
     TableId.CHUNKS: _by(_leading_partition_key),
     TableId.CHUNK_COUNTS: _by(_leading_partition_key),
     TableId.CHUNK_ROOTS: _by(_leading_invocation),

@@ -25,6 +25,7 @@ from perdure.engine.commands.commands import (
     Announce,
     Attach,
     Cancel,
+    ClaimKey,
     Command,
     CompareTables,
     Complete,
@@ -54,6 +55,7 @@ from perdure.engine.commands.commands import (
     Restart,
     Resume,
     Signal,
+    SignalOnce,
     SkipMessages,
     StartRuns,
     TrimOutbox,
@@ -80,8 +82,10 @@ from perdure.engine.invocations import cancellation, completions, ending, pausin
 from perdure.engine.invocations.accept import accept_call, apply_slot_decision
 from perdure.engine.invocations.attempts import apply_effects
 from perdure.engine.invocations.coalesced_callers import leave_run
+from perdure.engine.invocations.idempotent_signals import signal_once
 from perdure.engine.invocations.invocation_streams import open_stream
 from perdure.engine.invocations.journal_writer import build_invoked_index
+from perdure.engine.invocations.key_claims import apply_claim
 from perdure.engine.invocations.records import begin_outcome_index
 from perdure.engine.invocations.rerun import rerun, restart
 from perdure.engine.pools import shared_pools, ticket_renewal
@@ -208,6 +212,10 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             completions.complete(context, command)
         case Signal():
             completions.signal(context, command)
+        case ClaimKey():
+            return apply_claim(context, command)
+        case SignalOnce():
+            signal_once(context, command)
         case FireTimers():
             completions.fire_timers(context, command.keys)
         case Attach():

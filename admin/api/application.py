@@ -60,6 +60,7 @@ from perdure.admin.api.invocations import (
     jobs,
     listing,
     queue_position,
+    repeated_calls,
     replay,
     times,
 )
@@ -122,6 +123,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *state.ROUTES,
     *actions.ROUTES,
     *batches.ROUTES,
+    *repeated_calls.ROUTES,
     *jobs.ROUTES,
     *erase.ROUTES,
     *progress.ROUTES,

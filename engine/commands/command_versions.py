@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from typing import get_args
 
 from perdure.engine.commands.apply_version import (
+    ACCOUNTED_CALLS,
     COALESCING,
     COMPARES_TABLES,
     COMPLETE_ERASURE,
@@ -28,6 +29,7 @@ from perdure.engine.commands.apply_version import (
 )
 from perdure.engine.commands.commands import (
     AdoptRules,
+    ClaimKey,
     Command,
     CompareTables,
     CompletePromise,
@@ -39,6 +41,7 @@ from perdure.engine.commands.commands import (
     ReleaseParked,
     Rerun,
     ScheduleCommand,
+    SignalOnce,
     SourceCommand,
     StartRuns,
 )
@@ -54,6 +57,8 @@ _SINCE: dict[type[Command], int] = {
     LeaveRun: COALESCING,
     Move: STICKY_HOSTS,
     Rerun: RUNS,
+    ClaimKey: ACCOUNTED_CALLS,
+    SignalOnce: ACCOUNTED_CALLS,
     **dict.fromkeys(get_args(PoolMessage), SHARED_POOLS),
     HoldPool: POOL_HOLDS,
     **dict.fromkeys(get_args(ErasureCommand), ERASURE),
@@ -75,6 +80,8 @@ def needed_version(command: Command) -> int:
         return COALESCING
     if isinstance(command, Rerun) and command.interrupts:
         return LIFECYCLE
+    if isinstance(command, Rerun) and command.input is not None:
+        return ACCOUNTED_CALLS
     if isinstance(command, Publish) and command.extensions:
         return STREAM_WRITERS
     if isinstance(command, Invoke | PatchState) and command.flow is not None:

@@ -62,6 +62,26 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     deadline_ms: int = 0
 
 
+class ClaimKey(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
+    """Claims an idempotency key for a call with a unique key.
+
+    The outcome is ``Accepted``, whose ``run`` is the call that now has the claim.
+
+    Attributes:
+        key: The ID that a plain call with this idempotency key would have.
+        call: The call that wants the claim, or None to give the claim up.
+        previous: The call that has had the claim, and may lose it because it is unknown.
+        is_lookup: Instead, the partition of ``previous`` reports that call's invocation as
+            ``Existing``, or returns None.
+    """
+
+    key: InvocationId
+    call: InvocationId | None
+    previous: InvocationId | None = None
+    retention_ms: int = 0
+    is_lookup: bool = False
+
+
 class Effects(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
     """Effects of one attempt, in order. ``pin`` is stored with the first journal entry."""
 
@@ -88,6 +108,13 @@ class Signal(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
     name: str
     payload: bytes
     failed: bool
+
+
+class SignalOnce(msgspec.Struct, frozen=True, array_like=True, tag=67, gc=False):
+    """Delivers a signal, unless the invocation has received one with the same idempotency key."""
+
+    signal: Signal
+    key_digest: bytes
 
 
 class Complete(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
@@ -211,6 +238,7 @@ class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
         is_retry: The command is rejected if the invocation has been rerun before.
         options: Replaces the old run's flow and labels.
         interrupts: The run is unfinished, and is stopped. Otherwise it must have completed.
+        input: Replaces the original input, from apply version 7 on.
     """
 
     id: InvocationId
@@ -225,6 +253,7 @@ class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
     is_retry: bool = False
     options: CurrentOptions | None = None
     interrupts: bool = False
+    input: bytes | None = None
 
 
 class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
@@ -430,9 +459,11 @@ ScheduleCommand = PlanSchedules | PutSchedule | RemoveSchedule | PauseSchedule |
 Command = (
     Announce
     | Invoke
+    | ClaimKey
     | Effects
     | FireTimers
     | Signal
+    | SignalOnce
     | Complete
     | Attach
     | Cancel

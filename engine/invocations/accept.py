@@ -4,13 +4,13 @@ Most calls become an invocation of their own. A call with a unique key, or to a 
 debounces or batches, may share an invocation with other calls instead.
 """
 
-import msgspec
+from msgspec.structs import replace
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import Accepted, CallDecided, CallRejected, Existing, Rejected
-from perdure.engine.commands.apply_version import UNIQUE_KEYS
+from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, UNIQUE_KEYS
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.commands.pool_commands import SlotDecision
 from perdure.engine.invocations.admission import accept, start_or_queue
@@ -19,17 +19,30 @@ from perdure.engine.invocations.ending import end, progress_of
 from perdure.engine.invocations.pools import take_granted
 from perdure.engine.invocations.unique_keys import accept_unique_call
 from perdure.engine.outcomes import QUEUE_FULL
-from perdure.engine.tables.invocations import Inboxed, InvocationOutcome, Queued, Scheduled, Status
+from perdure.engine.pools.shared_pools import prevent_rejection
+from perdure.engine.tables.coalescing import CoalescingOptions
+from perdure.engine.tables.invocations import (
+    Inboxed,
+    InvocationOutcome,
+    Queued,
+    Scheduled,
+    SourceKind,
+    Status,
+)
 
 
 def accept_call(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
     """Creates an invocation for the call, or adds the call to an existing one."""
     options = command.coalescing
     if options is None:
-        return accept(context, command)
-    if options.on_conflict and context.store.apply_version >= UNIQUE_KEYS:
-        return accept_unique_call(context, command, options)
-    return coalesce_call(context, command, options)
+        outcome = accept(context, command)
+        if command.flow is None:
+            return outcome
+    else:
+        outcome = _accept_shared_call(context, command, options)
+    if command.source.kind != SourceKind.INGRESS and not isinstance(outcome, Rejected):
+        prevent_rejection(context, outcome.run or command.id)
+    return outcome
 
 
 def start_scheduled(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:
@@ -54,10 +67,22 @@ def apply_slot_decision(context: ApplyContext, command: SlotDecision) -> None:
     if command.is_granted:
         take_granted(context, target, row, ticket)
     elif not command.rejected_by:
-        store.pool_tickets.put(target, msgspec.structs.replace(ticket, may_reject=False))
+        store.pool_tickets.put(target, replace(ticket, may_reject=False))
         context.actions.append(CallDecided(target, None))
     elif isinstance(row, Inboxed):
         rejection = Rejected(command.pool, command.rejected_by, command.retry_after_ms)
         context.refusal = rejection
         context.actions += (CallRejected(rejection.pattern), CallDecided(target, rejection))
         end(context, target, row, progress_of(context, row), QUEUE_FULL, InvocationOutcome.FAILED)
+
+
+def _accept_shared_call(
+    context: ApplyContext, command: Invoke, options: CoalescingOptions
+) -> Accepted | Existing | Rejected:
+    version = context.store.apply_version
+    if version >= ACCOUNTED_CALLS and command.completion_retention_ms < options.repeatable_ms:
+        # A repeat is recognized only while the invocation is retained.
+        command = replace(command, completion_retention_ms=options.repeatable_ms)
+    if options.on_conflict and version >= UNIQUE_KEYS:
+        return accept_unique_call(context, command, options)
+    return coalesce_call(context, command, options)

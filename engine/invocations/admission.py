@@ -8,7 +8,7 @@ from perdure.core.invariant import invariant
 from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
 from perdure.engine.commands.actions import Accepted, CallRejected, Existing, Rejected
 from perdure.engine.commands.apply_version import LABELS, SEEDS_BY_TIME, UNIQUE_KEYS
-from perdure.engine.commands.commands import Complete, Invoke
+from perdure.engine.commands.commands import Attach, Complete, Invoke
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.invocation_streams import expect_end
 from perdure.engine.invocations.journal_writer import JournalWriter, run_session, update_indexes
@@ -276,12 +276,29 @@ def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) 
         if is_second_start(known.spec, command.source):
             payload = notifications.result_for(sink, ALREADY_INVOKED)
             context.send(sink.caller, Complete(sink, payload, True))
+        elif (latest := _rerun_to_attach_to(context.store, command, known)) is not None:
+            context.send(latest, Attach(latest, sink, True))
         elif result is not None:
             payload = notifications.result_for(sink, result)
             context.send(sink.caller, Complete(sink, payload, isinstance(result, Failure)))
         else:
             add_attacher(context, command.id, known, sink)
     return msgspec.structs.replace(existing, is_repeat=_is_repeat(command, known.spec))
+
+
+def _rerun_to_attach_to(
+    store: PartitionStore, command: Invoke, known: Invocation
+) -> InvocationId | None:
+    """Returns the latest rerun of a failed invocation, if the call comes from a rerun too.
+
+    Otherwise a call with a fixed idempotency key would fail every rerun of its caller.
+    """
+    latest, row = None, known
+    while command.source.lineage and isinstance(row, Completed) and not row.is_success:
+        if row.rerun_as is None or (successor := store.invocations.get(row.rerun_as)) is None:
+            break
+        latest, row = row.rerun_as, successor
+    return latest
 
 
 def _is_repeat(command: Invoke, known: Spec) -> bool:

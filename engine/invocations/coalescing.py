@@ -12,7 +12,13 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import COALESCED_BYTES_MAX
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import Accepted, Existing, Rejected, RunCoalesced
-from perdure.engine.commands.apply_version import COMPLETE_ERASURE, LABELS, LIFECYCLE, RUNS
+from perdure.engine.commands.apply_version import (
+    ACCOUNTED_CALLS,
+    COMPLETE_ERASURE,
+    LABELS,
+    LIFECYCLE,
+    RUNS,
+)
 from perdure.engine.commands.commands import Complete, Invoke
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.admission import (
@@ -22,6 +28,8 @@ from perdure.engine.invocations.admission import (
     start_or_queue,
 )
 from perdure.engine.invocations.journal_writer import relabel
+from perdure.engine.invocations.shared_calls import find_joined, record_call
+from perdure.engine.tables.calls import CALLER, HandlerCall
 from perdure.engine.tables.coalescing import CoalescedInput, CoalescingOptions, OpenGroup
 from perdure.engine.tables.invocations import (
     CallerSink,
@@ -54,8 +62,11 @@ def start_coalesced(context: ApplyContext, run: InvocationId, row: Scheduled) ->
 
 def join_inputs(context: ApplyContext, run: InvocationId) -> None:
     """Makes the array of all its calls' inputs the input of a batch. Other runs keep theirs."""
-    inputs = [row.value for _, row in context.store.coalesced_inputs.scan(run)]
+    rows = context.store.coalesced_inputs.scan(run)
+    inputs = [row.value for _, row in rows]
     if inputs:
+        if context.store.apply_version >= ACCOUNTED_CALLS:
+            _record_spans(context, run, rows)
         entry = context.store.journal.get(run, index_suffix(0))
         assert entry is not None
         message = pb.InputCommandMessage.FromString(entry.payload)
@@ -77,7 +88,7 @@ def coalesce_call(
     store = context.store
     if store.invocations.get(command.id) is not None:
         return accept(context, command)  # the first call of a group was repeated
-    if (joined := store.joined.get(command.id)) is not None:
+    if (joined := find_joined(store, command.id)) is not None:
         return _repeat(context, command, joined)
     body = _item(command, options) if options.count else b""
     group = store.coalescing_groups.get(options.group)
@@ -94,11 +105,13 @@ def coalesce_call(
             add_caller(context, group.run, None)  # for those that have no row
         due_ms = _join(context, command, options, group)
     call = add_caller(context, group.run, command.sink or options.notified)
+    number = index_suffix(group.next_number) if options.count else b""
     if options.count:
         item = CoalescedInput(body, call)
         if store.apply_version >= COMPLETE_ERASURE:
             item = CoalescedInput(body, call, command.labels, command.source.target or "")
-        store.coalesced_inputs.put(group.run, index_suffix(group.next_number), item, len(body))
+        store.coalesced_inputs.put(group.run, number, item, len(body))
+    record_call(context, command, options, group.run, number)
     group = msgspec.structs.replace(
         group,
         count=group.count + 1,
@@ -119,7 +132,7 @@ def coalesce_call(
 def _repeat(context: ApplyContext, command: Invoke, run: InvocationId) -> Accepted | Existing:
     """Answers a call that has joined a run before."""
     row = context.store.invocations.get(run)
-    if row is None:  # its retention has ended
+    if row is None:  # its retention has ended, before apply version 7
         return Accepted(0, run)
     existing = describe_existing(context.store, run, row)
     return msgspec.structs.replace(existing, is_repeat=True, run=run)
@@ -148,10 +161,6 @@ def _join(
     if store.apply_version >= LABELS:
         spec = _merge_options(context, run, spec, command, is_batch=options.count > 0)
     store.invocations.put(run, Scheduled(spec, row.has_attachers, row.group))
-    if options.repeatable_ms:
-        store.joined.put(command.id, run)
-        until_ms = context.now_ms + options.repeatable_ms
-        context.set_timer(until_ms, TimerKind.FORGET_CALL, command.id, context.lsn)
     return due_ms
 
 
@@ -211,6 +220,8 @@ def take_out(context: ApplyContext, run: InvocationId, group: bytes, calls: set[
     for suffix, item in store.coalesced_inputs.scan(run):
         if item.call in calls:
             store.coalesced_inputs.delete(run, suffix)
+            if store.apply_version >= ACCOUNTED_CALLS:
+                store.calls.delete(run, CALLER + suffix)
             size += len(item.value)
     open_group = store.coalescing_groups.get(group)
     assert open_group is not None
@@ -218,6 +229,20 @@ def take_out(context: ApplyContext, run: InvocationId, group: bytes, calls: set[
     store.coalescing_groups.put(
         group, msgspec.structs.replace(open_group, count=count, bytes=open_group.bytes - size)
     )
+
+
+def _record_spans(
+    context: ApplyContext, run: InvocationId, inputs: list[tuple[bytes, CoalescedInput]]
+) -> None:
+    """Records where each handler's input is in a batch, so that a retry can leave it out."""
+    calls, start = dict(context.store.calls.scan(run)), len(b"[")
+    for number, item in inputs:
+        end = start + len(item.value)
+        if isinstance(call := calls.get(CALLER + number), HandlerCall):
+            located = msgspec.structs.replace(call, span=(start, end))
+            context.store.calls.put(run, CALLER + number, located)
+        if item.value:
+            start = end + len(b",")
 
 
 def _item(command: Invoke, options: CoalescingOptions) -> bytes:

@@ -14,6 +14,7 @@ from perdure.engine.invocations.cancellation import cancel
 from perdure.engine.invocations.coalesced_callers import note_run
 from perdure.engine.invocations.ending import expire
 from perdure.engine.invocations.journal_writer import deliver_notification
+from perdure.engine.invocations.key_claims import on_call_timer
 from perdure.engine.invocations.pools import end_retry_delay, wake_rate_limited
 from perdure.engine.pools.ticket_renewal import continue_renewal
 from perdure.engine.schedules import end_run
@@ -130,7 +131,7 @@ def fire_timers(context: ApplyContext, keys: list[bytes]) -> None:
             case TimerKind.DEADLINE:
                 cancel(context, target, CancelReason.DEADLINE)
             case TimerKind.FORGET_CALL:
-                context.store.joined.delete(target)
+                on_call_timer(context, target)
             case TimerKind.POOLS_DUE:
                 wake_rate_limited(context, at_ms)
             case TimerKind.RETRY:

@@ -54,6 +54,7 @@ def end(
         *(context, target, row, status, spec, progress, result, outcome),
         is_killed=outcome is InvocationOutcome.KILLED,
         is_waiting=status in _UNSTARTED or status is Status.QUEUED,
+        may_have_calls=progress.has_attachers or spec.run is not None,
         is_removed=is_removed,
         is_retained=spec.completion_retention_ms > 0 and not is_removed,
     )

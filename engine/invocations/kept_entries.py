@@ -36,6 +36,10 @@ def retain(
 ) -> tuple[list[Entry], list[Entry]]:
     """Returns the entries of the new journal, and those of its commands that have no result."""
     entries = journal[: command.cut]
+    if command.input is not None:
+        first = pb.InputCommandMessage.FromString(entries[0].payload)
+        first.value.content = command.input
+        entries[0] = Entry(T.INPUT_COMMAND, first.SerializeToString(), context.now_ms)
     waiting: dict[int, int] = {}  # the index of a command, by the id of a completion
     for index, entry in enumerate(entries):
         if is_command(entry.type):

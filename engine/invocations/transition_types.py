@@ -86,6 +86,7 @@ class Termination(msgspec.Struct):
         row: Its row, whose progress may be older than ``progress``.
         is_killed: An operator or an erasure ends it without cleanup.
         is_waiting: It is in a queue, or waits for its start time.
+        may_have_calls: Calls may have joined it, or it has had an earlier run.
         is_removed: It never started, and leaves no trace.
         is_retained: It leaves a completed record.
     """
@@ -100,6 +101,7 @@ class Termination(msgspec.Struct):
     outcome: InvocationOutcome
     is_killed: bool
     is_waiting: bool
+    may_have_calls: bool
     is_removed: bool
     is_retained: bool
 

@@ -23,6 +23,7 @@ from perdure.engine.invocations import (
     key_holders,
     records,
     run_identity,
+    shared_calls,
     workflow_state,
 )
 from perdure.engine.invocations.coalescing import join_inputs
@@ -216,11 +217,19 @@ RESOURCES = (
     ),
     Resource(
         name="callers",
-        tables=(TableId.ATTACHERS, TableId.JOINED),
+        tables=(TableId.ATTACHERS,),
         on_continue="They wait for the result of the last run.",
         on_rerun=callers.keep_if_waiting,
         on_end=callers.send_result,
         on_purge="They have their result.",
+    ),
+    Resource(
+        name="calls",
+        tables=(TableId.CALLS, TableId.JOINED),
+        on_continue="They belong to the invocation, not to a run.",
+        on_rerun=shared_calls.hand_over,
+        on_end=If("may_have_calls", shared_calls.forget_unless_retained),
+        on_purge=shared_calls.forget,
     ),
     Resource(
         name="journal",

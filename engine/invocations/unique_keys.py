@@ -15,6 +15,10 @@ from perdure.engine.invocations.admission import accept, describe_existing
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.cancellation import cancel, is_cancelling
 from perdure.engine.invocations.coalescing import add_caller
+from perdure.engine.invocations.shared_calls import (
+    find_joined,
+    record_call,
+)
 from perdure.engine.outcomes import CANCELED
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import FROM_SERVICES, CancelReason, Failure
@@ -30,7 +34,7 @@ def accept_unique_call(
 ) -> Accepted | Existing | Rejected:
     """Accepts a call with a unique key: it takes the key, or joins or replaces its holder."""
     store = context.store
-    known = store.joined.get(command.id)
+    known = find_joined(store, command.id)
     if known is None and store.invocations.get(command.id) is not None:
         known = command.id
     if known is not None:
@@ -48,10 +52,7 @@ def accept_unique_call(
         return Accepted(0, command.id)
     else:
         run = _resolve_conflict(context, command, options, holder)
-    if options.repeatable_ms:  # also for a new run, which leaves no row if it is replaced early
-        store.joined.put(command.id, run)
-        until_ms = context.now_ms + options.repeatable_ms
-        context.set_timer(until_ms, TimerKind.FORGET_CALL, command.id, context.lsn)
+    record_call(context, command, options, run)
     _send_id(context, options, run)
     add_caller(context, run, command.sink or options.notified)
     row = store.invocations.get(run)
@@ -90,7 +91,7 @@ def _repeat(
 ) -> Existing:
     """Answers a call that has been accepted before, and leaves the key's holder alone."""
     row = context.store.invocations.get(run)
-    # Results are retained for as long as calls may be repeated, unless the run never started.
+    # Before apply version 7, an invocation that is replaced before it starts leaves no row.
     existing = (
         Existing(0, CANCELED, 0) if row is None else describe_existing(context.store, run, row)
     )

@@ -18,6 +18,7 @@ from perdure.core.ids import InvocationId
 from perdure.core.limits import OUTBOX_ERA_COUNT
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import CallDecided
+from perdure.engine.commands.apply_version import ACCOUNTED_CALLS
 from perdure.engine.commands.effects import HoldBack
 from perdure.engine.commands.pool_commands import AcquireSlot, HoldPool, ReleaseSlot, SlotDecision
 from perdure.engine.pools.queue import PoolTree
@@ -78,6 +79,23 @@ def request_next_slot(
     if ticket.may_reject:
         context.actions.append(CallDecided(target, None))
     return False
+
+
+def prevent_rejection(context: ApplyContext, target: InvocationId) -> None:
+    """Accepts a client's undecided call, because a call that can't be rejected has joined it.
+
+    A rejection may already be on its way, so the invocation starts over with a new ticket.
+    """
+    store = context.store
+    ticket = store.pool_tickets.get(target)
+    if ticket is None or not ticket.may_reject or store.apply_version < ACCOUNTED_CALLS:
+        return
+    row = store.invocations.get(target)
+    assert row is not None and row.spec.flow is not None
+    context.leave_shared_pools(target, row.spec.flow)
+    renewed = PoolTicket(new_number(store), 0, context.now_ms, False, ticket.order)
+    request_slot(context, target, row.spec, renewed, is_new=True)
+    context.actions.append(CallDecided(target, None))
 
 
 def new_number(store: PartitionStore) -> int:

@@ -4,9 +4,11 @@
 | --- | --- | --- |
 | ``gathering`` | group | ``OpenGroup``, until its run starts |
 | ``gathered`` | id of the run, u32 number | ``CoalescedInput``, until the run of a batch starts |
-| ``joined`` | id of a call | id of the run that has its input, while the call may be repeated |
+| ``joined`` | id of a call | id of the invocation that it joined, and that one's first LSN |
+| | digest of a unique key | id of the latest invocation with the key, if it used ``replace`` |
 
-The run is a scheduled invocation with the id of the first call.
+The run is a scheduled invocation with the id of the first call. Before apply version 7, rows of
+``joined`` have no LSN.
 """
 
 import msgspec
@@ -24,7 +26,7 @@ class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
     - ``wait_ms``: the run starts at most so long after the first call.
     - ``count``: the run starts with so many calls, and gets the inputs of all. 0: it gets the last.
     - ``notified``: the handler that made the call, and learns the id of the run.
-    - ``repeatable_ms``: the command may arrive again within this time.
+    - ``repeatable_ms``: the command may arrive again, so it is remembered for at least this long.
     - ``takes_lists``: each input is an array, and the run gets their elements in one.
     - ``on_conflict``: an ``OnConflict`` if the group is a unique key (``unique.py``), else 0.
     """

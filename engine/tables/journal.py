@@ -6,7 +6,7 @@
 | ``notifications`` | id, notification id | journal index, and whether the notification failed |
 | | id, id of a gathered run | the invocation has calls in it, and has cancelled so many |
 | ``events`` | id, u32 number | ``Event``: failed attempts and the like, for people |
-| ``late_awakeables`` | id, u32 number | ``Entry`` of a signal that arrived after the invocation ended |
+| ``late_awakeables`` | id, u32 number | ``Entry`` of a signal that arrived after the end |
 | ``awakeable_forwards`` | id, id of a rerun | 0: the rerun has kept awakeables of that invocation |
 """
 

@@ -17,6 +17,7 @@ import msgspec
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
+from perdure.engine.tables.calls import CallRow
 from perdure.engine.tables.coalescing import CoalescedInput, OpenGroup
 from perdure.engine.tables.invocations import CallerSink, Invocation, Result, Status
 from perdure.engine.tables.invoked_index import InvokedIndex
@@ -150,6 +151,7 @@ class PartitionStore(Layers):
             self, TableId.GATHERED, CoalescedInput
         )
         self.joined: Rows[InvocationId] = Rows(self, TableId.JOINED, bytes)
+        self.calls: Groups[CallRow] = Groups(self, TableId.CALLS, CallRow)
         self.pool_times: Rows[int] = Rows(self, TableId.POOL_TIMES, int)
         self.sources: Rows[SourcePartition] = Rows(self, TableId.SOURCES, SourcePartition)
         self.parked: Groups[ParkedRecord] = Groups(self, TableId.PARKED, ParkedRecord)

@@ -70,6 +70,7 @@ class TableId(IntEnum):
     LATE_AWAKEABLES = 52
     AWAKEABLE_FORWARDS = 53
     INITIAL_STATE = 54
+    CALLS = 57
 
 
 # Tables whose keys or groups are invocation ids.
@@ -84,6 +85,7 @@ _OF_INVOCATIONS = frozenset(
         TableId.GATHERED,
         TableId.POOL_TICKETS,
         TableId.JOINED,
+        TableId.CALLS,
         TableId.CHUNK_ROOTS,
         TableId.LATE_AWAKEABLES,
         TableId.AWAKEABLE_FORWARDS,

@@ -21,6 +21,7 @@ from perdure.core.errors import (
     Draining,
     HandlersMissing,
     NotFound,
+    NotImplementedHere,
     NotReady,
     PartitionUnavailable,
     PerdureError,
@@ -31,7 +32,7 @@ from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import MESSAGE_BYTES_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import Outcome
-from perdure.engine.commands.apply_version import LABELS
+from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, LABELS
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import Command, Invoke
 from perdure.engine.tables.invocations import Result, Target
@@ -425,7 +426,23 @@ class IngressApplication:
             )
             if is_placed_by_key and is_automatic(key):
                 pending.advice = advise(call.service, partition_key_of(command.id))
-        self._propose(command, command.id, pending, pending.on_applied)
+        if command.coalescing is not None and self._needs_claim(call, command):
+            from perdure.node.ingress.key_claims import claim_and_invoke  # rare
+
+            claim_and_invoke(command, pending, self._propose)
+        else:
+            self._propose(command, command.id, pending, pending.on_applied)
+
+    def _needs_claim(self, call: Call, command: Invoke) -> bool:
+        """Returns whether the call's idempotency key might also arrive in another partition."""
+        key = command.idempotency_key  # only a call with a unique key keeps it
+        if key is None or is_automatic(key) or call.key is not None or call.scope is not None:
+            return False
+        try:
+            self._gateway.check_version(ACCOUNTED_CALLS, "claims of idempotency keys")
+        except NotImplementedHere:
+            return False
+        return True
 
     def _fetch(self, exchange: Exchange, invocation: InvocationId, verb: Verb) -> None:
         if verb is Verb.LOOKUP:
@@ -506,7 +523,7 @@ class IngressApplication:
                 partition_key_of(invocation),
                 on_applied,
                 pending.reject,
-                is_awaited=isinstance(pending, PendingCall),
+                is_awaited=isinstance(pending, PendingCall) and type(command) is Invoke,
             )
         except PerdureError as error:
             pending.id = None  # nothing was accepted, so the response has no invocation ID

@@ -39,6 +39,7 @@ from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import (
     RECORD_KIND_COMMAND,
     Announce,
+    ClaimKey,
     Command,
     DataLoss,
     Effects,
@@ -257,8 +258,10 @@ class Leader:
         if self.check_space is not None:
             self.check_space(command)
         self._versions.check(command)
-        if isinstance(command, Invoke) and command.flow is not None and command.flow.pools:
+        if isinstance(command, Invoke) and (command.flow or command.coalescing) is not None:
             on_applied = self._undecided.hold(command.id, on_applied, on_lost)
+        elif type(command) is ClaimKey and command.is_lookup:
+            on_applied = self._undecided.hold(command.key, on_applied, on_lost)
         self._append(encode_command(command), Proposed(command, on_applied, on_lost), partition_key)
 
     def propose_effects(self, effects: Effects, on_applied: OnApplied) -> None:

@@ -1,14 +1,14 @@
 """Calls of clients that a shared pool may still refuse, because its queue may be full.
 
-The invocation exists already, but its client has to wait for the answer of the pool's home. So a
-refused call is one that never existed.
+The invocation already exists, but its client has to wait for the pool's decision, and so does every
+client whose call joins it. A rejected call is therefore one that never existed.
 """
 
 from collections.abc import Callable
 
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId
-from perdure.engine.commands.actions import Existing, Outcome, Rejected
+from perdure.engine.commands.actions import Accepted, Existing, Outcome, Rejected
 from perdure.engine.tables.invocations import Result
 from perdure.engine.tables.partition_store import PartitionStore
 
@@ -29,9 +29,10 @@ class UndecidedCalls:
         """Returns a callback that passes the outcome of a call on once the pool has decided."""
 
         def applied(outcome: Outcome) -> None:
-            ticket = self._store.pool_tickets.get(id)
+            invocation = _joined(outcome) or id
+            ticket = self._store.pool_tickets.get(invocation)
             if ticket is not None and ticket.may_reject:
-                self._held.setdefault(id, []).append((outcome, on_applied, on_lost))
+                self._held.setdefault(invocation, []).append((outcome, on_applied, on_lost))
             else:
                 on_applied(outcome)
 
@@ -45,7 +46,7 @@ class UndecidedCalls:
     def end(self, id: InvocationId, result: Result) -> None:
         """Passes on the result of a call that was cancelled or killed before it was decided."""
         for outcome, on_applied, _ in self._held.pop(id, ()):
-            on_applied(Existing(0, result, 0, is_repeat=_is_repeat(outcome)))
+            on_applied(Existing(0, result, 0, _is_repeat(outcome), _joined(outcome)))
 
     def stop(self, error: PerdureError) -> None:
         """Ends the term: the next leader has the invocations, and no callers."""
@@ -54,6 +55,11 @@ class UndecidedCalls:
             for _, _, on_lost in calls:
                 if on_lost is not None:
                     on_lost(error)
+
+
+def _joined(outcome: Outcome) -> InvocationId | None:
+    """Returns the invocation of a call that may share it with others."""
+    return outcome.run if isinstance(outcome, Accepted | Existing) else None
 
 
 def _is_repeat(outcome: Outcome) -> bool:

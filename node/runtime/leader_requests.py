@@ -13,7 +13,7 @@ from perdure.core.errors import (
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import ROUTE_TIMEOUT_MS
 from perdure.engine.commands.actions import Accepted, Existing, Outcome
-from perdure.engine.commands.commands import Command, Invoke, Signal
+from perdure.engine.commands.commands import ClaimKey, Command, Invoke, Signal, SignalOnce
 from perdure.node.partition.gateway import FoundInvocation, LocalPartition, find_led
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.processor import OnApplied, OnLost
@@ -25,6 +25,7 @@ ROUTE_RESULT_RETENTION_MS = 2 * ROUTE_TIMEOUT_MS
 
 TRANSIENT = (PartitionUnavailable, Unreachable, Overloaded)
 """Errors after which a request is sent again, to the next leader or later to the same one."""
+_REPEATABLE = (Invoke, ClaimKey, SignalOnce)
 
 
 def run_of(command: Invoke, outcome: Outcome) -> InvocationId:
@@ -84,7 +85,7 @@ def is_repeatable(command: Command) -> bool:
 
     Of the signals with a number, only the first one counts. Those with a name all do.
     """
-    return isinstance(command, Invoke) or (
+    return isinstance(command, _REPEATABLE) or (
         isinstance(command, Signal) and command.index is not None
     )
 

@@ -121,6 +121,7 @@ class Client:
         self._admin_client: Client | None = None
         self._response_count = 0
         self._buckets: dict[str, int] = {}  # by service, as recommended by the server
+        self._unfinished_signals: dict[object, str] = {}  # their idempotency keys
         self.payloads = payloads_for(codec)
 
     async def __aenter__(self) -> Self:

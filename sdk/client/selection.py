@@ -7,7 +7,9 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from perdure.core.entropy import SystemEntropy
 from perdure.core.labels import format_labels
+from perdure.proto.automatic_keys import make_key
 from perdure.sdk.api.calls import handler_of
 from perdure.sdk.api.labels import LabelValues, to_label_filter
 from perdure.sdk.client.started import Listed
@@ -175,15 +177,29 @@ class Selection:
         query = {name.replace("created_", "completed_"): text for name, text in self._query.items()}
         return await self._run_job("retry", filter=query)
 
-    async def signal(self, name: str, value: Any = None) -> BulkResult:
+    async def signal(
+        self, name: str, value: Any = None, *, idempotency_key: str | None = None
+    ) -> BulkResult:
         """Sends a signal to each unfinished invocation.
 
         Args:
             name: The name of the signal.
             value: The value to deliver. Defaults to None.
+            idempotency_key: Each invocation receives a signal with this name and key only once. By
+                default, the client generates a key, and reuses it if you repeat a call that was
+                interrupted or had failures.
         """
-        content = self._client.payloads.encode(encode_untyped(value))
-        return await self._run_job("signal", signal={"name": name, "value": content})
+        encoded, unfinished = encode_untyped(value), self._client._unfinished_signals
+        request = (repr(self._filters), name, encoded, idempotency_key)
+        key = idempotency_key or unfinished.pop(request, None) or make_key(SystemEntropy().bits)
+        content, result = self._client.payloads.encode(encoded), None
+        try:
+            signal = {"name": name, "value": content, "idempotency_key": key}
+            result = await self._run_job("signal", signal=signal)
+            return result
+        finally:
+            if not idempotency_key and (result is None or result.failed):
+                unfinished[request] = key
 
     def _has_completed_in_range(self, row: "_Row") -> bool:
         """Checks a filter that older servers ignore."""

@@ -56,6 +56,10 @@ class SyncSelection:
         """Reruns the failed invocations, except those that have already been retried."""
         return self._runner.run(self._selection.retry())
 
-    def signal(self, name: str, value: Any = None) -> BulkResult:
+    def signal(
+        self, name: str, value: Any = None, *, idempotency_key: str | None = None
+    ) -> BulkResult:
         """Sends a signal to each unfinished invocation. See ``Selection.signal``."""
-        return self._runner.run(self._selection.signal(name, value))
+        return self._runner.run(
+            self._selection.signal(name, value, idempotency_key=idempotency_key)
+        )

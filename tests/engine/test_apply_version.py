@@ -3,6 +3,7 @@
 import pytest
 from tests.engine.engine_harness import EngineHarness
 from tests.engine.entries import SERVICE, output, workflow
+from tests.engine.test_runs import upgraded
 
 from perdure.core.errors import DataDirectoryTooNew
 from perdure.engine.commands.actions import WorkflowDropped
@@ -11,7 +12,9 @@ from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
     COMPARES_TABLES,
     FLOW_CONTROL,
+    LIFECYCLE,
     RESULTS_HAVE_TYPES,
+    RUNS,
     SHARED_POOLS,
     VERSIONS,
     version_of_release,
@@ -34,6 +37,7 @@ from perdure.engine.tables.invocations import (
     make_flow,
 )
 from perdure.engine.tables.meta import STORE_FORMAT_OLDEST, STORE_FORMAT_VERSION
+from perdure.engine.tables.timers import UNINDEXED_OUTCOMES
 
 
 def test_version_begins_with_its_record_and_never_falls() -> None:
@@ -111,3 +115,13 @@ def test_results_have_the_content_type_of_their_handler(version: int) -> None:
 def test_release_determines_the_latest_version() -> None:
     releases = ("0.4.0", "0.5.2", "0.6.0.dev1", "0.100.0", "", "sim")
     assert list(map(version_of_release, releases)) == [4, 5, 6, APPLY_VERSION, 1, 1]
+
+
+@pytest.mark.parametrize("has_records", [False, True])
+def test_raise_notes_whether_records_are_missing_from_the_outcome_index(has_records: bool) -> None:
+    harness = upgraded(version=RUNS)
+    if has_records:
+        harness.fail(harness.invoke(), 500, "no")
+    harness.propose(RaiseApplyVersion(LIFECYCLE, VERSIONS[LIFECYCLE]), harness.partitions[0])
+    marker = harness.partitions[0].store.sequences.get(UNINDEXED_OUTCOMES)
+    assert marker == (harness.now_ms if has_records else None)

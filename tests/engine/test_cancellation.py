@@ -16,7 +16,6 @@ from perdure.engine.commands.commands import Cancel, Kill, Purge, RaiseApplyVers
 from perdure.engine.commands.effects import Append
 from perdure.engine.outcomes import CANCELED, DEADLINE_EXCEEDED, outcome_of
 from perdure.engine.tables.invocations import CancelReason, InvocationOutcome
-from perdure.engine.tables.timers import UNINDEXED_OUTCOMES
 from perdure.sdk.protocol import commands
 
 GIVES_IN = e.output_failure(409, "cancelled")
@@ -114,16 +113,6 @@ def test_outcomes_other_than_success_are_indexed_until_they_are_purged() -> None
     harness.operate(Purge, failed)
     harness.advance(e.DAY_MS)
     assert not indexed(harness)
-
-
-@pytest.mark.parametrize("has_records", [False, True])
-def test_upgrade_notes_whether_records_are_missing_from_the_index(has_records: bool) -> None:
-    harness = upgraded(version=RUNS)
-    if has_records:
-        harness.fail(harness.invoke(), 500, "no")
-    harness.propose(RaiseApplyVersion(LIFECYCLE, VERSIONS[LIFECYCLE]), harness.partitions[0])
-    marker = harness.partitions[0].store.sequences.get(UNINDEXED_OUTCOMES)
-    assert marker == (harness.now_ms if has_records else None)
 
 
 def test_successor_that_is_replaced_before_it_starts_leaves_a_record() -> None:

@@ -135,7 +135,8 @@ def test_repeated_commands_change_nothing() -> None:
     repeated = submit(harness, second)
     assert isinstance(repeated, Existing)
     assert (repeated.result, repeated.run) == (Success(b"ok"), run)
-    harness.advance(60_000)
+    harness.advance(e.DAY_MS)
+    harness.advance(1)
     assert not harness.partitions[0].store.joined.scan(b"", 9)
     harness.check()
 

@@ -209,3 +209,16 @@ def test_interrupted_run_moves_to_the_pools_and_labels_of_the_current_code() -> 
     harness.end(ahead, e.output())
     assert (harness.status(id), harness.row(id).spec.labels) == ("invoked", (("team", "a"),))
     harness.check()
+
+
+def test_rerun_that_repeats_an_idempotent_call_gets_the_result_of_its_rerun() -> None:
+    harness = upgraded()
+    parent, child = harness.invoke(), harness.new_id()
+    call = e.call(2, child, e.OTHER, idempotency_key="fixed")
+    harness.effects(parent, call)
+    for id in (child, parent):
+        harness.fail(id, 500, "no")
+    harness.end(rerun(harness, child, 1)[0], e.output(b"fixed"))
+    again, _ = rerun(harness, parent, 1)
+    harness.effects(again, call)
+    assert harness.last(again) == "value fixed"

@@ -28,6 +28,7 @@ from perdure.engine.commands.commands import (
     Restart,
 )
 from perdure.engine.commands.stored_commands import encode_stored_command
+from perdure.engine.invocations.shared_calls import find_joined
 from perdure.engine.outcomes import CANCELED
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import Success
@@ -187,7 +188,12 @@ def test_at_most_one_runs_and_nothing_is_left(seed: int) -> None:
                 callers.append(join(harness, b"2", gather))
                 runs.append(callers[-1][1])
             case 3 if requests:
-                assert isinstance(submit(harness, dice.choice(requests)), Existing)
+                request = dice.choice(requests)
+                store = harness.partitions[0].store
+                is_known = find_joined(store, request.id) or harness.row(request.id)
+                outcome = submit(harness, request)
+                assert isinstance(outcome, Existing) == bool(is_known)
+                runs.append(outcome.run)
             case 4 if callers:
                 cancel_call(harness, *callers.pop(dice.randrange(len(callers))))
             case 5 if runs:
@@ -202,6 +208,7 @@ def test_at_most_one_runs_and_nothing_is_left(seed: int) -> None:
         for run in running():
             harness.end(run, e.output())
     assert {*map(harness.status, runs)} <= {"free", "completed"}
-    harness.advance(e.DAY_MS)
+    for _ in range(2):
+        harness.advance(e.DAY_MS)
     assert not keys(harness) and not harness.partitions[0].store.joined.scan(b"", 1)
     harness.check()

@@ -237,12 +237,13 @@ async def rerun(
     point: str | int,
     deployment: str,
     is_retry: bool = False,
+    input: bytes | None = None,
     may_interrupt: bool = False,
 ) -> InvocationId | None:
     """Reruns an invocation from a step's name or a journal index. Returns the run's id.
 
     With ``is_retry``, it returns None if the invocation has been rerun before. Without
-    ``may_interrupt``, the invocation must have completed.
+    ``may_interrupt``, the invocation must have completed. ``input`` replaces the original one.
 
     Raises:
         NotFound, TooEarly, Conflict, Unprocessable, Gone: it can't be rerun.
@@ -261,7 +262,8 @@ async def rerun(
     if not row.progress.journal_length:
         raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
     command = _plan_rerun(context, target, row, point, deployment)
-    outcome = await context.propose(msgspec.structs.replace(command, is_retry=is_retry), key)
+    command = msgspec.structs.replace(command, is_retry=is_retry, input=input)
+    outcome = await context.propose(command, key)
     is_outdated = outcome in (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED)
     if is_retry and is_outdated:
         return None  # another request was first

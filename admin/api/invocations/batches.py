@@ -2,6 +2,8 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from hashlib import sha256
 from itertools import chain
 from typing import Annotated, Any, cast
 
@@ -21,8 +23,9 @@ from perdure.admin.api.invocations.actions import (
     start,
 )
 from perdure.admin.api.invocations.listing import read_by_id
-from perdure.admin.api.invocations.retries import retry
-from perdure.core.errors import BadRequest, PerdureError, Unprocessable
+from perdure.admin.api.invocations.retries import Retry, retry
+from perdure.admin.api.invocations.retry_order import order_retries
+from perdure.core.errors import BadRequest, NotImplementedHere, PerdureError, Unprocessable
 from perdure.core.ids import (
     InvocationId,
     PartitionId,
@@ -31,13 +34,15 @@ from perdure.core.ids import (
     partition_of,
 )
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
-from perdure.engine.commands.apply_version import RUNS
+from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, RUNS
+from perdure.engine.commands.commands import SignalOnce
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
 from perdure.node.ingress.awakeables import make_signal
 
 _PATH = "/internal/invocations_batch_operations"
 _RESUME, _RESTART, _RETRY, _START = "resume", "restart-as-new", "retry", "start"
+_KEY_DIGEST_BYTES = 16
 ROUTES = Routes("invocations")
 
 
@@ -83,10 +88,18 @@ class SkippedInvocation(msgspec.Struct):
     reason: str
 
 
+class PendingCaller(msgspec.Struct):
+    """A caller that has to be retried, because a call was left for it to repeat."""
+
+    invocation_id: str
+    caller_id: str
+
+
 class BatchRetries(BatchRestarts):
     """The outcome for each invocation, with the new runs and the invocations that need none."""
 
     skipped: list[SkippedInvocation]
+    pending_callers: list[PendingCaller] = []
 
 
 Outcome = BatchOutcome | BatchRestarts
@@ -181,10 +194,7 @@ async def apply_verb(
             fresh = await restart(context, target, 0, chosen)
             return RestartedInvocation(text, format_invocation_id(fresh))
         if verb == _RETRY:
-            run = await retry(context, target, chosen)
-            if isinstance(run, str):
-                return SkippedInvocation(text, run)
-            return RestartedInvocation(text, format_invocation_id(run))
+            return await retry(context, target, chosen)
         if verb == _RESUME:
             await resume(context, target, chosen)
         elif verb == _START:
@@ -196,14 +206,11 @@ async def apply_verb(
     if verb in VERBS:  # a command, which is proposed to the partition's leader
         return await _apply_each(targets, apply)
     # The leader decides by its tables.
-    local, remote = _divide(context, targets)
-    outcomes = await asyncio.gather(
-        _apply_each(local, apply),
-        *(
-            _forward(context, partition, verb, theirs, deployment)
-            for partition, theirs in remote.items()
-        ),
-    )
+    outcomes: list[Outcome] = []
+    for group in await order_retries(context, targets) if verb == _RETRY else (targets,):
+        local, remote = _divide(context, group)
+        forwarded = (_forward(context, each, verb, ids, deployment) for each, ids in remote.items())
+        outcomes += await asyncio.gather(_apply_each(local, apply), *forwarded)
     return _merge(verb, outcomes)
 
 
@@ -212,10 +219,19 @@ def _merge(verb: str, outcomes: Sequence[Outcome]) -> BatchOutcome:
     failed = [*chain.from_iterable(outcome.failed for outcome in outcomes)]
     if verb != _RETRY:
         return BatchOutcome(done, failed)
-    skipped = [each for each in done if isinstance(each, SkippedInvocation)]
-    skipped += chain.from_iterable(getattr(outcome, "skipped", ()) for outcome in outcomes)
-    started = [each for each in done if isinstance(each, RestartedInvocation)]
-    return cast(BatchOutcome, BatchRetries(started, failed, skipped))
+    merged = BatchRetries([each for each in done if not isinstance(each, Retry)], failed, [])
+    for outcome in outcomes:
+        if isinstance(outcome, BatchRetries):
+            merged.skipped += outcome.skipped
+            merged.pending_callers += outcome.pending_callers
+    for local in (each for each in done if isinstance(each, Retry)):
+        id = format_invocation_id(local.target)
+        if local.run is None:
+            merged.skipped.append(SkippedInvocation(id, local.skip_reason))
+        else:
+            merged.succeeded.append(RestartedInvocation(id, format_invocation_id(local.run)))
+        merged.pending_callers += [PendingCaller(id, caller) for caller in local.caller_ids]
+    return cast(BatchOutcome, merged)
 
 
 def _parse_targets(body: InvocationBatch) -> list[InvocationId]:
@@ -243,12 +259,22 @@ def _divide(
 
 
 async def send_signal(
-    context: Context, name: str, value: bytes, targets: Sequence[InvocationId]
+    context: Context, name: str, value: bytes, key: str | None, targets: Sequence[InvocationId]
 ) -> BatchOutcome:
-    """Sends a signal to invocations. Any that have completed in the meantime ignore it."""
+    """Sends a signal to invocations. Any that have completed in the meantime ignore it.
+
+    So do those that have received it with the idempotency key ``key``, once all nodes support that.
+    """
+    digest = None
+    with suppress(NotImplementedHere):
+        if key is not None:
+            context.gateway.check_version(ACCOUNTED_CALLS, "idempotent signals")
+            digest = sha256(msgspec.msgpack.encode((name, key))).digest()[:_KEY_DIGEST_BYTES]
 
     async def send(target: InvocationId) -> object:
-        await context.propose(make_signal(target, name, True, value), partition_key_of(target))
+        signal = make_signal(target, name, True, value)
+        command = signal if digest is None else SignalOnce(signal, digest)
+        await context.propose(command, partition_key_of(target))
         return format_invocation_id(target)
 
     return await _apply_each(targets, send)

@@ -108,7 +108,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
         """Returns whether the filter admits an invocation as lists show it."""
         return (
             (self.statuses is None or invocation.status in self.statuses)
-            and (self.outcomes is None or _outcome(invocation) in self.outcomes)
+            and (self.outcomes is None or outcome_shown(invocation) in self.outcomes)
             and (self.deployment is None or invocation.deployment == self.deployment)
             and (self.error is None or _contains(_error_text(invocation), self.error))
             and (
@@ -125,6 +125,18 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
                 invocation.handler,
                 invocation.key if isinstance(invocation.key, str) else None,
             )
+        )
+
+    def selects(self, invocation: Invocation) -> bool:
+        """Like ``admits_shown``, for an invocation that hasn't already passed ``admits``."""
+        created_at_ms = parse_time(invocation.created_at)
+        return (
+            self.admits_shown(invocation)
+            and self.service in (None, invocation.service)
+            and self.handler in (None, invocation.handler)
+            and self.key in (None, invocation.key)
+            and (self.created_after_ms is None or created_at_ms >= self.created_after_ms)
+            and (self.created_before_ms is None or created_at_ms < self.created_before_ms)
         )
 
     def _needs_attention(self, invocation: Invocation) -> bool:
@@ -177,7 +189,8 @@ def _completed_at_ms(invocation: Invocation) -> int | None:
     return parse_time(invocation.completed_at) if isinstance(invocation.completed_at, str) else None
 
 
-def _outcome(invocation: Invocation) -> str | None:
+def outcome_shown(invocation: Invocation) -> str | None:
+    """Returns the outcome of a listed invocation, or None if it hasn't completed."""
     if not isinstance(invocation.result, Outcome):
         return None
     if isinstance(invocation.result.outcome, str):

@@ -11,12 +11,14 @@ import msgspec
 
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, ForwardRequest, by_partition_parameter
-from perdure.admin.api.http.job_registry import FITTING, Job, JobStatus, Matches, Verb
+from perdure.admin.api.http.job_registry import FITTING, Job, JobStatus, Matches, ReadPage, Verb
 from perdure.admin.api.http.json_types import Count, format_time
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.http.routes import Routing, Success
 from perdure.admin.api.http.scatter import query_other_nodes
 from perdure.admin.api.invocations.batches import (
+    BatchRetries,
+    PendingCaller,
     acting_viewer,
     apply_verb,
     send_signal,
@@ -29,6 +31,7 @@ from perdure.admin.api.invocations.filters import (
     SERVICE,
     STATUS,
     filter_of,
+    outcome_shown,
 )
 from perdure.admin.api.invocations.invocation_json import Invocation
 from perdure.admin.api.invocations.listing import (
@@ -39,10 +42,11 @@ from perdure.admin.api.invocations.listing import (
     list_invocations,
     read_by_id,
 )
+from perdure.admin.api.invocations.retry_order import RetryPages, as_invocation, order_retries
 from perdure.admin.invocation_status import STATUSES
 from perdure.core.entropy import ulid
 from perdure.core.errors import BadRequest, NotFound
-from perdure.core.ids import PartitionId
+from perdure.core.ids import PartitionId, format_invocation_id
 from perdure.core.limits import JOB_IDS_MAX
 from perdure.engine.commands.apply_version import RUNS
 from perdure.node.access.authenticator import require_any_target
@@ -65,10 +69,14 @@ ROUTES = Routes("invocations")
 
 
 class JobSignal(msgspec.Struct):
-    """The name of a signal, and its value in base64."""
+    """The name of a signal, and its value in base64.
+
+    Each invocation receives a signal with the same name and `idempotency_key` only once.
+    """
 
     name: Annotated[str, msgspec.Meta(min_length=1)]
     value: bytes = b""
+    idempotency_key: Annotated[str, msgspec.Meta(min_length=1)] | None = None
 
 
 class JobRequest(msgspec.Struct, kw_only=True):
@@ -188,10 +196,14 @@ async def create_job(context: Context, request: Request) -> Response:
         failed_ids=[],
         started_by=request.caller.name,
     )
-    by_filter = partial(_read_matches, context, query, viewer)
+    read: ReadPage = partial(_read_matches, context, query, viewer)
+    if body.ids:
+        read = partial(_read_ids, context, body)
+    elif body.verb == "retry" and query is not None:
+        read = RetryPages(query, partial(_read_rows, context, viewer)).read
     job = Job(
         status,
-        partial(_read_ids, body.ids) if body.ids else by_filter,
+        read,
         partial(_apply, context, body, viewer),
         lambda: format_time(context.clock.now_ms()),
         partial(context.activity.change_feed.add, Topic("job", status.id)),
@@ -348,12 +360,41 @@ async def _apply(
     """Applies a job's verb to some invocations; returns the refused ones with the reason."""
     context.check_accepting()
     targets = [parse_invocation(id) for id in ids]
-    if body.signal is not None:  # the ids come from a list that only shows the viewer's own
-        outcome = await send_signal(context, body.signal.name, body.signal.value, targets)
+    if (signal := body.signal) is not None:  # the ids come from a list of the viewer's own
+        key = signal.idempotency_key
+        outcome = await send_signal(context, signal.name, signal.value, key, targets)
     else:
         outcome = await apply_verb(context, body.verb, body.deployment, targets, viewer)
-    skipped = [(each.invocation_id, None) for each in getattr(outcome, "skipped", ())]
-    return [*skipped, *((each.invocation_id, each.error) for each in outcome.failed)]
+    reasons: dict[str, str | None] = {}
+    if isinstance(outcome, BatchRetries):
+        reasons |= {each.invocation_id: None for each in outcome.skipped}
+        reasons |= await _find_unselected_callers(context, body, viewer, outcome.pending_callers)
+    return [*reasons.items(), *((each.invocation_id, each.error) for each in outcome.failed)]
+
+
+async def _find_unselected_callers(
+    context: Context, body: JobRequest, viewer: Caller | None, pending: Sequence[PendingCaller]
+) -> dict[str, str]:
+    """Returns what to do about each invocation that depends on a caller outside the job."""
+    if not pending:
+        return {}
+    criteria = filter_of(_list_request({RESULT.name: "failed", **body.filter}), 0)
+    callers = [parse_invocation(id) for id in {each.caller_id: None for each in pending}]
+    documents, _ = await read_by_id(context, callers, viewer)
+    ids, advice = set(body.ids), {}
+    for each in pending:
+        name = "that you can't access"
+        if (document := documents.get(each.caller_id)) is not None:
+            caller = as_invocation(document)
+            is_selected = caller.id in ids if ids else criteria.selects(caller)
+            if is_selected or outcome_shown(caller) in (None, "succeeded"):
+                continue
+            name = f"in {caller.service}/{caller.handler}"
+        advice[each.invocation_id] = (
+            f"a call is left for a failed caller {name} to repeat, but this job doesn't select "
+            "that caller: retry it too"
+        )
+    return advice
 
 
 async def _read_matches(
@@ -366,8 +407,18 @@ async def _read_matches(
     return Matches([_decode_row(row).id for row in page.invocations], page.cursor)
 
 
-async def _read_ids(ids: Sequence[str], cursor: str | None) -> Matches:
-    return Matches(ids, None)
+async def _read_ids(context: Context, body: JobRequest, cursor: str | None) -> Matches:
+    if body.verb != "retry":
+        return Matches(body.ids, None)
+    groups = await order_retries(context, [parse_invocation(id) for id in body.ids])
+    return Matches([format_invocation_id(id) for group in groups for id in group], None)
+
+
+async def _read_rows(
+    context: Context, viewer: Caller | None, query: dict[str, str], cursor: str | None
+) -> tuple[list[Invocation], str | None]:
+    page = await _read_page(context, query, viewer, cursor)
+    return [msgspec.json.decode(row, type=Invocation) for row in page.invocations], page.cursor
 
 
 async def _read_page(

@@ -1,61 +1,111 @@
-"""Retries failed invocations from the start, each of them at most once."""
+"""Retries failed invocations from the start, so that each of their calls is repeated once.
+
+A call is left to its caller if the caller's retry repeats it (``repeated_calls.py``). An invocation
+is skipped if that applies to all of its calls, and a batch is rerun with the remaining inputs.
+"""
 
 import msgspec
 
 from perdure.admin.api.http.context import Context
-from perdure.admin.api.http.parameters import parse_time
 from perdure.admin.api.invocations.actions import rerun
-from perdure.admin.api.invocations.invocation_json import Invocation, Outcome
-from perdure.admin.api.invocations.listing import read_by_id
-from perdure.core.errors import PartitionUnavailable
-from perdure.core.ids import (
-    InvocationId,
-    format_invocation_id,
-    parse_invocation_id,
-    partition_key_of,
+from perdure.admin.api.invocations.repeated_calls import (
+    NEVER,
+    Repetition,
+    calls_of,
+    combine,
+    find_repetition,
+    has_been_stopped,
 )
-from perdure.engine.tables.invocations import FROM_SERVICES, Completed
+from perdure.core.ids import InvocationId, partition_key_of
+from perdure.engine.invocations.shared_calls import find_summary, is_superseded
+from perdure.engine.tables.calls import HandlerCall
+from perdure.engine.tables.invocations import Completed
+from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.proto import service_pb2 as pb
+
+_RETRIED_BEFORE = "it has been retried before"
 
 
-async def retry(context: Context, target: InvocationId, deployment: str) -> InvocationId | str:
-    """Starts a failed invocation again. Returns the new run's id, or the reason to skip it.
+class Retry(msgspec.Struct, frozen=True):
+    """The outcome of a retry: a new run, or the reason why there is none.
+
+    ``caller_ids`` are the callers that still have to be retried, because calls were left to them.
+    """
+
+    target: InvocationId
+    run: InvocationId | None = None
+    skip_reason: str = ""
+    caller_ids: tuple[str, ...] = ()
+
+
+async def retry(context: Context, target: InvocationId, deployment: str) -> Retry:
+    """Starts a failed invocation again, unless it needs no retry.
 
     Raises:
-        PerdureError: as for ``rerun``.
+        PerdureError: As for ``rerun``, or the partition of a caller can't be read.
     """
-    row = context.gateway.store(partition_key_of(target)).invocations.get(target)
-    if row is not None and not isinstance(row, Completed):
-        return "it has not completed"
-    if row is not None and row.is_success:
-        return "it has succeeded"
-    if row is not None and row.rerun_as is None and await _has_failed_caller(context, row):
-        return "its caller has failed too, or has already been rerun"
-    fresh = await rerun(context, target, 0, deployment, is_retry=True)
-    return "it has been retried before" if fresh is None else fresh
+    store = context.gateway.store(partition_key_of(target))
+    row = store.invocations.get(target)
+    input, caller_ids = None, tuple[str, ...]()
+    if row is not None:
+        if not isinstance(row, Completed):
+            return Retry(target, skip_reason="it has not completed")
+        if row.is_success:
+            return Retry(target, skip_reason="it has succeeded")
+        if row.rerun_as is not None:
+            return Retry(target, skip_reason=_RETRIED_BEFORE)
+        repeated, is_all = await _find_repeated_calls(context, target, row)
+        caller_ids = combine([*repeated.values()]).caller_ids
+        if is_all and caller_ids:
+            reason = "retrying its caller repeats the call, so the caller has to be retried"
+            return Retry(target, None, reason, caller_ids)
+        if is_all:
+            return Retry(target, skip_reason="a rerun of its caller has repeated the call")
+        if is_superseded(store, target, row.spec):
+            return Retry(target, skip_reason="a newer call with its unique key has replaced it")
+        input = _input_without(store, target, [each.span for each in repeated if each.span])
+    run = await rerun(context, target, 0, deployment, is_retry=True, input=input)
+    return Retry(target, run, "" if run else _RETRIED_BEFORE, caller_ids)
 
 
-async def _has_failed_caller(context: Context, row: Completed) -> bool:
-    """Returns whether a direct or indirect caller has failed, or is a workflow that was rerun."""
-    source, created_at_ms = row.spec.source, row.spec.created_at_ms
-    caller = source.invocation if source.kind in FROM_SERVICES else None
-    seen: set[InvocationId] = set()  # ids that follow from keys may be used again
-    while caller is not None and caller not in seen:
-        seen.add(caller)
-        rows, unread = await read_by_id(context, [caller], None)
-        if unread:
-            raise PartitionUnavailable("the partition of its caller can't be read at the moment")
-        caller_row = rows.get(format_invocation_id(caller))
-        if caller_row is None:
-            return False
-        shown = (
-            caller_row
-            if isinstance(caller_row, Invocation)
-            else msgspec.convert(caller_row, Invocation)
-        )
-        if isinstance(shown.result, Outcome) and shown.result.kind != "success":
-            return True
-        if shown.invoked_by == "restart_as_new":
-            return parse_time(shown.created_at) > created_at_ms
-        is_called = shown.invoked_by == "service" and isinstance(shown.invoked_by_id, str)
-        caller = parse_invocation_id(str(shown.invoked_by_id)) if is_called else None
-    return False
+async def _find_repeated_calls(
+    context: Context, target: InvocationId, row: Completed
+) -> tuple[dict[HandlerCall, Repetition], bool]:
+    """Returns the calls to leave to their callers, and whether those are all of the calls."""
+    store = context.gateway.store(partition_key_of(target))
+    calls, is_all = calls_of(context, target, row)
+    summary, is_stopped = find_summary(store, target), has_been_stopped(store, target)
+    # Calls can be separated only while each has its own part of the input.
+    is_divisible = (
+        summary is not None
+        and summary.accepted_lsn == row.spec.accepted_lsn
+        and any(call.span for call in calls)
+    )
+    repeated: dict[HandlerCall, Repetition] = {}
+    for call in calls if is_all or is_divisible else ():
+        repetition = await find_repetition(context, call, row, is_stopped)
+        if repetition != NEVER:
+            repeated[call] = repetition
+        elif is_divisible:
+            is_all = False
+        else:
+            return {}, False
+    return repeated, is_all
+
+
+def _input_without(
+    store: PartitionStore, target: InvocationId, spans: list[tuple[int, int]]
+) -> bytes | None:
+    """Returns the input of a batch without some of its parts, or None to leave it unchanged."""
+    entry = store.journal.get(target, index_suffix(0)) if spans else None
+    if entry is None:
+        return None
+    array = pb.InputCommandMessage.FromString(entry.payload).value.content
+    parts, position = [], len(b"[")
+    for start, end in sorted(spans):
+        if start < end:
+            parts.append(array[position:start])
+            position = end
+    parts.append(array[position : -len(b"]")])
+    return b"[" + b",".join(filter(None, (part.strip(b",") for part in parts))) + b"]"

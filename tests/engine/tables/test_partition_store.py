@@ -356,7 +356,7 @@ def test_table_numbers_are_stable() -> None:
     later |= {"schedules": 28, "schedule_runs": 29, "schedule_times": 30}
     later |= {"sources": 36, "parked": 37}
     later |= {"invoked_order": 38, "invoked_counts": 39}
-    later |= {"gathering": 40, "gathered": 41, "joined": 42}
+    later |= {"gathering": 40, "gathered": 41, "joined": 42, "calls": 57}
     later |= {"chunks": 44, "chunk_counts": 45, "chunk_roots": 46}
     later |= {"outcomes": 51, "late_awakeables": 52, "awakeable_forwards": 53, "initial_state": 54}
     numbers = {name: number for number, name in enumerate(first)} | later

@@ -25,6 +25,7 @@ VALUES = {
     "handler": "echo",
     "key": "us-1",
     "invocation": format_invocation_id(UNKNOWN),
+    "call": format_invocation_id(UNKNOWN),
     "awakeable": format_awakeable_id(UNKNOWN, 17),
 }
 # The stream of events doesn't end by itself, unless the topics are unknown.

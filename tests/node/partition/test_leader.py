@@ -10,10 +10,11 @@ from tests.sim.simulated_node import HEALED, NodeLife, SimulatedNode
 
 from perdure.core.errors import PerdureError, ReadOnly
 from perdure.core.ids import make_invocation_id, partition_of
-from perdure.engine.commands.actions import Existing, LeaderAnnounced, Outcome
+from perdure.engine.commands.actions import Existing, LeaderAnnounced, Outcome, Rejected
 from perdure.engine.commands.commands import AdoptRules, Invoke, Kill, TrimOutbox
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.outcomes import KILLED
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import (
     Completed,
     FlowControl,
@@ -24,6 +25,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.pools import home_key
 from perdure.engine.tables.ruleset import Rule, rule_key
+from perdure.engine.tables.unique import OnConflict
 from perdure.node.partition.leader import Leader
 from perdure.node.runtime.interfaces import RuntimeOptions
 
@@ -138,6 +140,31 @@ def test_client_learns_that_its_undecided_call_was_killed() -> None:
         return outcomes
 
     assert run(1, work) == [Existing(0, KILLED, 0, is_repeat=True)]
+
+
+def test_client_that_joins_an_undecided_call_is_rejected_with_it() -> None:
+    async def work(loop: SimLoop) -> list[Outcome]:
+        life = NodeLife(SimulatedNode(1), HEALED, loop)
+        await life.boot()
+        partitions, outcomes = life.host.partitions, list[Outcome]()
+        rules = AdoptRules(9, ((rule_key("@a"), Rule(0, queue=0)),), ())
+        for partition in partitions:
+            partition.leader.propose(rules, 0, _ignore)
+        number = (partition_of(home_key("@a"), len(partitions)) + 1) % len(partitions)
+        key = number * ((1 << 64) // len(partitions)) + 1
+        target, source = Target("S", "go", None, HandlerKind.SERVICE), Source(SourceKind.INGRESS)
+        flow = FlowControl("", pools=("@a",))
+        options = CoalescingOptions(b"key", 0, 0, 0, on_conflict=OnConflict.JOIN)
+        await asyncio.sleep(0.1)
+        for uuid in (1, 2, 2):
+            id = make_invocation_id(key, uuid)
+            call = Invoke(id, target, source, None, 0, None, 0, 0, b"", flow, options)
+            partitions[number].leader.propose(call, key, outcomes.append)
+        await asyncio.sleep(1)
+        await life.host.close()
+        return outcomes
+
+    assert run(1, work) == [Rejected("@a", "@a", 0)] * 3
 
 
 def _ignore(outcome: Outcome) -> None:

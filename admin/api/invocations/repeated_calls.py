@@ -1,0 +1,262 @@
+"""Determines whether a call has been or will be repeated by the retry of a caller.
+
+Only the leader of the caller's partition can tell, so other nodes query it over an internal route.
+"""
+
+from collections.abc import Iterator
+from typing import Any, Literal
+from urllib.parse import urlencode
+
+import msgspec
+
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
+from perdure.admin.api.http.json_types import format_time
+from perdure.admin.api.http.requests import Request, parse_invocation
+from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
+from perdure.engine.invocations.shared_calls import call_in, find_summary, is_superseded
+from perdure.engine.outcomes import outcome_of
+from perdure.engine.tables.calls import CALLER, REPEATED, HandlerCall
+from perdure.engine.tables.invocations import (
+    FROM_SERVICES,
+    Completed,
+    HandlerKind,
+    Invocation,
+    InvocationOutcome,
+    SourceKind,
+)
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.access.permissions import Permission
+from perdure.proto.frames import MessageType, is_command
+from perdure.proto.journal_commands import decode_entry
+
+# Limits on the callers that are examined for one invocation: how many direct ones (a full batch),
+# and how many levels up. Beyond them, the invocation is retried itself.
+_CALLS_MAX = 1_000
+_DEPTH_MAX = 32
+_PATH = "/internal/invocations/{id}/repeats/{call}"
+_CALL_COMMANDS = (MessageType.CALL_COMMAND, MessageType.ONE_WAY_CALL_COMMAND)
+
+HANDLER = parameters.text("handler", "The handler that was called, as `Service/handler`.")
+CALLED_AT = parameters.time("called_at", "When the callee was created.")
+CALLER_LSN = parameters.Parameter(
+    "caller_lsn", {"type": "integer", "description": "The calling run, if known."}, int, 0
+)
+IS_STOPPED = parameters.flag("is_stopped", "Whether the callee was cancelled or killed.")
+DEPTH = parameters.number("depth", "The number of callers below this one.", 0, _DEPTH_MAX, 0)
+ROUTES = Routes("invocations")
+
+
+class Repetition(msgspec.Struct, frozen=True):
+    """Whether a caller repeats a call. If that is `pending`, `caller_ids` have to be retried."""
+
+    state: Literal["never", "pending", "done"]
+    caller_ids: tuple[str, ...] = ()
+
+
+NEVER, DONE = Repetition("never"), Repetition("done")
+
+
+class _Query(msgspec.Struct, frozen=True):
+    """A call, and the query parameters that describe it."""
+
+    call: HandlerCall
+    handler: str
+    called_at_ms: int
+    is_stopped: bool
+    depth: int
+
+
+@ROUTES.add(
+    "GET",
+    _PATH,
+    permission=Permission.LOOK,
+    routing=by_invocation,
+    query=(HANDLER, CALLED_AT, CALLER_LSN, IS_STOPPED, DEPTH),
+    errors=(400, 503),
+)
+async def get_call_repetition(context: Context, request: Request) -> Repetition:
+    """Check whether retrying an invocation repeats one of its calls. Used by bulk retries."""
+    caller, id = (parse_invocation(request.parameters[name]) for name in ("id", "call"))
+    query = _Query(
+        HandlerCall(id, caller, request.get(CALLER_LSN)),
+        request.get(HANDLER) or "",
+        request.get(CALLED_AT) or 0,
+        request.get(IS_STOPPED),
+        request.get(DEPTH),
+    )
+    return await _examine_caller(context, query)
+
+
+def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[HandlerCall], bool]:
+    """Returns an invocation's calls that a caller could repeat, and whether it has no others."""
+    store = context.gateway.store(partition_key_of(id))
+    spec, summary = row.spec, find_summary(store, id)
+    if summary is not None:
+        rows = store.calls.scan_from(id, CALLER, _CALLS_MAX + 1)
+        calls = [call for _, call in rows if isinstance(call, HandlerCall)]
+        return calls[:_CALLS_MAX], 0 < len(calls) <= _CALLS_MAX and not summary.has_other_calls
+    caller = spec.source.invocation if spec.source.kind in FROM_SERVICES else None
+    # A second call with the same workflow key or idempotency key doesn't start anything.
+    has_fixed_id = spec.target.kind == HandlerKind.WORKFLOW_RUN or spec.idempotency_key is not None
+    # Before apply version 7, nothing records the other calls of a shared invocation.
+    rule = context.registry.catalogue.coalescing_rule(spec.target.service, spec.target.handler)
+    may_be_shared = bool(spec.unique) or (rule is not None and spec.sink is None)
+    if caller is None or has_fixed_id or may_be_shared:
+        return [], False
+    return [HandlerCall(id, caller, spec.sink.accepted_lsn if spec.sink else 0)], True
+
+
+async def find_repetition(
+    context: Context, call: HandlerCall, callee: Invocation, is_stopped: bool, depth: int = 0
+) -> Repetition:
+    """Returns whether a direct or indirect caller repeats a call.
+
+    ``is_stopped`` means that the callee was cancelled or killed. Only then does a caller count that
+    was also cancelled or killed, since an operator who retries one will select the other too.
+
+    Raises:
+        PerdureError: The partition of a caller can't be read.
+    """
+    handler, called_at_ms = callee.spec.target.handler_name(), callee.spec.created_at_ms
+    partition = partition_of(partition_key_of(call.caller), context.gateway.partition_count)
+    if context.forwarder.is_local(partition):
+        query = _Query(call, handler, called_at_ms, is_stopped, depth)
+        return await _examine_caller(context, query)
+    path = _PATH.format(id=format_invocation_id(call.caller), call=format_invocation_id(call.id))
+    values = {
+        HANDLER.name: handler,
+        CALLED_AT.name: format_time(called_at_ms),
+        CALLER_LSN.name: call.caller_lsn,
+        IS_STOPPED.name: str(is_stopped).lower(),
+        DEPTH.name: depth,
+    }
+    request = ForwardRequest(partition, "GET", f"{path}?{urlencode(values)}", None, None, b"")
+    document = await context.forwarder.query_leader(request, wait_for_leader=True)
+    return msgspec.convert(document, Repetition)
+
+
+def combine(repetitions: list[Repetition]) -> Repetition:
+    """Returns the repetition of a group of calls, which requires that each one is repeated."""
+    if NEVER in repetitions:
+        return NEVER
+    callers = dict.fromkeys(id for each in repetitions for id in each.caller_ids)
+    return Repetition("pending", tuple(callers)) if callers else DONE
+
+
+def has_been_stopped(store: PartitionStore, id: InvocationId) -> bool:
+    """Returns whether an invocation has ended because it was cancelled or killed."""
+    row = store.invocations.get(id)
+    outcome = outcome_of(row, store.results.get(id)) if isinstance(row, Completed) else None
+    return outcome in (InvocationOutcome.CANCELLED, InvocationOutcome.KILLED)
+
+
+async def _examine_caller(context: Context, query: _Query) -> Repetition:
+    caller = query.call.caller
+    store = context.gateway.store(partition_key_of(caller))
+    row = store.invocations.get(caller)
+    if row is None:
+        return NEVER
+    own = _by_own_retry(store, row, query)
+    calls, has_no_others = calls_of(context, caller, row)
+    if own == DONE or not has_no_others or query.depth == _DEPTH_MAX:
+        return own
+    if isinstance(row, Completed) and row.rerun_as is not None and own != NEVER:
+        return own
+    # If the caller is itself called again, it starts from its first input and repeats everything.
+    repetitions = []
+    for call in calls:
+        repetition = await find_repetition(context, call, row, query.is_stopped, query.depth + 1)
+        if repetition == NEVER:
+            return own
+        repetitions.append(repetition)
+    return combine(repetitions)
+
+
+def _by_own_retry(store: PartitionStore, row: Invocation, query: _Query) -> Repetition:
+    """Returns whether a rerun of the direct caller repeats a call."""
+    caller = query.call.caller
+    if isinstance(row, Completed) and row.is_success and row.rerun_as is None and not row.spec.run:
+        return NEVER
+    reruns = list(_reruns(store, row))
+    kept = min((_kept_commands(each) for _, each in reruns), default=None)
+    number = _command_number(store, row, query, needs_number=bool(kept))
+    if number is not None:
+        is_discarded = kept is not None and number > kept
+    elif not (is_discarded := _is_discarded_in_place(store, row, query)):
+        return NEVER  # the caller has continued as new
+    latest_id, latest = reruns[-1] if reruns else (caller, row)
+    if not isinstance(latest, Completed) or latest.is_success:
+        return DONE if is_discarded else NEVER
+    if _can_retry(store, latest_id, latest, query):
+        return Repetition("pending", (format_invocation_id(latest_id),))
+    # The rerun may have been stopped before it got as far as the call.
+    return DONE if is_discarded and _has_called(store, latest_id, query.handler) else NEVER
+
+
+def _reruns(
+    store: PartitionStore, row: Invocation | None
+) -> Iterator[tuple[InvocationId, Invocation | None]]:
+    """Yields an invocation's rerun, the rerun of that, and so on. The last may have expired."""
+    while isinstance(row, Completed) and (id := row.rerun_as) is not None:
+        row = store.invocations.get(id)
+        yield id, row
+
+
+def _kept_commands(rerun: Invocation | None) -> int:
+    run = rerun.spec.run if rerun is not None else None
+    return run.retained[-1].last_command if run is not None and run.retained else 0
+
+
+def _command_number(
+    store: PartitionStore, row: Invocation, query: _Query, *, needs_number: bool
+) -> int | None:
+    """Returns the number of the call's command in the caller's latest run, if it is part of it.
+
+    Without ``needs_number``, any number may be returned if that avoids reading the journal.
+    """
+    call, spec = query.call, row.spec
+    if call.caller_lsn:
+        is_in_run = call.caller_lsn == spec.accepted_lsn
+    else:
+        is_in_run = spec.run is None and spec.created_at_ms <= query.called_at_ms
+    if is_in_run and not needs_number:
+        return 1
+    if call.caller_lsn and not is_in_run and not _kept_commands(row):
+        return None
+    number = -1
+    for _, entry in store.journal.scan(call.caller):
+        number += is_command(entry.type)
+        if call_in(entry) == call.id:
+            return number
+    return None
+
+
+def _is_discarded_in_place(store: PartitionStore, row: Invocation, query: _Query) -> bool:
+    """Returns whether a call was in a run that a rerun has replaced under the same id."""
+    spec, call = row.spec, query.call
+    if store.calls.get(call.caller, REPEATED) is not None:
+        return store.calls.get(call.caller, REPEATED + call.id) is not None
+    # Before apply version 7, only workflows were rerun like that, and they left no such record.
+    is_workflow = spec.target.kind == HandlerKind.WORKFLOW_RUN
+    is_rerun = is_workflow and spec.source.kind == SourceKind.RESTART
+    return is_rerun and query.called_at_ms < spec.created_at_ms
+
+
+def _can_retry(store: PartitionStore, id: InvocationId, row: Completed, query: _Query) -> bool:
+    return (
+        row.progress.journal_length > 0
+        and (query.is_stopped or not has_been_stopped(store, id))
+        and not is_superseded(store, id, row.spec)
+    )
+
+
+def _has_called(store: PartitionStore, id: InvocationId, handler: str) -> bool:
+    """Returns whether a run has called a handler, not counting the calls that it has kept."""
+    for _, entry in store.journal.scan(id):
+        if entry.type in _CALL_COMMANDS and entry.call is not None:
+            message: Any = decode_entry(entry.type, entry.payload)
+            if f"{message.service_name}/{message.handler_name}" == handler:
+                return True
+    return False

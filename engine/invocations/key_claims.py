@@ -1,0 +1,67 @@
+"""Ties an idempotency key to the first unique key with which a client has used it.
+
+A service's call with a unique key goes to the partition of that key, so two calls with the same
+idempotency key but different unique keys would never meet. The ingress therefore first claims the
+idempotency key in the partition to which a plain call with that key would go.
+
+A claim is given up only if its call is unknown, and is too old for the call to be on its way.
+"""
+
+from msgspec.structs import replace
+
+from perdure.core.ids import InvocationId
+from perdure.core.limits import ROUTE_TIMEOUT_MS
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import Accepted, Existing
+from perdure.engine.commands.commands import ClaimKey
+from perdure.engine.invocations.admission import describe_existing
+from perdure.engine.invocations.shared_calls import expire_call, find_joined
+from perdure.engine.tables.calls import CLAIM, KeyClaim
+from perdure.engine.tables.timers import TimerKind
+
+# Comfortably longer than a node keeps trying to deliver a call.
+_IN_TRANSIT_MS = 120_000
+assert _IN_TRANSIT_MS > 2 * ROUTE_TIMEOUT_MS
+
+
+def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing | None:
+    """Applies a step of a claim. See ``ClaimKey`` for the outcomes."""
+    if command.is_lookup:
+        return _look_up(context, command)
+    calls, key = context.store.calls, command.key
+    claim = calls.get(key, CLAIM)
+    if isinstance(claim, KeyClaim) and claim.call != command.call:
+        is_in_transit = context.now_ms < claim.claimed_at_ms + _IN_TRANSIT_MS
+        if is_in_transit or claim.call != command.previous:
+            return Accepted(0, claim.call)
+    if command.call is None:
+        calls.delete(key, CLAIM)
+        return None
+    interval_ms = max(command.retention_ms, _IN_TRANSIT_MS)
+    calls.put(key, CLAIM, KeyClaim(command.call, context.now_ms, interval_ms))
+    if claim is None:
+        context.set_timer(context.now_ms + interval_ms, TimerKind.FORGET_CALL, key, context.lsn)
+    return Accepted(0, command.call)
+
+
+def on_call_timer(context: ApplyContext, id: InvocationId) -> None:
+    """Checks whether a call or a claim still has to be remembered."""
+    claim = context.store.calls.get(id, CLAIM)
+    if isinstance(claim, KeyClaim):
+        context.send(claim.call, ClaimKey(id, None, claim.call, is_lookup=True))
+        at_ms = context.now_ms + claim.check_interval_ms
+        context.set_timer(at_ms, TimerKind.FORGET_CALL, id, context.lsn)
+    else:
+        expire_call(context, id)
+
+
+def _look_up(context: ApplyContext, command: ClaimKey) -> Existing | None:
+    assert command.previous is not None
+    store = context.store
+    invocation = find_joined(store, command.previous) or command.previous
+    row = store.invocations.get(invocation)
+    if row is not None:
+        return replace(describe_existing(store, invocation, row), run=invocation)
+    if command.call is None:
+        context.send(command.key, replace(command, is_lookup=False))
+    return None

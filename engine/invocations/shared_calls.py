@@ -1,0 +1,211 @@
+"""Accounts for the calls that share a unique, debounced or batched invocation.
+
+A call that joins an invocation has no row in ``invocations``, so ``joined`` maps its ID to that
+invocation. An entry is valid for exactly as long as the invocation exists. Timers delete entries
+some time after that, so that purging an invocation takes constant time however many calls it had.
+"""
+
+from hashlib import blake2b
+
+from msgspec.structs import replace
+
+from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId, parse_invocation_id
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.apply_version import ACCOUNTED_CALLS
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.transition_types import Removal, RerunHandover, Termination
+from perdure.engine.tables.calls import (
+    CALLER,
+    REPEATED,
+    SUMMARY,
+    CallSummary,
+    HandlerCall,
+    Mark,
+)
+from perdure.engine.tables.coalescing import CoalescingOptions
+from perdure.engine.tables.invocations import FROM_SERVICES, Completed, Spec
+from perdure.engine.tables.journal import Entry
+from perdure.engine.tables.keys import PARTITION_KEY_BYTES
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.timers import TimerKind
+from perdure.engine.tables.unique import OnConflict
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType
+
+# Minimum interval at which an entry of an unfinished invocation is checked, to limit the records.
+_RECHECK_MS_MIN = 3_600_000
+_LSN_BYTES = 8
+
+
+def record_call(
+    context: ApplyContext,
+    command: Invoke,
+    options: CoalescingOptions,
+    invocation: InvocationId,
+    input_number: bytes = b"",
+) -> None:
+    """Records a call that has created or joined an invocation.
+
+    ``input_number`` is the suffix of the call's row in ``coalesced_inputs``, if it has one.
+    """
+    store, is_first = context.store, invocation == command.id
+    if store.apply_version < ACCOUNTED_CALLS:
+        # A unique invocation leaves no row if it is replaced before it starts.
+        if options.repeatable_ms and (options.on_conflict or not is_first):
+            store.joined.put(command.id, invocation)
+            _expire_after(context, command.id, options.repeatable_ms)
+        return
+    summary = find_summary(store, invocation)
+    if is_first:
+        is_replacing, superseded = options.on_conflict == OnConflict.REPLACE, None
+        if options.on_conflict:
+            superseded = _set_latest(context, invocation, options.group, is_replacing)
+        summary = CallSummary(context.lsn, False, is_replacing, superseded)
+        store.calls.put(invocation, SUMMARY, summary)
+    elif options.repeatable_ms:
+        store.joined.put(command.id, InvocationId(invocation + _generation(store, invocation)))
+        _expire_after(context, command.id, options.repeatable_ms)
+    if summary is None:
+        return
+    caller = command.source.invocation if command.source.kind in FROM_SERVICES else None
+    if caller is not None and options.notified is not None and command.idempotency_key is None:
+        call = HandlerCall(command.id, caller, options.notified.accepted_lsn)
+        store.calls.put(invocation, CALLER + (input_number or command.id), call)
+    elif not summary.has_other_calls:
+        store.calls.put(invocation, SUMMARY, replace(summary, has_other_calls=True))
+
+
+def find_joined(store: PartitionStore, call: InvocationId) -> InvocationId | None:
+    """Returns the invocation that a call has joined, or None if a repeat counts as a new call."""
+    entry = store.joined.get(call)
+    if entry is None or store.apply_version < ACCOUNTED_CALLS:
+        return entry
+    invocation = InvocationId(entry[:INVOCATION_ID_BYTES])
+    exists = store.invocations.get(invocation) is not None
+    return invocation if exists and entry == invocation + _generation(store, invocation) else None
+
+
+def expire_call(context: ApplyContext, call: InvocationId) -> None:
+    """Deletes a call's entry when its timer fires, or waits longer if the entry is still valid."""
+    store = context.store
+    invocation = find_joined(store, call) if store.apply_version >= ACCOUNTED_CALLS else None
+    row = store.invocations.get(invocation) if invocation is not None else None
+    if row is None:
+        store.joined.delete(call)
+        return
+    retention_ms = row.spec.completion_retention_ms
+    if isinstance(row, Completed):
+        # The extra millisecond orders this timer after the one that purges the invocation.
+        remaining_ms = max(row.completed_at_ms + retention_ms - context.now_ms, 0)
+        _expire_after(context, call, remaining_ms + 1)
+    else:
+        _expire_after(context, call, max(retention_ms, _RECHECK_MS_MIN))
+
+
+def forget_unless_retained(end: Termination) -> None:
+    """Deletes what is known about the calls of an invocation that leaves no record."""
+    if not end.is_retained:
+        _forget(end.context, end.id, end.spec)
+
+
+def forget(removal: Removal) -> None:
+    """Deletes what is known about an invocation's calls, which frees their idempotency keys."""
+    record = removal.record
+    if record is not None and (record.progress.has_attachers or record.spec.run is not None):
+        _forget(removal.context, removal.id, removal.spec)
+
+
+def _forget(context: ApplyContext, invocation: InvocationId, spec: Spec) -> None:
+    store = context.store
+    if store.apply_version < ACCOUNTED_CALLS:
+        return
+    summary = find_summary(store, invocation)
+    store.calls.clear(invocation)
+    if not spec.unique or summary is None:
+        return
+    key = _latest_key(invocation, spec.unique)
+    if store.joined.get(key) not in (invocation, None):
+        return
+    store.joined.delete(key)
+    # A call that a pool has rejected never existed, so it has superseded nothing.
+    previous = summary.superseded if context.refusal is not None else None
+    if previous is not None and store.invocations.get(previous) is not None:
+        store.joined.put(key, previous)
+
+
+def find_summary(store: PartitionStore, invocation: InvocationId) -> CallSummary | None:
+    """Returns the summary of an invocation's calls, or None if they weren't recorded."""
+    summary = store.calls.get(invocation, SUMMARY)
+    return summary if isinstance(summary, CallSummary) else None
+
+
+def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -> bool:
+    """Returns whether a ``replace`` call has been followed by a newer one with its unique key."""
+    summary = find_summary(store, invocation)
+    if summary is None or not summary.is_replacing:
+        return False
+    return store.joined.get(_latest_key(invocation, spec.unique)) != invocation
+
+
+def hand_over(rerun: RerunHandover) -> None:
+    """Records what a bulk retry must know about a rerun and the calls that it will repeat."""
+    context, store = rerun.context, rerun.context.store
+    if rerun.new_id == rerun.id:
+        _record_repeated_calls(store, rerun.id, rerun.journal[rerun.command.cut :])
+    elif rerun.spec.unique:  # it takes the original's place as the latest one with its key
+        summary = find_summary(store, rerun.id)
+        is_replacing = summary is not None and summary.is_replacing
+        store.calls.put(rerun.new_id, SUMMARY, CallSummary(context.lsn, True, is_replacing))
+        _set_latest(context, rerun.new_id, rerun.spec.unique, is_replacing)
+
+
+def _record_repeated_calls(
+    store: PartitionStore, invocation: InvocationId, discarded: list[Entry]
+) -> None:
+    """Records the calls in the journal entries that a rerun under the same id discards.
+
+    Afterwards, nothing else distinguishes them from calls made before ``continue_as_new``.
+    """
+    store.calls.put(invocation, REPEATED, Mark())
+    for entry in discarded:
+        if (call := call_in(entry)) is not None:
+            store.calls.put(invocation, REPEATED + call, Mark())
+
+
+def call_in(entry: Entry) -> InvocationId | None:
+    """Returns the ID of the call that a journal entry makes or reports, if any."""
+    if entry.call is not None:
+        return entry.call.child
+    if entry.type != MessageType.CALL_INVOCATION_ID_COMPLETION:
+        return None
+    text = pb.NotificationMessage.FromString(entry.payload).invocation_id
+    return parse_invocation_id(text) if text else None
+
+
+def _generation(store: PartitionStore, invocation: InvocationId) -> bytes:
+    """Returns what distinguishes an invocation from an earlier one with the same ID."""
+    summary = find_summary(store, invocation)
+    return summary.accepted_lsn.to_bytes(_LSN_BYTES) if summary and summary.accepted_lsn else b""
+
+
+def _expire_after(context: ApplyContext, call: InvocationId, delay_ms: int) -> None:
+    context.set_timer(context.now_ms + delay_ms, TimerKind.FORGET_CALL, call, context.lsn)
+
+
+def _set_latest(
+    context: ApplyContext, invocation: InvocationId, unique_key: bytes, is_replacing: bool
+) -> InvocationId | None:
+    """Records the latest invocation with a unique key. Returns the one that it supersedes."""
+    joined, key = context.store.joined, _latest_key(invocation, unique_key)
+    previous = joined.get(key)
+    if is_replacing:
+        joined.put(key, invocation)
+    elif previous is not None:
+        joined.delete(key)
+    return previous
+
+
+def _latest_key(invocation: InvocationId, unique_key: bytes) -> InvocationId:
+    """Returns the key in ``joined`` for the latest invocation with a unique key."""
+    digest = blake2b(unique_key, digest_size=INVOCATION_ID_BYTES - PARTITION_KEY_BYTES).digest()
+    return InvocationId(invocation[:PARTITION_KEY_BYTES] + digest)

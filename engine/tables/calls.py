@@ -1,0 +1,68 @@
+"""What is known about the calls of an invocation, for as long as the invocation is retained.
+
+| table | key | row |
+| --- | --- | --- |
+| ``calls`` | id, ``SUMMARY`` | ``CallSummary`` of a unique, debounced or batched invocation |
+| | id, ``CALLER``, call ID or input number | ``HandlerCall`` |
+| | id, ``REPEATED``, call ID | ``Mark``: a rerun of this workflow makes the call again |
+| | id, ``SIGNAL``, digest of an idempotency key | ``Mark``: the signal has been delivered |
+| | ID derived from an idempotency key, ``CLAIM`` | ``KeyClaim``, which has no invocation |
+
+Only an invocation with ``has_attachers``, or with more than one run, can have rows.
+"""
+
+import msgspec
+
+from perdure.core.ids import InvocationId
+
+SUMMARY = b"a"
+CALLER = b"c"
+CLAIM = b"k"
+REPEATED = b"r"
+SIGNAL = b"s"
+
+
+class CallSummary(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
+    """Describes an invocation that calls can share. It is absent before apply version 7.
+
+    Attributes:
+        accepted_lsn: The LSN of the first run, which distinguishes invocations with the same ID.
+        has_other_calls: Some calls have no ``HandlerCall``, so no caller's retry repeats them.
+        is_replacing: The first call had a unique key with ``replace``.
+        superseded: The replacing invocation that was the latest with that key until this one.
+    """
+
+    accepted_lsn: int
+    has_other_calls: bool = False
+    is_replacing: bool = False
+    superseded: InvocationId | None = None
+
+
+class HandlerCall(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
+    """A call that a retry of the calling handler would repeat.
+
+    Attributes:
+        id: The ID under which the caller's journal has recorded the call.
+        caller_lsn: The ``accepted_lsn`` of the calling run, or 0 if it is unknown.
+        span: The range of bytes that the call has contributed to the input of a batch.
+    """
+
+    id: InvocationId
+    caller: InvocationId
+    caller_lsn: int
+    span: tuple[int, int] | None = None
+
+
+class Mark(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
+    """A row whose key is all that matters."""
+
+
+class KeyClaim(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
+    """The call with a unique key that an idempotency key belongs to."""
+
+    call: InvocationId
+    claimed_at_ms: int
+    check_interval_ms: int
+
+
+CallRow = CallSummary | HandlerCall | Mark | KeyClaim

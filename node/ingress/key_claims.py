@@ -1,0 +1,51 @@
+"""Submits a call that has both a unique key and an idempotency key of the client's choice.
+
+``engine/invocations/key_claims.py`` explains why the idempotency key has to be claimed first.
+"""
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from perdure.core.errors import Conflict
+from perdure.core.hashing import idempotent_invocation_id
+from perdure.core.ids import InvocationId
+from perdure.engine.commands.actions import Accepted, Outcome
+from perdure.engine.commands.commands import ClaimKey, Command, Invoke
+from perdure.node.ingress.pending_requests import Pending, PendingCall, PendingSend
+
+Propose = Callable[[Command, InvocationId, Pending, Callable[[Outcome], None]], None]
+
+
+def claim_and_invoke(call: Invoke, pending: PendingCall | PendingSend, propose: Propose) -> None:
+    """Submits the call, or responds with the invocation that its idempotency key has led to."""
+    assert call.idempotency_key is not None
+    target = call.target
+    key = idempotent_invocation_id(target.service, None, target.handler, call.idempotency_key)
+
+    def on_claimed(claim: ClaimKey, outcome: Outcome) -> None:
+        assert isinstance(outcome, Accepted) and outcome.run is not None
+        if outcome.run == call.id:
+            propose(call, call.id, pending, pending.on_applied)
+        elif claim.previous is None:
+            lookup = replace(claim, previous=outcome.run, is_lookup=True)
+            propose(lookup, outcome.run, pending, lambda earlier: on_looked_up(lookup, earlier))
+        else:
+            pending.id = None
+            pending.reject(
+                Conflict(
+                    "the idempotency key has just been used with a different unique key: use "
+                    "another idempotency key, or retry in two minutes"
+                )
+            )
+
+    def on_looked_up(lookup: ClaimKey, earlier: Outcome) -> None:
+        if earlier is None:
+            submit(replace(lookup, is_lookup=False))
+        else:
+            pending.on_applied(earlier)
+
+    def submit(claim: ClaimKey) -> None:
+        propose(claim, key, pending, lambda outcome: on_claimed(claim, outcome))
+
+    submit(ClaimKey(key, call.id, retention_ms=call.completion_retention_ms))
