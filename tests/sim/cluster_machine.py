@@ -21,12 +21,13 @@ from tests.sim.service import SimService
 from tests.sim.service_link import Cable, Hop, LinkedService
 from tests.sim.simulated_node import CAPACITY, PARTITIONS, SIZES
 
-from perdure.cluster.control.membership import join
+from perdure.cluster.control.membership import Joined, join
 from perdure.cluster.protocol.handshake import ClusterIdentity
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import Addresses, NodeMeta, NodeRole
 from perdure.cluster.protocol.node_start import NodeProfile
 from perdure.cluster.transport.fabric import Fabric
+from perdure.core.entropy import Entropy
 from perdure.core.errors import DiskFull, MetadataUnavailable, PartitionUnavailable, PerdureError
 from perdure.core.ids import InvocationId
 from perdure.core.task_supervisor import Supervisor
@@ -169,26 +170,7 @@ class ClusterLife:
         """Starts the node as in production, until it takes part in the cluster."""
         world, machine = self.world, self.machine
         entropy = SimEntropy(dice := random.Random(world.dice.getrandbits(64)))
-        profile = NodeProfile(
-            name=machine.name,
-            addresses=Addresses(fabric=machine.host),
-            zone=machine.zone,
-            roles=tuple(NodeRole),
-            software="sim",
-            incarnation=entropy.bits(60),
-            new_disk_uuid=f"{entropy.bits(128):032x}",
-        )
-        joined = await join(
-            world.registers, machine.disk, "sim", profile, _is_never_running, entropy
-        )
-        identity = identity_of(joined)
-        self.fabric = Fabric(
-            me=joined.peer(),
-            cluster=ClusterIdentity(name="sim", fingerprint=identity.fingerprint, secret=None),
-            network=self.host_network,
-            entropy=entropy,
-            supervisor=self.supervisor,
-        )
+        joined = await self.join_cluster(entropy, "sim")
         catalogue = world.make_catalogue()
         caller = world.make_caller(self, dice) or self._service(dice)
         ports = RuntimePorts(
@@ -220,11 +202,36 @@ class ClusterLife:
             ),
         )
         options = RuntimeOptions(slots=4, software="sim", apply_version=machine.apply_version)
-        self.host = ClusterRuntime(identity, ports, options, cluster)
+        self.host = ClusterRuntime(identity_of(joined), ports, options, cluster)
         self.has_opened = True
         await self.host.open()
         world.on_opened(self)
         self.is_up = True
+
+    async def join_cluster(self, entropy: Entropy, software: str) -> Joined:
+        """Registers this process in the cluster's metadata, and creates its fabric."""
+        world, machine = self.world, self.machine
+        profile = NodeProfile(
+            name=machine.name,
+            addresses=Addresses(fabric=machine.host),
+            zone=machine.zone,
+            roles=tuple(NodeRole),
+            software=software,
+            incarnation=entropy.bits(60),
+            new_disk_uuid=f"{entropy.bits(128):032x}",
+        )
+        joined = await join(
+            world.registers, machine.disk, "sim", profile, _is_never_running, entropy
+        )
+        fingerprint = identity_of(joined).fingerprint
+        self.fabric = Fabric(
+            me=joined.peer(),
+            cluster=ClusterIdentity(name="sim", fingerprint=fingerprint, secret=None),
+            network=self.host_network,
+            entropy=entropy,
+            supervisor=self.supervisor,
+        )
+        return joined
 
     def _service(self, dice: random.Random) -> SimService:
         world = self.world
