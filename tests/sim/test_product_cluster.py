@@ -72,6 +72,7 @@ def test_operations_reach_all_partitions() -> None:
         shop.is_broken = True
         orders = [await client.send(shop.buy, order, 1) for order in range(12)]
         await asyncio.sleep(5)
+        assert [len(life.host.plane.leaderships.led()) for life in backend._lives()] == [1, 1, 1]
         assert all(store.invocations.scan(b"", 1) for store in backend.stores())
         assert len(await client.list(status="failed", labels={"shop": "tea"})) == 12
         shop.is_broken = False
@@ -160,6 +161,7 @@ def test_waiting_for_retention_needs_few_timers() -> None:
         await asyncio.sleep(RETENTION_S + 30)
         assert backend._loop._timers_made - timers_before < 6_000
         assert not any(store.invocations.scan(b"", 1) for store in backend.stores())
+        assert not backend.faults
 
     play(backend, shop, scenario)
 

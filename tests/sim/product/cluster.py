@@ -21,12 +21,13 @@ from tests.sim.product.cluster_nodes import NodeProcess, ProductMachine
 from tests.sim.product.cluster_patches import simulated_environment
 from tests.sim.product.cluster_workers import WorkerProcess
 from tests.sim.simulated_cluster import NoProgress, SimulatedCluster
-from tests.sim.simulated_node import PARTITIONS
+from tests.sim.simulated_node import PARTITIONS, Violation
 from tests.sim.sockets import Sockets
 
 from perdure import App, Client
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.core.invariant import InvariantViolation
 from perdure.core.task_supervisor import spawn_critical
 from perdure.engine.commands.apply_version import APPLY_VERSION, LIFECYCLE
 from perdure.engine.tables.partition_store import PartitionStore
@@ -51,7 +52,6 @@ _DURATIONS_S = (0.05, 0.5, 3.0, 6.0, 12.0)
 _UPGRADE_SHARE = 0.25
 _UPGRADE_WITHIN_S = 25.0
 _POLL_S = 0.25
-_SLOW_POLL_S = 5.0
 # Longer than the controller's tick, so that any decision that it was about to make has been seen.
 _STABLE_S = 3.0
 _INGRESS_HOST, _ADMIN_HOST = "ingress.invalid", "admin.invalid"
@@ -119,6 +119,8 @@ class Backend:
                 result = self._loop.run_until_complete(coroutine)
                 self._check()
                 return result
+            except InvariantViolation as violation:  # A BaseException would end a survey.
+                raise Violation(f"a node has stopped: {violation}") from violation
             finally:
                 for worker in self._all_workers:
                     worker.threads.close()
@@ -317,7 +319,7 @@ class Backend:
         """Records changes of leaders, and slows down periodic checks while nothing changes."""
         known_leaders, polled_at = self._leaders(), self.clock.monotonic()
         while True:
-            await asyncio.sleep(_SLOW_POLL_S if self._loop.is_slow else _POLL_S)
+            await asyncio.sleep(_POLL_S)
             leaders, now = self._leaders(), self.clock.monotonic()
             if leaders != known_leaders:
                 self.faults.append(FaultWindow("leader change", polled_at, now))

@@ -19,6 +19,7 @@ _SLOWDOWN = 40
 # reading the clock, so they still agree with each other when they all slow down.
 _PERIODIC = frozenset(
     {
+        "Backend._watch",
         "Controller.run",
         "Fabric._tick",
         "Gossiper.run",

@@ -13,6 +13,7 @@ from tests.sim.ports import SimEntropy
 from tests.sim.product.cluster_nodes import options_of_release
 from tests.sim.product.cluster_workers import WorkerProcess, send_alone
 
+from perdure.cluster.protocol import controller
 from perdure.core.clock import Clock
 from perdure.core.entropy import SystemEntropy
 from perdure.node.invoker.invocation_session import InvocationSession
@@ -63,6 +64,10 @@ def simulated_environment(dice: random.Random, clock: Clock) -> Iterator[None]:
         (step_execution, "_trying", set()),
         (server_route, "send_alone", send_alone),
         (upgrade, "send_alone", send_alone),
+        # Leaders are rebalanced right after a fault, rather than in the middle of a quiet period.
+        (controller, "BALANCE_SETTLE_MS", 0),
+        (controller, "BALANCE_PAUSE_MS", 0),
+        (controller, "LEADER_MOVE_PAUSE_MS", 0),
         (startup, "runtime_options", options_of_release),
     )
     with ExitStack() as stack:
