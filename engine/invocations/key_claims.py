@@ -11,12 +11,13 @@ from msgspec.structs import replace
 
 from perdure.core.ids import InvocationId
 from perdure.core.limits import ROUTE_TIMEOUT_MS
-from perdure.engine.apply_context import ApplyContext
+from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
 from perdure.engine.commands.actions import Accepted, Existing
 from perdure.engine.commands.commands import ClaimKey
 from perdure.engine.invocations.admission import describe_existing
 from perdure.engine.invocations.shared_calls import expire_call, find_joined
 from perdure.engine.tables.calls import CLAIM, KeyClaim
+from perdure.engine.tables.keys import timer_key
 from perdure.engine.tables.timers import TimerKind
 
 # Comfortably longer than a node keeps trying to deliver a call.
@@ -34,13 +35,13 @@ def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing
         is_in_transit = context.now_ms < claim.claimed_at_ms + _IN_TRANSIT_MS
         if is_in_transit or claim.call != command.previous:
             return Accepted(0, claim.call)
+    if isinstance(claim, KeyClaim):
+        context.store.expiries.delete(timer_key(claim.check_at_ms, TimerKind.FORGET_CALL, key, 0))
     if command.call is None:
         calls.delete(key, CLAIM)
         return None
     interval_ms = max(command.retention_ms, _IN_TRANSIT_MS)
-    calls.put(key, CLAIM, KeyClaim(command.call, context.now_ms, interval_ms))
-    if claim is None:
-        context.set_timer(context.now_ms + interval_ms, TimerKind.FORGET_CALL, key, context.lsn)
+    _check_later(context, key, KeyClaim(command.call, context.now_ms, interval_ms, 0))
     return Accepted(0, command.call)
 
 
@@ -49,10 +50,15 @@ def on_call_timer(context: ApplyContext, id: InvocationId) -> None:
     claim = context.store.calls.get(id, CLAIM)
     if isinstance(claim, KeyClaim):
         context.send(claim.call, ClaimKey(id, None, claim.call, is_lookup=True))
-        at_ms = context.now_ms + claim.check_interval_ms
-        context.set_timer(at_ms, TimerKind.FORGET_CALL, id, context.lsn)
+        _check_later(context, id, claim)
     else:
         expire_call(context, id)
+
+
+def _check_later(context: ApplyContext, key: InvocationId, claim: KeyClaim) -> None:
+    at_ms = min(context.now_ms + claim.check_interval_ms, TIME_MS_MAX)
+    context.store.calls.put(key, CLAIM, replace(claim, check_at_ms=at_ms))
+    context.set_timer(at_ms, TimerKind.FORGET_CALL, key, context.lsn)
 
 
 def _look_up(context: ApplyContext, command: ClaimKey) -> Existing | None:

@@ -63,6 +63,7 @@ class KeyClaim(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
     call: InvocationId
     claimed_at_ms: int
     check_interval_ms: int
+    check_at_ms: int
 
 
 CallRow = CallSummary | HandlerCall | Mark | KeyClaim
