@@ -8,37 +8,10 @@ import pytest
 from tests.rooms import ROOT
 from tests.sim.product import coverage, scenario
 from tests.sim.product.generator import generate
-from tests.sim.product.invariants import INVARIANTS
 from tests.sim.product.scenario import Call, Gate, Scenario, Start, Story, Work
 from tests.sim.product.shrinker import shrink
 from tests.sim.product.simulation import simulate
 from tests.sim.seeds import chosen, repeatable
-
-KNOWN_FAILURES = frozenset(
-    {
-        "accepted-calls-exist",
-        "accepted-calls-run",
-        "backfills-run-in-turn",
-        "background-steps-stop",
-        "compensations-finish",
-        "declarations-take-effect",
-        "erasure-leaves-nothing",
-        "everything-ends",
-        "keys-are-exclusive",
-        "outcomes-are-truthful",
-        "pools-limit-concurrency",
-        "records-are-retained",
-        "replacements-wait-for-children",
-        "reruns-attach-to-child-workflows",
-        "reruns-start-afresh",
-        "retries-repeat-every-failure",
-        "retries-repeat-only-once",
-        "steps-stop-with-their-invocation",
-        "streams-are-complete",
-        "workflows-remember",
-    }
-)
-"""The invariants that the product is known to violate."""
 
 _SMOKE_SEEDS = 100
 _BATCH_SEEDS = 10
@@ -58,12 +31,7 @@ def _batches() -> list[object]:
 def test_the_invariants_hold(seeds: range) -> None:
     for seed in seeds:
         with repeatable(seed):
-            violations = simulate(generate(seed), seed).violations
-            assert not {name: violations[name] for name in violations.keys() - KNOWN_FAILURES}
-
-
-def test_known_failures_are_invariants() -> None:
-    assert INVARIANTS.keys() >= KNOWN_FAILURES
+            assert not simulate(generate(seed), seed).violations
 
 
 def test_the_repair_phase_retries_a_failure() -> None:

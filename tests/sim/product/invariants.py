@@ -163,18 +163,21 @@ def steps_run_once(history: History) -> Verdicts:
 def steps_stop_with_their_invocation(history: History) -> Verdicts:
     for step in history.steps:
         record = history.records.get(step.invocation)
-        # A cancellation reaches other tasks only by ending the handler: see the next invariant.
+        # A step that another task has started runs on when the handler ends.
         outcomes = ("killed",) if history.is_in_background(step) else ("killed", "cancelled")
         if record and record.outcome in outcomes:
             yield min(step.interrupted, step.ended) <= record.completed + _SLACK_S, step
 
 
-@invariant("When a handler ends, the steps of its remaining tasks are stopped.", _without_faults)
-def background_steps_stop(history: History) -> Verdicts:
+@invariant("A run's steps have stopped before the next run begins.", _without_faults)
+def steps_end_with_their_run(history: History) -> Verdicts:
     for step in filter(history.is_in_background, history.steps):
-        record = history.records.get(step.invocation)
-        if record and record.outcome != "killed":
-            yield min(step.interrupted, step.ended) <= record.completed + _SLACK_S, step
+        entries = history.find(Kind.ENTERED, token=history.site_of(step.token).token)
+        runs = [event for event in entries if event.invocation == step.invocation]
+        current = [event.detail for event in runs if event.at <= step.began][-1]
+        for event in runs:
+            if event.at > step.began and event.detail > current:
+                yield step.ended <= event.at, (step, event)
 
 
 @invariant(
