@@ -17,6 +17,7 @@ _STATE_FIELDS = (
     "status",
     "is_pausing",
     "is_cancelling",
+    "cancel_reason",
     "deployment",
     "attempt_count",
     "retry_count",
@@ -82,7 +83,7 @@ class Timeline(msgspec.Struct):
         if changed and "next_from" not in document:
             changes.append({"change": "state", "status": document.get("status"), **changed})
             if self.is_over:
-                names = ("completed_at", "result")
+                names = ("completed_at", "result", "cancel_reason")
                 ending = {name: document[name] for name in names if name in document}
                 changes.append({"change": "ended", **ending})
         elif changed:

@@ -125,7 +125,7 @@ def describe(change: Document) -> str:
         case "state":
             words = [f"is {change['status']}", *_facts(change)]
         case "ended":
-            words = ["ended:", _outcome(change.get("result"))]
+            words = ["ended:", _outcome(change)]
         case _:
             words = ["ended, and its result is not retained"]
     return " ".join(word for word in (str(at), *words) if word)
@@ -192,7 +192,7 @@ def _status_lines(timeline: Timeline, now_ms: int) -> list[str]:
         return ["The invocation has ended, and its result is not retained."]
     lines: list[str] = []
     if timeline.is_over:
-        lines.append(_outcome(state.get("result")))
+        lines.append(_outcome(state))
     elif facts := _facts(state):
         lines.append(", ".join(facts))
     if "next_retry_at" in state:
@@ -210,7 +210,7 @@ def _facts(state: Document) -> list[str]:
     if state.get("is_pausing"):
         facts.append("pausing")
     if state.get("is_cancelling"):
-        facts.append("cancelling")
+        facts.append(f"cancelling{_cancel_reason(state)}")
     if state.get("attempt_count"):
         facts.append(f"attempt {state['attempt_count']}")
     if state.get("deployment"):
@@ -255,9 +255,19 @@ def _failure(value: object) -> str:
     return f"[{code}] {plain(failure.get('message'))}"
 
 
-def _outcome(value: object) -> str:
+def _outcome(state: Document) -> str:
+    value = state.get("result")
     result = cast(Document, value) if isinstance(value, dict) else {}
-    return "success" if result.get("kind") == "success" else f"failed {_failure(result)}"
+    if result.get("kind") == "success":
+        return "success"
+    outcome = result.get("outcome", "failed")  # older nodes don't report it
+    if outcome == "failed":
+        return f"failed {_failure(result)}"
+    return f"{outcome}{_cancel_reason(state)}"
+
+
+def _cancel_reason(state: Document) -> str:
+    return f" ({state['cancel_reason']})" if state.get("cancel_reason") else ""
 
 
 def _style(timeline: Timeline) -> str:

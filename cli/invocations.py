@@ -258,7 +258,8 @@ def _note(row: Document) -> str:
     reason = row.get("reason")
     if isinstance(reason, dict):
         found = cast(Document, reason)
-        return "" if found["code"] in _OBVIOUS else str(found["short"])
+        is_obvious = found["code"] in _OBVIOUS and "cancel_reason" not in row
+        return "" if is_obvious else str(found["short"])
     return _note_without_reason(row)
 
 

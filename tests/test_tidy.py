@@ -89,6 +89,7 @@ PURE = (
     "node/access/throttle.py",
     "admin/api/openapi/admin_document.py",
     "admin/api/openapi/schema_names.py",
+    "admin/api/invocations/cancel_reasons.py",
     "admin/api/invocations/invocation_json.py",
     "admin/api/http/audit_target.py",
     "admin/api/openapi/service_document.py",

@@ -255,6 +255,7 @@ class _Job(msgspec.Struct):
 class _Failure(msgspec.Struct):
     code: int = 500
     message: str | None = None
+    outcome: str | None = None
 
 
 class _Reason(msgspec.Struct, frozen=True):
@@ -273,6 +274,7 @@ class _Row(msgspec.Struct):
     started_at: datetime | None = None
     completed_at: datetime | None = None
     deadline_at: datetime | None = None
+    cancel_reason: str | None = None
     reason: _Reason = _Reason()
     result: _Failure | None = None
     last_failure: _Failure | None = None
@@ -295,7 +297,7 @@ def _to_listed(row: _Row, client: "Client", codec: Codec) -> Listed:
         service=row.service,
         handler=row.handler,
         key=row.key,
-        status=row.reason.code if row.result and row.reason.code in _ENDINGS else row.status,
+        status=_status_of(row),
         reason=reason + (error or "") if encoded else reason,
         labels=row.labels,
         error=error,
@@ -303,9 +305,18 @@ def _to_listed(row: _Row, client: "Client", codec: Codec) -> Listed:
         started_at=row.started_at,
         completed_at=row.completed_at,
         deadline=row.deadline_at,
+        cancel_reason=row.cancel_reason,
     )
     listed.__dict__["origin"] = client, codec
     return listed
+
+
+def _status_of(row: _Row) -> str:
+    """Returns the outcome of a completed invocation, or the status of any other."""
+    if row.result is None:
+        return row.status
+    # Older servers report the outcome only as the code of the reason.
+    return row.result.outcome or (row.reason.code if row.reason.code in _ENDINGS else row.status)
 
 
 def _to_query(filters: Filters, now: datetime) -> dict[str, str]:

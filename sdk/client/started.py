@@ -277,6 +277,7 @@ class Details(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     started_at: datetime | None
     completed_at: datetime | None
     deadline: datetime | None
+    cancel_reason: str | None = None
 
 
 class Listed(Details, Handle[Any], frozen=True):
@@ -297,6 +298,8 @@ class Listed(Details, Handle[Any], frozen=True):
         started_at: When the invocation started, or None.
         completed_at: When the invocation completed, or None.
         deadline: When the invocation will be cancelled, or None if it has no deadline.
+        cancel_reason: Why the invocation is being cancelled or ended as cancelled, such as
+            ``"deadline"`` or ``"replaced"``. Otherwise None.
     """
 
 

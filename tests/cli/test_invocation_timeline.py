@@ -75,6 +75,15 @@ def test_end_is_reported_after_last_entry() -> None:
     assert timeline.is_over
 
 
+def test_end_shows_the_stored_outcome() -> None:
+    result: Document = {"kind": "failure", "code": 409, "message": "canceled"}
+    failed: Document = {"change": "ended", "result": {**result, "outcome": "failed"}}
+    assert describe(failed).endswith("ended: failed [409] canceled")
+    cancelled = {**result, "outcome": "cancelled"}
+    changes = Timeline().update(look("completed", result=cancelled, cancel_reason="deadline"))
+    assert describe(changes[-1]).endswith("ended: cancelled (deadline)")
+
+
 def test_end_without_retention() -> None:
     timeline = Timeline()
     timeline.update(look("scheduled"))

@@ -359,7 +359,7 @@ def test_watch_prints_changes_until_end(shop: Shop) -> None:
     assert list(steps)[:3] == ["Input", "Sleep", "SleepCompletion"]
     assert steps["Call"]["invocation_id"].startswith("inv_")
     assert {line["event"] for line in lines if line["change"] == "event"} <= {"suspended"}
-    assert lines[-1]["result"] == {"kind": "success"}
+    assert lines[-1]["result"] == {"kind": "success", "outcome": "succeeded"}
     assert [line["change"] for line in lines].count("ended") == 1
     again = shop.type("invocations", "watch", selling)
     assert "#1 Sleep think" in again.out

@@ -18,7 +18,7 @@ from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import Target
 from perdure.engine.tables.journal import CallInfo, Entry
 from perdure.proto import service_pb2 as pb
-from perdure.proto.frames import is_command
+from perdure.proto.frames import MessageType, is_command
 from perdure.proto.journal_commands import COMMANDS, decode_entry, type_name
 
 AwaitedKind = Literal["key", "pool", "call", "timer", "awakeable", "promise", "signal", "step"]
@@ -104,6 +104,14 @@ def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
                 break
     count = len(completions) + len(signals) + len(names)
     return Waiting(tuple(awaited[:AWAITED_MAX]), max(count, len(awaited)), _is_all(future))
+
+
+def has_output(journal: Journal, entries_max: int) -> bool:
+    """Returns whether the last command is the handler's result."""
+    for index in range(journal.length - 1, max(journal.length - 1 - entries_max, 0), -1):
+        if (entry := journal.read(index)) is not None and is_command(entry.type):
+            return entry.type == MessageType.OUTPUT_COMMAND
+    return False
 
 
 def last_steps(journal: Journal, entries_max: int) -> Waiting:

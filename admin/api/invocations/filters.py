@@ -19,7 +19,7 @@ from perdure.admin.invocation_status import ALIASES, STATUSES
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
 from perdure.core.labels import parse_labels
 from perdure.core.limits import LABELS_MAX
-from perdure.engine.outcomes import OUTCOME_NAMES, guess_outcome
+from perdure.engine.outcomes import OUTCOME_NAMES, guess_outcome, outcome_of
 from perdure.engine.tables import invocations
 from perdure.engine.tables.invocations import Completed, Failure, Inboxed, Invoked, Scheduled
 from perdure.node.access.caller import Caller
@@ -102,7 +102,9 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     def _may_match_outcome(self, row: invocations.Invocation) -> bool:
         if not isinstance(row, Completed) or self.outcomes is None:
             return False
-        return "succeeded" in self.outcomes if row.is_success else self.outcomes != {"succeeded"}
+        if row.outcome or row.is_success:
+            return OUTCOME_NAMES[outcome_of(row, None)] in self.outcomes
+        return self.outcomes != {"succeeded"}  # for an older record, only its result can tell
 
     def admits_shown(self, invocation: Invocation) -> bool:
         """Returns whether the filter admits an invocation as lists show it."""

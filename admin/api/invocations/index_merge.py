@@ -10,9 +10,11 @@ from typing import NamedTuple
 
 from perdure.admin.api.http.parameters import parse_time
 from perdure.core.ids import InvocationId, parse_invocation_id
-from perdure.engine.tables.invocations import TIME_AND_ID_BYTES, Status
+from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.tables.invocations import TIME_AND_ID_BYTES, InvocationOutcome, Status
 from perdure.engine.tables.labels import label_prefix
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.timers import UNINDEXED_OUTCOMES
 
 START_SORT_KEY = b"\xff" * TIME_AND_ID_BYTES
 """The place before the newest invocation."""
@@ -66,11 +68,24 @@ def sort_keys_after(
     store: PartitionStore, statuses: Iterable[Status], before: bytes, oldest: bytes
 ) -> Iterator[bytes]:
     """Yields the places of invocations between two places, for some statuses."""
-    runs = [
-        store.statuses.keys_back(bytes((status,)) + oldest, bytes((status,)) + before)
-        for status in statuses
-    ]
-    return (key[1:] for key in merge(*runs, key=_without_status, reverse=True))
+    return _sort_keys_under(store.statuses.keys_back, statuses, before, oldest)
+
+
+def sort_keys_of_outcomes(
+    store: PartitionStore, outcomes: Iterable[InvocationOutcome], before: bytes, oldest: bytes
+) -> Iterator[bytes]:
+    """Yields the sort keys in a range that may have one of some outcomes, other than success.
+
+    Records from before apply version 7 aren't indexed, so any invocation that old is a candidate.
+    """
+    indexed_from = START_SORT_KEY
+    if store.apply_version >= LIFECYCLE:
+        unindexed_ms = store.sequences.get(UNINDEXED_OUTCOMES)
+        indexed_from = sort_key_of_time(0 if unindexed_ms is None else unindexed_ms + 1)
+    yield from _sort_keys_under(
+        store.outcomes.keys_back, outcomes, before, max(oldest, indexed_from)
+    )
+    yield from sort_keys_after(store, (Status.COMPLETED,), min(before, indexed_from), oldest)
 
 
 def sort_keys_of_target(
@@ -154,8 +169,17 @@ def _merge_runs(runs: Sequence[SortedPage]) -> SortedPage:
     return SortedPage(sorted(rows, key=_sort_key, reverse=True), reached)
 
 
-def _without_status(key: bytes) -> bytes:
-    return key[1:]
+def _sort_keys_under(
+    keys_back: Callable[[bytes, bytes], Iterator[bytes]],
+    prefixes: Iterable[int],
+    before: bytes,
+    oldest: bytes,
+) -> Iterator[bytes]:
+    """Merges the ranges of an index whose keys consist of one byte and a sort key."""
+    if oldest >= before:
+        return iter(())
+    scans = (keys_back(bytes((each,)) + oldest, bytes((each,)) + before) for each in prefixes)
+    return merge(*((key[1:] for key in scan) for scan in scans), reverse=True)
 
 
 def _sort_key(row: tuple[bytes, object]) -> bytes:

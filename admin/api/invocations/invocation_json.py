@@ -6,6 +6,7 @@ import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
+from perdure.admin.api.invocations.cancel_reasons import CancelReasonName, cancel_reason_of
 from perdure.admin.api.invocations.running_steps import (
     ReportedProgress,
     RunningStep,
@@ -72,7 +73,11 @@ class TerminalFailure(msgspec.Struct):
 
 
 class Outcome(msgspec.Struct, kw_only=True):
-    """The outcome of a completed invocation."""
+    """The result of a completed invocation.
+
+    `outcome` says how it ended. Use it instead of `code` and `message`, which are also those of a
+    cancellation if the handler failed because one of its calls was cancelled.
+    """
 
     kind: Literal["success", "failure"]
     code: Given[Count] = UNSET
@@ -86,6 +91,7 @@ class Invocation(msgspec.Struct, kw_only=True):
     `deadlocked_with` is the invocation that holds the object this invocation needs, while also
     waiting for this invocation. `failures_in_a_row` counts the failed attempts since the last
     recorded step. `sticky_host` is the host that runs all attempts of a sticky handler.
+    `cancel_reason` is set while the invocation is being cancelled, and if it ended as cancelled.
     """
 
     id: str
@@ -116,6 +122,7 @@ class Invocation(msgspec.Struct, kw_only=True):
     expires_at: Given[Time] = UNSET
     result: Given[Outcome] = UNSET
     is_cancelling: Given[bool] = UNSET
+    cancel_reason: Given[CancelReasonName] = UNSET
     deadlocked_with: Given[str] = UNSET
     sticky_host: Given[str] = UNSET
     labels: Given[dict[str, str]] = UNSET
@@ -215,6 +222,7 @@ def summary(
         invoked_by_target=given(spec.source.target),
         idempotency_key=given(spec.idempotency_key),
         scheduled_at=format_time(scheduled_at_ms) if scheduled_at_ms else UNSET,
+        cancel_reason=cancel_reason_of(row) or UNSET,
         labels=dict(spec.labels) or UNSET,
         deadline_at=format_time(spec.deadline_ms) if spec.deadline_ms else UNSET,
     )
@@ -344,7 +352,8 @@ def _outcome(row: Completed, result: invocations.Result | None) -> Outcome:
         return Outcome(kind="success", outcome=outcome)
     if isinstance(result, invocations.Failure):
         return Outcome(kind="failure", code=result.code, message=result.message, outcome=outcome)
-    return Outcome(kind="failure", outcome=outcome)
+    # Without its result, an older record doesn't tell a failure from a cancellation.
+    return Outcome(kind="failure", outcome=outcome if row.outcome else UNSET)
 
 
 def _awaited(future: futures.Future) -> AwaitedResult:

@@ -42,6 +42,7 @@ from perdure.admin.api.invocations.index_merge import (
     sort_keys_after,
     sort_keys_in_all,
     sort_keys_of_label,
+    sort_keys_of_outcomes,
     sort_keys_of_target,
     time_of_sort_key,
 )
@@ -69,6 +70,7 @@ from perdure.core.limits import (
     INSPECTION_ROWS_PER_ITERATION,
     LOOKUP_INVOCATIONS_MAX,
 )
+from perdure.engine.outcomes import OUTCOME_NAMES
 from perdure.engine.tables.keys import (
     after_prefix,
     key_range,
@@ -254,6 +256,9 @@ def _sort_keys(
         partial(sort_keys_of_label, store, label, oldest=oldest)
         for label in sorted(criteria.labels)
     ]
+    if criteria.outcomes is not None and "succeeded" not in criteria.outcomes:
+        outcomes = [each for each, name in OUTCOME_NAMES.items() if name in criteria.outcomes]
+        indexes.append(partial(sort_keys_of_outcomes, store, outcomes, oldest=oldest))
     # Few invocations are unfinished, so their statuses are the shorter index.
     if "completed" in names and (groups := _groups(store, criteria)):
         indexes.append(of_targets)

@@ -7,7 +7,13 @@ from msgspec import UNSET
 
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.invocations import invocation_json
-from perdure.admin.api.invocations.awaited import Journal, Waiting, last_steps, waiting_for
+from perdure.admin.api.invocations.awaited import (
+    Journal,
+    Waiting,
+    has_output,
+    last_steps,
+    waiting_for,
+)
 from perdure.admin.api.invocations.pool_wait import PoolWait, pool_wait_of
 from perdure.admin.api.invocations.queue_position import find_pool_wait
 from perdure.admin.api.invocations.redaction import visible_reason
@@ -164,6 +170,7 @@ class InvocationReader:
         if not isinstance(row, Scheduled | Inboxed | Completed):
             invocation.is_cancelling = is_cancelling(store, id) or UNSET
         now_ms = self._context.clock.now_ms()
+        predecessor = _predecessor_of(store, id, row) if isinstance(row, Scheduled) else None
         invocation.reason = reason_of(
             ReasonInputs(
                 row=row,
@@ -172,7 +179,10 @@ class InvocationReader:
                 result=result,
                 last_event=event,
                 queue=_queue_of(store, row) if isinstance(row, Inboxed) else None,
-                predecessor=_predecessor_of(store, id, row) if isinstance(row, Scheduled) else None,
+                predecessor=predecessor,
+                is_predecessor_cancelling=predecessor is not None
+                and is_cancelling(store, predecessor),
+                waits_for_cleanup=_waits_for_cleanup(store, id, row),
                 pool_wait=pool_wait_of(
                     store, id, row, now_ms, self._home_of, self._pool_waits.get(id)
                 )
@@ -236,15 +246,7 @@ def _waiting_of(
 ) -> Waiting:
     if not isinstance(row, Suspended | Invoked):
         return Waiting()
-
-    def read(index: int) -> Entry | None:
-        return store.journal.get(id, index_suffix(index))
-
-    def is_complete(completion: int) -> bool:
-        return store.notifications.get(id, completion_suffix(completion)) is not None
-
-    length, callee_of = row.progress.journal_length, partial(reported_callee, store, id)
-    journal = Journal(id, row.spec.target, length, read, is_complete, callee_of)
+    journal = _journal_of(store, id, row, row.progress.journal_length)
     if isinstance(row, Suspended):
         return waiting_for(journal, row.awaiting, entries_max)
     if session is None or not session.is_running:
@@ -252,3 +254,22 @@ def _waiting_of(
     if session.awaiting_on is not None:
         return waiting_for(journal, session.awaiting_on, entries_max)
     return last_steps(journal, entries_max)
+
+
+def _waits_for_cleanup(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
+    """Returns whether the handler has ended, and only the calls that it cancelled haven't."""
+    if not isinstance(row, Suspended) or row.progress.cancellation is None:
+        return False
+    # Any number of results may have arrived since the suspension, so the search starts there.
+    return has_output(_journal_of(store, id, row, row.delivered), ENTRIES_LISTED)
+
+
+def _journal_of(store: PartitionStore, id: InvocationId, row: Invocation, length: int) -> Journal:
+    def read(index: int) -> Entry | None:
+        return store.journal.get(id, index_suffix(index))
+
+    def is_complete(completion: int) -> bool:
+        return store.notifications.get(id, completion_suffix(completion)) is not None
+
+    callee_of = partial(reported_callee, store, id)
+    return Journal(id, row.spec.target, length, read, is_complete, callee_of)

@@ -45,6 +45,8 @@ def visible_reason(reason: Reason, viewer: Caller) -> Reason:
     if awaited != waits_for:
         waiting = Waiting(tuple(awaited), reason.waits_for_count or 0, bool(reason.waits_for_all))
         shown = waits(waiting, reason.since)
+        if reason.cancel_reason is not UNSET:
+            shown.name_cancellation(reason.cancel_reason, bool(reason.waits_for_cleanup))
     if reason.deadlock is not UNSET:
         shown = msgspec.structs.replace(shown, deadlock=visible_objects(reason.deadlock, viewer))
         shown.name_deadlock()

@@ -10,6 +10,8 @@ from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
 
 _NAMES_SHOWN_MAX = 20
+# The SDK records this step wherever a cancellation happens to arrive during a compensation.
+_DEFERRED_CANCELLATION = ("defer cancellation",)
 
 
 def find_step(journal: Sequence[Entry], selector: str) -> int:
@@ -51,8 +53,11 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
     commands = [at for at, entry in enumerate(journal) if is_command(entry.type)]
     number = commands.index(index)
     name = next(iter(_names_of(journal[index])), None)
-    if _names_of(journal[commands[number - 1]]) == (f"{name} begins",):
-        number -= 1  # a `once` step begins with its announcement
+    previous = number - 1
+    if _names_of(journal[commands[previous]]) == _DEFERRED_CANCELLATION:
+        previous -= 1
+    if _names_of(journal[commands[previous]]) == (f"{name} begins",):
+        number = previous  # a `once` step begins with its announcement
     last = journal[commands[-1]]
     outcome = output_ending(last.payload) if last.type == T.OUTPUT_COMMAND else None
     for first, compensation in outcome.undone if outcome is not None else ():

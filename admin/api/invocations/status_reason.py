@@ -12,6 +12,11 @@ from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.admin.api.invocations.awaited import AwaitedStep, Waiting
+from perdure.admin.api.invocations.cancel_reasons import (
+    CANCEL_PHRASES,
+    CancelReasonName,
+    cancel_reason_of,
+)
 from perdure.admin.api.invocations.pool_wait import PoolWait
 from perdure.admin.api.invocations.running_steps import progress_of, report_of, worker_name
 from perdure.core.errors import JournalMismatch
@@ -30,6 +35,7 @@ from perdure.engine.tables.invocations import (
     Scheduled,
     Suspended,
     Worker,
+    lock_of,
 )
 from perdure.engine.tables.journal import AttemptFailure, Event, EventKind
 from perdure.node.invoker.session_statistics import SessionStatistics
@@ -96,7 +102,8 @@ class Reason(msgspec.Struct, kw_only=True):
     automatically. `waits_for` lists up to 16 of the `waits_for_count` things that must finish
     first. `place` is the position in the key's queue, starting at 1. `rule` is the pattern of the
     limiting rule, and `deadlock` lists the objects and the handlers with unique keys that are
-    deadlocked with this invocation.
+    deadlocked with this invocation. `cancel_reason` is set while the invocation is being cancelled,
+    and `waits_for_cleanup` once only the calls that it has cancelled have yet to end.
     """
 
     code: ReasonCode
@@ -110,6 +117,24 @@ class Reason(msgspec.Struct, kw_only=True):
     place: Given[Count] = UNSET
     rule: Given[str] = UNSET
     deadlock: Given[list[str]] = UNSET
+    cancel_reason: Given[CancelReasonName] = UNSET
+    waits_for_cleanup: Given[bool] = UNSET
+
+    def name_cancellation(self, cancel_reason: CancelReasonName, waits_for_cleanup: bool) -> None:
+        """Begins both texts with why the invocation is being cancelled."""
+        self.cancel_reason, self.waits_for_cleanup = cancel_reason, waits_for_cleanup or UNSET
+        if waits_for_cleanup:
+            self.short = "waiting for its calls to clean up"
+        self.short = f"cancelling ({cancel_reason}): {self.short}"
+        self.sentence = self.introduce(self.sentence)
+
+    def introduce(self, text: str) -> str:
+        """Returns a text about the invocation, preceded by its cancellation if there is one."""
+        if self.cancel_reason is UNSET:
+            return text
+        if self.waits_for_cleanup:
+            text = f"its handler has ended, but calls that it cancelled are cleaning up; {text}"
+        return f"being cancelled {CANCEL_PHRASES[self.cancel_reason]}; {text}"
 
     def name_deadlock(self) -> None:
         """Makes the deadlock the short text."""
@@ -132,6 +157,7 @@ class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
     the values that steps report. ``lacks_worker``: no worker is connected for its handler.
     ``lacks_handler``: workers of its program are connected, but their code lacks the handler.
     ``predecessor``: the invocation that holds the unique key for which this one is waiting.
+    ``waits_for_cleanup``: the handler has ended, but calls that it has cancelled haven't.
     """
 
     row: Invocation
@@ -141,7 +167,9 @@ class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
     last_event: Event | None = None
     queue: Queue | None = None
     predecessor: InvocationId | None = None
+    is_predecessor_cancelling: bool = False
     waiting: Waiting = Waiting()
+    waits_for_cleanup: bool = False
     pool_wait: PoolWait | None = None
     shows_progress: bool = False
     lacks_worker: bool = False
@@ -151,24 +179,10 @@ class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
 
 def reason_of(facts: ReasonInputs) -> Reason:
     """Returns the reason for the state of an invocation."""
-    match facts.row:
-        case Scheduled() as row:
-            return _scheduled(row, facts)
-        case Inboxed() as row:
-            wait = facts.pool_wait
-            if wait is not None and wait.pool:
-                return _limited(wait, row.inboxed_at_ms)
-            return _key_held(row, facts.queue)
-        case Invoked() as row:
-            return _invoked(row, facts)
-        case Suspended() as row:
-            return waits(facts.waiting, format_time(row.progress.modified_at_ms))
-        case Paused() as row:
-            return _paused(row, facts)
-        case Completed() as row:
-            return _completed(row, facts.result)
-        case Queued() as row:
-            return _queued(row, facts)
+    reason = _by_status(facts)
+    if not isinstance(facts.row, Completed) and (cancel_reason := cancel_reason_of(facts.row)):
+        reason.name_cancellation(cancel_reason, facts.waits_for_cleanup)
+    return reason
 
 
 def actions_on(row: Invocation, session: SessionStatistics | None) -> list[Action]:
@@ -201,6 +215,27 @@ def actions_on(row: Invocation, session: SessionStatistics | None) -> list[Actio
 # --- By state -----------------------------------------------------------------------------------
 
 
+def _by_status(facts: ReasonInputs) -> Reason:
+    match facts.row:
+        case Scheduled() as row:
+            return _scheduled(row, facts)
+        case Inboxed() as row:
+            wait = facts.pool_wait
+            if wait is not None and wait.pool:
+                return _limited(wait, row.inboxed_at_ms)
+            return _key_held(row, facts.queue)
+        case Invoked() as row:
+            return _invoked(row, facts)
+        case Suspended() as row:
+            return waits(facts.waiting, format_time(row.progress.modified_at_ms))
+        case Paused() as row:
+            return _paused(row, facts)
+        case Completed() as row:
+            return _completed(row, facts.result)
+        case Queued() as row:
+            return _queued(row, facts)
+
+
 def _scheduled(row: Scheduled, facts: ReasonInputs) -> Reason:
     at, since = format_time(row.spec.execute_at_ms), format_time(row.spec.created_at_ms)
     text = f"starts at {at}"
@@ -212,6 +247,8 @@ def _scheduled(row: Scheduled, facts: ReasonInputs) -> Reason:
         reason.sentence += f", or once {holder} has released its unique key"
     else:
         text = f"waiting for its unique key, which {holder} holds"
+        if facts.is_predecessor_cancelling:
+            text += " until its cleanup has finished"
         reason = Reason(code="key_held", short="unique key is in use", sentence=text, since=since)
     reason.waits_for = [AwaitedStep(kind="key", invocation=holder, is_unique=True)]
     reason.waits_for_count = 1
@@ -315,7 +352,7 @@ def _invoked(row: Invoked, facts: ReasonInputs) -> Reason:
         if session is not None and session.lacks_process:
             return _without_worker(session, since)
         if session is not None and session.is_held_back:
-            return _held_back(session, since)
+            return _held_back(row, session, since)
         text = "waiting for a free slot: the node is at its concurrency limit"
         return Reason(code="node_busy", short="node is busy", sentence=text, since=since)
     if facts.waiting.awaited and facts.waiting.awaited[0].kind != "step":
@@ -326,10 +363,13 @@ def _invoked(row: Invoked, facts: ReasonInputs) -> Reason:
     return _working(session, changed_at_ms, facts)
 
 
-def _held_back(session: SessionStatistics, since: str) -> Reason:
+def _held_back(row: Invoked, session: SessionStatistics, since: str) -> Reason:
     """Returns the reason of an invocation whose next attempt can't start yet."""
     if session.is_behind_stopping_step:
-        text = "waiting for a step that is being stopped: it belongs to an earlier call of this key"
+        owner = "an earlier run"
+        if lock_of(row.spec):
+            owner = f"an earlier {'call' if row.spec.run is None else 'run or call'} of this key"
+        text = f"waiting for a step that is being stopped: it belongs to {owner}"
         return Reason(code="step_stopping", short="a step is stopping", sentence=text, since=since)
     if session.is_suspect:
         text = "waiting to run in isolation, because workers died while running it"
@@ -498,7 +538,9 @@ def _completed(row: Completed, result: Result | None) -> Reason:
     failure = result if isinstance(result, Failure) else Failure(500, "")
     reason.code = OUTCOME_NAMES[outcome_of(row, result)]
     reason.short = reason.sentence = reason.code
-    if reason.code == "failed":
+    if cancel_reason := cancel_reason_of(row):
+        reason.short = reason.sentence = f"cancelled {CANCEL_PHRASES[cancel_reason]}"
+    elif reason.code == "failed":
         message = _one_line(failure.message)
         reason.short = _clip(f"failed: [{failure.code}] {message}", _SHORT_CHARACTERS)
         reason.sentence = f"failed with code {failure.code}: {_clip(message)}"

@@ -182,7 +182,7 @@ def _lead(link: Link, awaited: Link) -> str:
     """Returns the beginning of a sentence about an invocation that waits for the next one."""
     reason = link.reason
     if isinstance(reason, Reason) and reason.code == "call":
-        return f"waiting for {_name(awaited)}"
+        return reason.introduce(f"waiting for {_name(awaited)}")
     if isinstance(reason, Reason) and reason.code == "key_held" and reason.waits_for:
         if reason.waits_for[0].is_unique:
             return f"waiting for its unique key, held by {_name(awaited)}"

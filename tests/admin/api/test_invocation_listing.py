@@ -150,7 +150,10 @@ def test_completed_invocation_has_all_fields(server: RunningNode) -> None:
     server.wait_status(target, "completed")
     shown = server.describe(target)
     assert shown["target"] == "Probe/step" and shown["invoked_by"] == "ingress"
-    assert shown["idempotency_key"] == "full" and shown["result"] == {"kind": "success"}
+    assert shown["idempotency_key"] == "full" and shown["result"] == {
+        "kind": "success",
+        "outcome": "succeeded",
+    }
     assert shown["deployment"].startswith("dp_1") and shown["protocol_version"] >= 5
     assert "expires_at" in shown and "key" not in shown
     entries = shown["journal"]
@@ -210,6 +213,8 @@ def test_cancelled_invocation_is_shown_as_such(server: RunningNode) -> None:
     assert server.describe(target)["is_cancelling"] is True
     (listed,) = [row for row in pages(server, "handler=hang") if row["id"] == target]
     assert (listed["status"], listed["is_cancelling"]) == ("running", True)
+    assert listed["cancel_reason"] == "requested"
+    assert listed["reason"]["sentence"].startswith("being cancelled on request; ")
     assert server.admin("PATCH", f"/invocations/{target}/kill").status == 200
     assert "is_cancelling" not in server.describe(target)
 
@@ -220,7 +225,12 @@ def test_cancelled_invocation_that_fails_again_ends(server: RunningNode) -> None
     server.wait_status(target, "backing-off")
     assert server.admin("PATCH", f"/invocations/{target}/cancel").status == 202
     shown = server.wait_status(target, "completed")
-    assert shown["result"] == {"kind": "failure", "code": 409, "message": "canceled"}
+    assert shown["result"] == {
+        "kind": "failure",
+        "code": 409,
+        "message": "canceled",
+        "outcome": "cancelled",
+    }
 
 
 def test_suspended_invocation_shows_awaited_completions(server: RunningNode) -> None:
@@ -234,7 +244,12 @@ def test_suspended_invocation_shows_awaited_completions(server: RunningNode) -> 
 def test_failed_invocation_shows_failure(server: RunningNode) -> None:
     target = server.send("/Probe/refuse/send")
     shown = server.wait_status(target, "completed")
-    assert shown["result"] == {"kind": "failure", "code": 418, "message": "never"}
+    assert shown["result"] == {
+        "kind": "failure",
+        "code": 418,
+        "message": "never",
+        "outcome": "failed",
+    }
 
 
 @pytest.mark.parametrize(

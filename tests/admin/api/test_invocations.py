@@ -84,7 +84,12 @@ def test_kill_ends_a_running_invocation(server: RunningNode) -> None:
     target = make_invocation(server, "running")
     assert server.admin("PATCH", f"/invocations/{target}/kill").status == _OK
     shown = server.wait_status(target, "completed")
-    assert shown["result"] == {"kind": "failure", "code": 409, "message": "killed"}
+    assert shown["result"] == {
+        "kind": "failure",
+        "code": 409,
+        "message": "killed",
+        "outcome": "killed",
+    }
 
 
 def test_purge_removes_invocation(server: RunningNode) -> None:
@@ -97,7 +102,7 @@ def test_purge_journal_keeps_result_and_prevents_restart(server: RunningNode) ->
     target = make_invocation(server, "completed")
     assert server.admin("PATCH", f"/invocations/{target}/purge-journal").status == _OK
     shown = server.describe(target)
-    assert shown["journal"] == [] and shown["result"] == {"kind": "success"}
+    assert shown["journal"] == [] and shown["result"] == {"kind": "success", "outcome": "succeeded"}
     response = server.admin("PATCH", f"/invocations/{target}/restart-as-new")
     assert (response.status, response.json()["restate_code"]) == (410, "REQ0013")
 

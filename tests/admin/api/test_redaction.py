@@ -68,3 +68,11 @@ def test_chain_keeps_the_reason_at_its_end() -> None:
 def test_link_that_could_not_be_read_has_no_name() -> None:
     link = visible_link(Link(id="inv_2", unknown="no leader"), VIEWER)
     assert (link.target, link.reason, link.unknown) == (UNSET, UNSET, "no leader")
+
+
+def test_cancellation_is_still_reported_without_other_services() -> None:
+    reason = waits(Waiting((OTHER,), 1), SINCE)
+    reason.name_cancellation("replaced", waits_for_cleanup=True)
+    shown = visible_reason(reason, VIEWER)
+    assert "Pay" not in str(shown)
+    assert shown.short == "cancelling (replaced): waiting for its calls to clean up"

@@ -2,6 +2,7 @@
 
 import pytest
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from perdure.admin.api.http.json_types import format_time, to_document
 from perdure.admin.api.invocations import invocation_json
@@ -432,3 +433,20 @@ def test_attempt_that_does_not_say_waits_for_its_last_steps() -> None:
     assert not last_steps(journal(5), 100).awaited
     calls = last_steps(journal(1, length=4), 100)
     assert [each.kind for each in calls.awaited] == ["call", "promise"]
+
+
+@pytest.mark.parametrize(
+    ("target", "owner"),
+    [
+        (Target("Shop", "buy", None, HandlerKind.SERVICE), "an earlier run"),
+        (TARGET, "an earlier call of this key"),
+    ],
+)
+def test_stopping_step_is_attributed_to_a_key_only_with_a_lock(target: Target, owner: str) -> None:
+    row = Invoked(replace(SPEC, target=target), PROGRESS, 5)
+    reason = reason_of(facts(row, session=waiting(is_behind_stopping_step=True)))
+    assert reason.sentence.endswith(f"it belongs to {owner}")
+
+
+def test_brief_row_of_an_older_record_claims_no_outcome() -> None:
+    assert invocation_json.summary(ME, completed(False), None, None, None).result.outcome is UNSET

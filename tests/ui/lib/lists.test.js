@@ -65,6 +65,8 @@ test("completed invocations have the status of their result", () => {
   assert.equal(ended({ kind: "failure", code: 409, message: "cancelled" }), "cancelled");
   assert.equal(ended({ kind: "failure", code: 409, message: "killed" }), "killed");
   assert.equal(ended({ kind: "failure", code: 409, message: "only 3 left" }), "failed");
+  assert.equal(ended({ kind: "failure", code: 409, message: "cancelled", outcome: "failed" }), "failed");
+  assert.equal(ended({ kind: "failure", code: 409, message: "deadline exceeded", outcome: "cancelled" }), "cancelled");
   assert.equal(statusOf({ status: "paused" }), "paused");
 });
 

@@ -19,10 +19,12 @@ const LOOKS = {
 const CANCELLED_CODE = 409;
 
 /** The status that people see: completed invocations have that of their result.
- * @param {{ status: string, result?: { kind: string, code?: number, message?: string } }} invocation
+ * @param {{ status: string, result?: { kind: string, outcome?: string, code?: number, message?: string } }} invocation
  * @returns {string} */
 export function statusOf({ status, result }) {
   if (status !== "completed") return status;
+  if (result?.outcome) return result.outcome;
+  // Nodes of earlier releases don't report the outcome.
   if (result?.kind !== "failure") return "succeeded";
   const message = (result.message ?? "").toLowerCase();
   if (result.code === CANCELLED_CODE && /^cancell?ed/.test(message)) return "cancelled";

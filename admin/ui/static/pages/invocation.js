@@ -86,6 +86,7 @@ function Subject({ of }) {
 export function Verdict({ of, why }) {
   if (of.status === "completed") {
     const took = duration(Date.parse(of.completed_at) - Date.parse(of.created_at));
+    if (of.cancel_reason) return html`<${Headline} text=${`${capital(of.reason.sentence)}, after ${took}`} />`;
     const failure = of.result?.kind === "failure" ? `: ${of.result.message ?? ""}` : "";
     return html`<${Headline} text=${`${capital(statusOf(of))} after ${took}${failure}`} />`;
   }
