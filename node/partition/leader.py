@@ -397,7 +397,9 @@ class Leader:
                 case InvocationEnded():
                     if self.tracer is not None and action.spec is not None:
                         store = self._processor.store
-                        self.tracer.invocation_ended(action.id, action.spec, store, action.result)
+                        self.tracer.invocation_ended(
+                            action.id, action.spec, store, action.result, action.outcome
+                        )
                     for waiter in tuple(self.waiters.pop(action.id, {}).values()):
                         waiter(action.result)
                     self._undecided.end(action.id, action.result)

@@ -11,7 +11,8 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import LABEL_METADATA
-from perdure.engine.tables.invocations import Failure, Result, SourceKind, Spec
+from perdure.engine.outcomes import OUTCOME_NAMES
+from perdure.engine.tables.invocations import Failure, InvocationOutcome, Result, SourceKind, Spec
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.registry.catalogue import Route
@@ -138,13 +139,19 @@ class Tracer:
         )
 
     def invocation_ended(
-        self, invocation: InvocationId, spec: Spec, store: PartitionStore, result: Result
+        self,
+        invocation: InvocationId,
+        spec: Spec,
+        store: PartitionStore,
+        result: Result,
+        outcome: InvocationOutcome,
     ) -> None:
         """Adds the span of an invocation that has its result."""
         context, parent_id = self._context_of(invocation, spec, store)
         self._contexts.pop(invocation, None)
         failure = result if isinstance(result, Failure) else None
         attributes = _names(invocation, spec)
+        attributes["perdure.invocation.outcome"] = OUTCOME_NAMES[outcome]
         if failure is not None:
             attributes["restate.invocation.failure.code"] = failure.code
         target = spec.target

@@ -68,6 +68,7 @@ def test_spans_have_labels(runner: TracedScenarioRunner) -> None:
         spans = await runner.collector.wait_trace(trace_of(invocation), 3)
         for name in ("invoke Probe/hello", "attempt Probe/hello"):
             assert spans[name].attributes["perdure.label.show"] == "late night"
+        assert spans["invoke Probe/hello"].attributes["perdure.invocation.outcome"] == "succeeded"
 
     runner.run(scenario())
 
