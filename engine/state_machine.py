@@ -304,7 +304,7 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
 def _raise_apply_version(context: ApplyContext, command: RaiseApplyVersion) -> None:
     store = context.store
     if store.apply_version < LIFECYCLE <= command.version:
-        begin_outcome_index(store, context.now_ms)
+        begin_outcome_index(store)
     if store.apply_version < INVOKED_INDEX <= command.version:
         build_invoked_index(store)
     if command.version > store.apply_version:

@@ -19,6 +19,7 @@ from perdure.engine.tables.invocations import (
     Status,
     outcome_key,
     result_bytes,
+    split_status_key,
 )
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import UNINDEXED_OUTCOMES, TimerKind
@@ -99,13 +100,15 @@ def delete_journal(removal: Removal) -> None:
     removal.context.store.events.clear(removal.id)
 
 
-def begin_outcome_index(store: PartitionStore, now_ms: int) -> None:
+def begin_outcome_index(store: PartitionStore) -> None:
     """Notes that invocations which have completed so far aren't in ``outcomes``.
 
     Indexing them would take one record that reads every retained invocation.
     """
-    if store.scan_statuses(Status.COMPLETED, Status.COMPLETED, b"", 1):
-        store.sequences.put(UNINDEXED_OUTCOMES, now_ms)
+    # The current time wouldn't do: a record is newer than that if the clock has been set back.
+    completed = store.statuses.keys_back(bytes((Status.COMPLETED,)), bytes((Status.COMPLETED + 1,)))
+    if (newest := next(completed, None)) is not None:
+        store.sequences.put(UNINDEXED_OUTCOMES, split_status_key(newest)[1])
 
 
 def _delete(store: PartitionStore, target: InvocationId, record: Completed) -> None:

@@ -7,16 +7,23 @@ from functools import partial
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.engine.engine_harness import EngineHarness
+from tests.engine.entries import output
 
 from perdure.admin.api.invocations.index_merge import (
     START_SORT_KEY,
     SortedPage,
+    invocation_at,
     read_newest,
     sort_key_of,
     sort_key_of_time,
     sort_keys_in_all,
+    sort_keys_of_outcomes,
 )
-from perdure.core.ids import format_invocation_id, make_invocation_id
+from perdure.core.ids import InvocationId, format_invocation_id, make_invocation_id
+from perdure.engine.commands.apply_version import LIFECYCLE, VERSIONS
+from perdure.engine.commands.commands import RaiseApplyVersion
+from perdure.engine.tables.invocations import InvocationOutcome
 
 PLACES = st.lists(st.integers(0, 200), max_size=40)
 
@@ -80,3 +87,33 @@ def test_intersection_reads_no_more_than_the_smallest_index(steps: tuple[int, ..
     assert found == sorted(set(found), reverse=True)
     assert set(indexes[0]).intersection(*indexes) <= set(found)
     assert len(found) <= min(map(len, indexes))
+
+
+@pytest.mark.parametrize("clock_step_ms", [0, -60_000])
+def test_outcomes_include_records_from_before_the_index(clock_step_ms: int) -> None:
+    engine = EngineHarness()
+    (partition,) = engine.partitions
+
+    def complete(*, fails: bool) -> InvocationId:
+        engine.advance(1)
+        invocation = engine.invoke()
+        _ = engine.fail(invocation, 500, "no") if fails else engine.end(invocation, output(b""))
+        return invocation
+
+    def candidates(before: bytes = START_SORT_KEY, oldest: bytes = b"") -> list[bytes]:
+        failed = [InvocationOutcome.FAILED]
+        return list(sort_keys_of_outcomes(partition.store, failed, before, oldest))
+
+    spanning = engine.invoke()
+    old = [complete(fails=True), complete(fails=False)]
+    assert [invocation_at(each) for each in candidates()] == old[::-1]
+    engine.now_ms += clock_step_ms
+    engine.propose(RaiseApplyVersion(LIFECYCLE, VERSIONS[LIFECYCLE]), partition)
+    engine.now_ms -= clock_step_ms
+    engine.fail(spanning, 500, "no")
+    new = [complete(fails=number % 10 == 0) for number in range(20)]
+    sort_keys = candidates()
+    assert [invocation_at(each) for each in sort_keys] == [new[10], new[0], *old[::-1], spanning]
+    for index, sort_key in enumerate(sort_keys):
+        assert candidates(before=sort_key) == sort_keys[index + 1 :]
+        assert candidates(oldest=sort_key) == sort_keys[: index + 1]
