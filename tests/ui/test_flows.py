@@ -43,6 +43,16 @@ def test_deadlock_is_named_and_ended(visitor: Visitor, running: RunningShop) -> 
     page.get_by_role("heading", level=1).filter(has_text="Succeeded after").wait_for()
 
 
+def test_cancelled_invocation_shows_why(visitor: Visitor, running: RunningShop) -> None:
+    mail = {"customer": "nobody@bounced.example", "order": "cancelled"}
+    page = visitor.open(f"invocations/{running.shop.send('Mails/confirm/send', mail)}")
+    heading = page.get_by_role("heading", level=1)
+    heading.filter(has_text="Paused").wait_for()
+    page.get_by_role("button", name="Cancel").first.click()
+    page.get_by_role("button", name="Cancel invocation").click()
+    heading.filter(has_text="Cancelled on request, after").wait_for()
+
+
 def test_many_invocations_are_resumed_by_one_job(visitor: Visitor, running: RunningShop) -> None:
     count = 120
     for number in range(count):

@@ -150,10 +150,8 @@ def test_completed_invocation_has_all_fields(server: RunningNode) -> None:
     server.wait_status(target, "completed")
     shown = server.describe(target)
     assert shown["target"] == "Probe/step" and shown["invoked_by"] == "ingress"
-    assert shown["idempotency_key"] == "full" and shown["result"] == {
-        "kind": "success",
-        "outcome": "succeeded",
-    }
+    assert shown["idempotency_key"] == "full"
+    assert shown["result"] == {"kind": "success", "outcome": "succeeded"}
     assert shown["deployment"].startswith("dp_1") and shown["protocol_version"] >= 5
     assert "expires_at" in shown and "key" not in shown
     entries = shown["journal"]

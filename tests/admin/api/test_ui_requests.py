@@ -44,9 +44,8 @@ def test_promise_is_completed_by_operator(server: RunningNode) -> None:
     assert why["chain"][0]["reason"]["code"] == "promise"
     assert server.admin("POST", f"{path}/resolve", "yes").status == 200
     shown = server.wait_status(waiting, "completed")
-    assert shown["result"] == {"kind": "success", "outcome": "succeeded"} and promises() == [
-        "resolved"
-    ]
+    assert shown["result"] == {"kind": "success", "outcome": "succeeded"}
+    assert promises() == ["resolved"]
     assert server.admin("POST", f"{path}/reject", raw=b"no").status == 409
     assert server.admin("POST", f"{path}-not/resolve", "yes").status == 404
 
