@@ -114,4 +114,5 @@ def test_killing_a_queued_restart_releases_its_chunks() -> None:
     assert harness.status(queued) == "inboxed"
     harness.operate(Purge, old)
     harness.operate(Kill, queued)
+    harness.operate(Purge, queued)  # from apply version 7, it leaves a record
     assert stored_bytes(harness, *CHUNK_TABLES) == 0

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from math import inf
 
 import pytest
-from tests.sim.product.cluster import NODE_FAULTS, WORKER_FAULTS, Backend
+from tests.sim.product.cluster import NODE_FAULTS, WORKER_FAULTS, Cluster
 
 from perdure import App, Pool, Service, TerminalError, step, streams
 from perdure.engine.commands.apply_version import APPLY_VERSION, LIFECYCLE
@@ -51,11 +51,11 @@ class Shop:
         self.buy, self.queue, self.app = buy, queue, App(service)
 
 
-def make_backend(*, is_upgrading: bool = False) -> Backend:
-    return Backend(random.Random(1), RETENTION_S, is_upgrading=is_upgrading)
+def make_backend(*, is_upgrading: bool = False) -> Cluster:
+    return Cluster(random.Random(1), RETENTION_S, is_upgrading=is_upgrading)
 
 
-def play(backend: Backend, shop: Shop, scenario: Callable[[], Awaitable[None]]) -> None:
+def play(backend: Cluster, shop: Shop, scenario: Callable[[], Awaitable[None]]) -> None:
     async def main() -> None:
         await backend.start(shop.app)
         await scenario()

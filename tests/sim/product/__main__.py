@@ -9,13 +9,14 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
 from tests.sim.product.backend import BackendFactory
+from tests.sim.product.cluster import Cluster
 from tests.sim.product.generator import generate
 from tests.sim.product.invariants import INVARIANTS
 from tests.sim.product.shrinker import shrink
 from tests.sim.product.simulation import CRASHED, OUT_OF_TIME, simulate
 from tests.sim.product.single_node import SingleNode
 
-BACKENDS: dict[str, BackendFactory] = {"node": SingleNode}
+BACKENDS: dict[str, BackendFactory] = {"node": SingleNode, "cluster": Cluster}
 _PROGRESS_SEEDS = 500
 _SEEDS_SHOWN = 8
 _GC_THRESHOLD = 200_000  # allocations; about one collection for every few seeds

@@ -20,6 +20,16 @@ class Backend(Protocol):
     @property
     def clock(self) -> Clock: ...
 
+    @property
+    def has_faults(self) -> bool:
+        """Whether a fault has occurred without ``disrupt``, such as a change of leader."""
+        ...
+
+    @property
+    def is_on_old_version(self) -> bool:
+        """Whether some partitions have yet to switch to the current apply version."""
+        ...
+
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on the virtual event loop, and cleans up afterwards."""
         ...

@@ -71,7 +71,7 @@ class FaultWindow:
     end: float = inf
 
 
-class Backend:
+class Cluster:
     """Runs an application on a simulated cluster.
 
     Attributes:
@@ -110,6 +110,14 @@ class Backend:
         self._disruptions: list[asyncio.Task[None]] = []
         self._is_healing = asyncio.Event()
         self._changed_at = 0.0
+
+    @property
+    def has_faults(self) -> bool:
+        return bool(self.faults)
+
+    @property
+    def is_on_old_version(self) -> bool:
+        return self.is_upgrading and self.upgraded_at is None
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Runs a scenario, and raises the first failure of a node or of any callback."""

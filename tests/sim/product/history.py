@@ -29,6 +29,30 @@ class History:
             if self.site_of(event.token) not in sites:
                 sites.append(self.site_of(event.token))
 
+    def has_used_old_lifecycle(self) -> bool:
+        """Returns whether anything but ordinary progress happened before an upgrade was complete.
+
+        Otherwise, everything that the new apply version guarantees holds for work in flight too.
+        """
+        upgraded_at = max((event.at for event in self.find(Kind.UPGRADED)), default=-inf)
+        for event in self.ledger.events:
+            if event.at > upgraded_at:
+                break
+            if event.kind in (Kind.MANAGING, Kind.BULK, Kind.ERASING, Kind.RAISED):
+                return True
+            if event.kind is Kind.ENTERED and event.detail:  # it has continued as new
+                return True
+            if event.kind in (Kind.SENDING, Kind.ENTERED):
+                sites = self.tree.sites_of(self.site_of(event.token).story)
+                if any(map(self._has_lifecycle_options, sites)):
+                    return True
+        return False
+
+    def _has_lifecycle_options(self, site: Site) -> bool:
+        call = site.call
+        has_timeout = site.token in self.tree.under_timeout
+        return bool(call.deadline or call.unique or call.target in s.GATHERED or has_timeout)
+
     def steps_of(self, site: Site) -> list[Execution]:
         return [step for step in self.steps if self.site_of(step.token) is site]
 

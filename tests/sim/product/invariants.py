@@ -41,6 +41,11 @@ class Invariant(NamedTuple):
 INVARIANTS: dict[str, Invariant] = {}
 """All invariants by name. Other files refer to these names, so they must not change."""
 
+HOLD_IN_ALL_VERSIONS = frozenset(
+    {"codecs-hide-payloads", "everything-expires", "hooks-report-failures"}
+)
+"""The invariants that are checked even if the previous apply version has affected a run."""
+
 
 def _always(history: History) -> bool:
     return True

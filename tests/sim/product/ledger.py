@@ -38,7 +38,7 @@ class Kind(StrEnum):
     BULK = auto()  # the verb (the token is that of the story's call)
     ERASING = auto()  # whether by key
     DEPLOYING = auto()
-    DISRUPTING = auto()
+    DISRUPTING = auto()  # (also recorded afterwards, for faults that the backend has caused)
     RETRYING = auto()  # (in the repair phase, once the bug is fixed)
 
     # The operator records these after a request.
@@ -47,6 +47,7 @@ class Kind(StrEnum):
     RERUN = auto()  # when the rerun was requested (the invocation is the new one)
     ERASED = auto()  # the report, and the tables that still mention the tenant
     DEPLOYED = auto()  # the release
+    UPGRADED = auto()  # (only if the run began on the previous apply version)
     BACKFILLED = auto()  # the number of runs
     SERVED = auto()
     REJECTED = auto()  # the status and the message

@@ -39,6 +39,7 @@ async def play(scenario: s.Scenario, backend: Backend, world: World) -> None:
     operator = Operator(scenario, backend, world)
     await operator.install()
     try:
+        upgrade = asyncio.create_task(_watch_upgrade(operator))
         await asyncio.gather(
             _perform_all(scenario.actions, operator.perform_for_system),
             *(
@@ -47,9 +48,12 @@ async def play(scenario: s.Scenario, backend: Backend, world: World) -> None:
             ),
         )
         await backend.heal()
+        await upgrade
+        _note_faults(operator)
         _look_for_plaintext(operator)
         await _Repair(operator).run()
         await _inspect(operator)
+        _note_faults(operator)
     finally:
         await backend.stop()
 
@@ -60,6 +64,18 @@ async def _perform_all(
     for action in actions:
         await asyncio.sleep(action.after)
         await perform(action)
+
+
+async def _watch_upgrade(operator: Operator) -> None:
+    if operator.backend.is_on_old_version:
+        while operator.backend.is_on_old_version:
+            await asyncio.sleep(0.25)
+        operator.ledger.record(Kind.UPGRADED)
+
+
+def _note_faults(operator: Operator) -> None:
+    if operator.backend.has_faults:
+        operator.ledger.record(Kind.DISRUPTING)
 
 
 def _have_ended(records: dict[str, Record]) -> bool:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from tests.sim.product.backend import BackendFactory
 from tests.sim.product.history import History
-from tests.sim.product.invariants import INVARIANTS
+from tests.sim.product.invariants import HOLD_IN_ALL_VERSIONS, INVARIANTS
 from tests.sim.product.ledger import Ledger
 from tests.sim.product.player import OutOfTime, play
 from tests.sim.product.program import RETENTION_S, World, acting_on
@@ -50,7 +50,9 @@ def simulate(
         report.violations[CRASHED] = [traceback.format_exc()]
         return report
     history = History(scenario, world.ledger)
-    for name, invariant in INVARIANTS.items():
+    names = HOLD_IN_ALL_VERSIONS if history.has_used_old_lifecycle() else INVARIANTS
+    for name in sorted(names):
+        invariant = INVARIANTS[name]
         for holds, evidence in invariant.check(history) if invariant.applies(history) else ():
             report.cases[name] += 1
             if not holds:

@@ -138,6 +138,8 @@ class _Worker:
 class SingleNode:
     """Implements ``Backend``. Its fault is a crash of the node, alone or with its workers."""
 
+    has_faults = is_on_old_version = False
+
     def __init__(self, dice: random.Random, retention_s: int) -> None:
         self.clock = _VirtualLoop()
         self.sockets = Sockets(dice)
