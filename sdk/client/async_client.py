@@ -156,13 +156,15 @@ class Client:
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
     ) -> "ClientCall":
-        """Applies options to a single call. Follow it with ``call`` or ``send``.
+        """Applies options to a call. Follow it with ``call`` or ``send``.
 
             await client.using(idempotency_key="order-17", delay=60).send(buy, "tea", "4242")
 
+        You can keep the returned object and make any number of calls with it.
+
         Args:
             idempotency_key: Calls with the same key share one invocation and its result. Defaults
-                to a random key, which only protects the client's own retries.
+                to a new random key for each call, which only protects the client's own retries.
             headers: Headers for the handler, which reads them with ``invocation()``. Empty by
                 default.
             delay: How long to wait before starting, or a timezone-aware ``datetime`` to start at.
@@ -498,7 +500,7 @@ class Client:
 
 
 class ClientCall:
-    """A client with options for a single call, as returned by ``Client.using``."""
+    """A client with options for its calls, as returned by ``Client.using``."""
 
     def __init__(
         self,
@@ -547,9 +549,11 @@ class ClientCall:
         signature = handler.signature
         parts = [handler.service_name, *([key] if key is not None else ()), handler.name]
         buckets = self._client._buckets
-        if not self._idempotency_key:
-            self._idempotency_key = make_key(_ENTROPY.bits, buckets.get(handler.service_name, 0))
-        headers = {**self._headers, "idempotency-key": self._idempotency_key}
+        # An automatic key belongs to one call, and this object may be used for many.
+        idempotency_key = self._idempotency_key or make_key(
+            _ENTROPY.bits, buckets.get(handler.service_name, 0)
+        )
+        headers = {**self._headers, "idempotency-key": idempotency_key}
         if handler.kind == "WORKFLOW":
             del headers["idempotency-key"]  # the workflow key already deduplicates
         if self._scope is not None:

@@ -215,7 +215,7 @@ class SyncClient:
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
     ) -> "SyncCall":
-        """Applies options to a single call. See ``Client.using``."""
+        """Applies options to a call. See ``Client.using``."""
         if tracing.API in sys.modules:  # the event loop has other context variables
             headers = tracing.add_current(headers or {})
         options = self._client.using(
@@ -299,7 +299,7 @@ class SyncClient:
 
 
 class SyncCall:
-    """A blocking client with options for a single call, as returned by ``SyncClient.using``."""
+    """A blocking client with options for its calls, as returned by ``SyncClient.using``."""
 
     def __init__(self, options: ClientCall, runner: Runner) -> None:
         self._options = options
