@@ -118,10 +118,26 @@ class StepFailed(TerminalError):
     """
 
 
-class DeadlineExceeded(TerminalError, code=409):
+class AlreadyRunning(TerminalError, code=409):
+    """Raised in the caller of a workflow that has already been started with the same key.
+
+    The earlier invocation may have completed by now. Use ``Client.lookup`` to get its result. The
+    error's ``code`` is 409.
+    """
+
+
+class Cancelled(TerminalError, code=409):
+    """Raised in the caller when the invocation that it is waiting for has been cancelled.
+
+    The cancelled handler itself receives ``asyncio.CancelledError`` instead. The error's ``code``
+    is 409.
+    """
+
+
+class DeadlineExceeded(Cancelled):
     """Raised in the caller when an invocation is cancelled because its deadline has passed.
 
-    Its ``code`` is 409.
+    It is a subclass of ``Cancelled``, and its ``code`` is 409.
     """
 
 

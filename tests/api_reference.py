@@ -57,8 +57,9 @@ _SECTIONS = {
     "Serialization and encryption": ("", "register_type AesGcmCodec PayloadCodec decode_text"),
     "Exceptions": (
         "",
-        "TerminalError StepFailed DeadlineExceeded RetryLater PauseForPeople InvocationPaused "
-        "AccessRefused Unreachable UndecodablePayload OutsideStep OutsideHandler",
+        "TerminalError StepFailed AlreadyRunning Cancelled DeadlineExceeded RetryLater "
+        "PauseForPeople InvocationPaused AccessRefused Unreachable UndecodablePayload OutsideStep "
+        "OutsideHandler",
     ),
     "Testing": (
         "pytest provides the fixtures automatically. Import these types from `perdure.testing`.",

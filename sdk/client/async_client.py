@@ -201,6 +201,8 @@ class Client:
 
         Raises:
             TerminalError: The handler failed, or the server rejected the request.
+            Cancelled: The invocation was cancelled.
+            AlreadyRunning: The workflow has already been started with this key.
             InvocationPaused: The invocation is paused until its code is fixed.
             AccessRefused: The token is missing or invalid, or lacks the required permission.
             Unreachable: The server can't be reached.

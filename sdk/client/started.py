@@ -87,6 +87,7 @@ class Handle(Generic[R]):
 
         Raises:
             TerminalError: The handler failed, or the invocation doesn't exist (``code`` 404).
+            Cancelled: The invocation was cancelled.
             InvocationPaused: The invocation is paused until its code is fixed.
         """
         client, codec = self._origin

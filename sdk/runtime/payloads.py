@@ -12,7 +12,7 @@ from perdure.sdk import strict_mode
 from perdure.sdk.errors import Failure, TerminalError, UndecodablePayload
 from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.loop import DurableLoop
-from perdure.sdk.serialization.error_codec import from_failure, to_failure
+from perdure.sdk.serialization.error_codec import from_failure, recorded_class, to_failure
 from perdure.sdk.serialization.json_text import join_items, split_items
 from perdure.sdk.serialization.payloads import TOKEN, PayloadCodec, make_token
 
@@ -50,7 +50,7 @@ class Payloads:
         failure = to_failure(error)
         if not self.covers_text:
             return failure
-        label = type(error).__name__
+        label = recorded_class(error).__name__
         # Hook events truncate a long message. Its beginning is a separate token, which survives.
         parts = failure.message[:_HEAD_CHARACTERS], failure.message[_HEAD_CHARACTERS:]
         message = "".join(

@@ -12,6 +12,8 @@ import msgspec
 from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.sdk.errors import (
     COMMON_ATTRIBUTES,
+    AlreadyRunning,
+    Cancelled,
     DeadlineExceeded,
     Failure,
     StepFailed,
@@ -25,11 +27,18 @@ from perdure.sdk.serialization.untyped import encode_untyped
 
 _CLASS, _MODULE, _FIELDS = "perdure-error", "perdure-module", "perdure-fields"
 _ATTRIBUTES = "perdure-attributes"  # for errors that ``__init__`` couldn't rebuild from fields
+_CONFLICT = 409
+# The server and other SDKs record no class for these failures, so their messages identify them.
+_IMPLIED_CLASSES: dict[str, type[TerminalError]] = {
+    "canceled": Cancelled,
+    "cancelled": Cancelled,
+    "the workflow method was already invoked": AlreadyRunning,
+}
 
 
 def to_failure(error: TerminalError) -> Failure:
     """Serializes an error. Attributes that aren't serializable are dropped."""
-    kind = type(error)
+    kind = recorded_class(error)
     own_code: object = error.code  # some classes replace it with a string
     code = own_code if isinstance(own_code, int) else kind._default_code
     is_dataclass = hasattr(error, "__dataclass_fields__")
@@ -49,17 +58,42 @@ def to_failure(error: TerminalError) -> Failure:
 def from_failure(failure: Failure) -> TerminalError:
     """Deserializes an error, as its original class if this program defines it."""
     metadata = dict(failure.metadata)
-    kinds = TerminalError._classes.get(metadata.pop(_CLASS, ""), {})
-    kind = kinds.get(metadata.pop(_MODULE, ""), next(iter(kinds.values()), None))
+    name = metadata.pop(_CLASS, "")
+    kind = _find_class(name, metadata.pop(_MODULE, ""))
     fields, attributes = metadata.pop(_FIELDS, "{}"), metadata.pop(_ATTRIBUTES, None)
     if kind is None and failure.message == DEADLINE_MESSAGE:
         kind = DeadlineExceeded
+    elif not name:
+        kind = _implied_class(failure.code, failure.message)
     error = TerminalError(failure.message, code=failure.code)
     if kind is not None:
         with suppress(KeyError, TypeError, ValueError):  # the class has changed since
             error = _rebuild(kind, failure, fields, attributes)
     error._set({"metadata": metadata})
     return error
+
+
+def recorded_class(error: TerminalError) -> type[TerminalError]:
+    """Returns the class under which an error is stored.
+
+    An error whose message implies its class is stored as a plain ``TerminalError``, so a handler
+    that passes it on records exactly the failure that it received.
+    """
+    kind = type(error)
+    if kind in _IMPLIED_CLASSES.values() and kind is _implied_class(error.code, str(error.message)):
+        return TerminalError
+    return kind
+
+
+def _implied_class(code: int, message: str) -> type[TerminalError] | None:
+    return _IMPLIED_CLASSES.get(message.lower()) if code == _CONFLICT else None
+
+
+def _find_class(name: str, module: str) -> type[TerminalError] | None:
+    """Returns the class in the recorded module, or else another of the program's with that name."""
+    kinds = TerminalError._classes.get(name, {})
+    namesakes = (kind for kind in kinds.values() if kind not in _IMPLIED_CLASSES.values())
+    return kinds.get(module) or next(namesakes, None)
 
 
 def _rebuild(

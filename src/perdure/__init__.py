@@ -72,6 +72,8 @@ if TYPE_CHECKING:
     from perdure.sdk.client.step_pruning import prune_step_table as prune_step_table
     from perdure.sdk.client.sync_client import SyncClient as SyncClient
     from perdure.sdk.errors import AccessRefused as AccessRefused
+    from perdure.sdk.errors import AlreadyRunning as AlreadyRunning
+    from perdure.sdk.errors import Cancelled as Cancelled
     from perdure.sdk.errors import DeadlineExceeded as DeadlineExceeded
     from perdure.sdk.errors import InvocationPaused as InvocationPaused
     from perdure.sdk.errors import OutsideHandler as OutsideHandler
@@ -125,6 +127,7 @@ _MODULES = {
     "sdk.client.step_pruning": "prune_step_table",
     "sdk.client.sync_client": "SyncClient",
     "sdk.errors": "AccessRefused InvocationPaused OutsideHandler OutsideStep PauseForPeople "
+    "AlreadyRunning Cancelled "
     "DeadlineExceeded RetryLater StepFailed TerminalError UndecodablePayload Unreachable",
     "sdk.retries": "Retry",
     "sdk.runtime.logs": "logger",

@@ -30,6 +30,8 @@ from perdure.sdk.api.sync import (
 )
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import (
+    AlreadyRunning,
+    Cancelled,
     DeadlineExceeded,
     PauseForPeople,
     RetryLater,
@@ -40,8 +42,10 @@ from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.threads import wait
 
 __all__ = [
+    "AlreadyRunning",
     "Attempt",
     "Awakeable",
+    "Cancelled",
     "DeadlineExceeded",
     "Gather",
     "Object",
