@@ -442,6 +442,13 @@ def _on_host(context: CliContext, host: str) -> Iterator[str]:
     help="Rerun from the start, reusing only the input. Also works for workflows.",
 )
 @click.option(
+    "--interrupt",
+    is_flag=True,
+    help="If the invocation is unfinished, stop it without cleanup and rerun it under its own id, "
+    "from the start or from --from-step. Its callers keep waiting, and calls that it made from "
+    "that point on are cancelled.",
+)
+@click.option(
     "--from",
     "from_index",
     type=click.IntRange(0),
@@ -458,14 +465,21 @@ def restart_as_new(
     invocation_id: str,
     from_step: str | None,
     from_start: bool,
+    interrupt: bool,
     from_index: int | None,
     deployment: str | None,
 ) -> None:
-    """Rerun a completed invocation as a new invocation, and print the new id."""
+    """Rerun an invocation, and print the id of the rerun.
+
+    The invocation must have completed, unless you pass --interrupt.
+    """
+    if interrupt and from_index is not None:
+        raise click.UsageError("--interrupt can't be combined with --from: use --from-step")
     if from_step is not None:  # an older node would ignore it, and repeat every step
         check_release(context, "--from-step")
     given = {"from_step": from_step, "from": from_index, "deployment": deployment}
-    given["from_entry"] = 0 if from_start else None
+    given["from_entry"] = 0 if from_start or (interrupt and from_step is None) else None
+    given["interrupt"] = "true" if interrupt else None
     query = {name: str(value) for name, value in given.items() if value is not None}
     path = path_to("/invocations", invocation_id, "restart-as-new")
     document = context.client.request("PATCH", path, query=query).document

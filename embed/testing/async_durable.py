@@ -150,13 +150,15 @@ class AsyncDurable:
         """Enables the handlers' schedules. See ``Durable.run_schedules``."""
         self._durable.run_schedules()
 
-    async def restart(self, run: Run[R], *, from_step: str | None = None) -> Run[R]:
-        """Reruns a completed invocation and returns the new run. See ``Run.restart``.
+    async def restart(
+        self, run: Run[R], *, from_step: str | None = None, interrupt: bool = False
+    ) -> Run[R]:
+        """Reruns an invocation and returns the new run. See ``Run.restart``.
 
         Args:
             run: The run to repeat.
         """
-        return await self._do(lambda: run.restart(from_step=from_step))
+        return await self._do(lambda: run.restart(from_step=from_step, interrupt=interrupt))
 
     async def set_limit(self, pattern: str, **rule: Unpack[LimitOptions]) -> None:
         """Sets a concurrency or rate limit. See ``Durable.set_limit``."""

@@ -384,12 +384,21 @@ class Durable:
     def cancel(self, invocation_id: str) -> None:
         self._act(self.send_cancel(invocation_id))
 
-    def restart(self, run: Run[R], from_step: str | None) -> Run[R]:
+    def restart(self, run: Run[R], from_step: str | None, interrupt: bool) -> Run[R]:
         query = urlencode({"from_entry": 0} if from_step is None else {"from_step": from_step})
         path = f"/invocations/{run.id}/restart-as-new?{query}"
+        if interrupt:
+            path += "&interrupt=true"
 
         async def call() -> Run[R]:
-            response = await self._engine.admin.request("PATCH", path, b"", {})
+            # The new run may have the same ID, and may start before the response arrives.
+            tries = self.tries.pop(run.id, None)
+            try:
+                response = await self._engine.admin.request("PATCH", path, b"", {})
+            except TerminalError:
+                if tries is not None:
+                    self.tries[run.id] = tries
+                raise
             again = Run(self, _decode_json(response)["new_invocation_id"], run.decode)
             self._open_runs.append(again)
             return again

@@ -123,15 +123,17 @@ class Run(Generic[R]):
         self._check_thread("this cancels an invocation", "cancel(run)")
         self._durable.cancel(self.id)
 
-    def restart(self, *, from_step: str | None = None) -> "Run[R]":
-        """Reruns the completed invocation and returns the new run.
+    def restart(self, *, from_step: str | None = None, interrupt: bool = False) -> "Run[R]":
+        """Reruns the invocation and returns the new run.
 
         Args:
             from_step: The name of the first step or call to run again. By default, everything runs
                 again.
+            interrupt: If True, an unfinished invocation is stopped and rerun under its own ID, and
+                both runs get the new result. By default, the invocation must have completed.
         """
         self._check_thread("this reruns an invocation", "restart(run)")
-        return self._durable.restart(self, from_step)
+        return self._durable.restart(self, from_step, interrupt)
 
     def _check_thread(self, what: str, call: str) -> None:
         if asyncio._get_running_loop() not in (None, self._durable.loop):

@@ -130,15 +130,26 @@ class Handle(Generic[R]):
         """Deletes a completed invocation, with its result and journal."""
         await self._change("purge")
 
-    async def restart(self, *, from_step: str | None = None) -> "Started[R]":
-        """Reruns a completed invocation with the latest code, and returns the new run.
+    async def restart(
+        self, *, from_step: str | None = None, interrupt: bool = False
+    ) -> "Started[R]":
+        """Reruns the invocation with the latest code, and returns the new run.
 
         Args:
             from_step: The name of the first step to run again. Earlier steps retain their results.
                 By default, all steps run again.
+            interrupt: If True, an unfinished invocation is stopped without cleanup and rerun under
+                its own ID, so its callers receive the result of the new run. By default, the
+                invocation must have completed.
+
+        Raises:
+            TerminalError: The invocation is unfinished and ``interrupt`` is False (``code`` 409),
+                or it hasn't started yet (``code`` 425).
         """
         await self._origin[0]._check_release("restart()")  # or every step might be repeated
         query = "from_entry=0" if from_step is None else f"from_step={quote(from_step, safe='')}"
+        if interrupt:
+            query += "&interrupt=true"
         content = await self._change(f"restart-as-new?{query}")
         run: Started[R] = Started(msgspec.json.decode(content, type=_Restarted).new_invocation_id)
         run.__dict__["origin"] = self._origin

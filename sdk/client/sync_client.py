@@ -79,9 +79,10 @@ class SyncHandle(Generic[R]):
         """Deletes a completed invocation, with its result and journal."""
         self._do(self._started.purge())
 
-    def restart(self, *, from_step: str | None = None) -> "SyncStarted[R]":
-        """Reruns a completed invocation and returns the new run. See ``Started.restart``."""
-        return _bind(self._do(self._started.restart(from_step=from_step)), self.__dict__["runner"])
+    def restart(self, *, from_step: str | None = None, interrupt: bool = False) -> "SyncStarted[R]":
+        """Reruns the invocation and returns the new run. See ``Started.restart``."""
+        run = self._do(self._started.restart(from_step=from_step, interrupt=interrupt))
+        return _bind(run, self.__dict__["runner"])
 
     def resolve(self, name: str, value: Any = None) -> None:
         """Sends a signal to the handler. See ``Started.resolve``."""

@@ -101,3 +101,27 @@ def test_workflow_that_a_client_reruns_is_replayed(durable: Durable) -> None:
     started.restart(from_step="upload")
     with pytest.raises(ReplayDiffers):
         durable.signal(started.id, "paid", 2)
+
+
+def test_unfinished_invocation_is_rerun_only_with_interrupt(durable: Durable) -> None:
+    run = durable.run(approve)
+    with pytest.raises(TerminalError, match="interrupt") as refused:
+        run.restart()
+    assert refused.value.code == 409
+    rerun = run.restart(interrupt=True)
+    assert (rerun.id, run.tries("upload"), rerun.tries("upload")) == (run.id, 1, 1)
+    rerun.signal("paid", 5)
+    assert run.result == rerun.result == 5
+
+
+def test_client_interrupts_an_invocation_from_a_step(durable: Durable) -> None:
+    uploads = durable.stub(upload)
+    report = durable.client.send(FixtureReport("a").run, True)
+    with pytest.raises(TerminalError, match="interrupt"):
+        report.restart(from_step="record")
+    assert report.restart(from_step="record", interrupt=True) == report
+    assert len(uploads.calls) == 1
+    assert report.restart(interrupt=True) == report
+    assert len(uploads.calls) == 2
+    report.resolve("paid", 5)
+    assert report.result() == 5

@@ -3,6 +3,8 @@
 /** @typedef {{ verb: string, root?: string, query?: Record<string, string>, title: string, done: string, icon?: string, isMain?: boolean, isDanger?: boolean,
  *   question?: string, heading?: string, button?: string }} Action  `root`: of the request's path. `question`: asked before; `heading`, `button`: of its dialog. */
 
+const KEPT = "The invocation keeps its ID, its lock and its unique key, and its callers receive the new result.";
+
 /** @type {Record<string, Action>} */
 export const ACTIONS = {
   resume: { verb: "resume", title: "Resume", done: "Resumed", isMain: true },
@@ -19,6 +21,16 @@ export const ACTIONS = {
     ...{ verb: "restart-as-new", title: "Rerun from here", done: "Rerun started from this step", button: "Rerun" },
     heading: "Rerun from this step?",
     question: "Earlier results are reused. This step and all later steps run again on the latest version. For a workflow, the new run replaces this one.",
+  },
+  interrupt: {
+    ...{ verb: "restart-as-new", query: { from_entry: "0", interrupt: "true" }, title: "Rerun", done: "Rerun started", isDanger: true, button: "Stop and rerun" },
+    heading: "Stop this invocation and rerun it from the start?",
+    question: `The current run stops without cleaning up, and the invocations that it called are cancelled. Once its running steps have stopped, all steps run again on the latest version. ${KEPT}`,
+  },
+  "interrupt-from": {
+    ...{ verb: "restart-as-new", query: { interrupt: "true" }, title: "Rerun from here", done: "Rerun started from this step", isDanger: true, button: "Stop and rerun" },
+    heading: "Stop this invocation and rerun it from this step?",
+    question: `The current run stops without cleaning up. Earlier results are reused and earlier calls continue, but calls from this step on are cancelled. Once running steps have stopped, this step and all later steps run again on the latest version. ${KEPT}`,
   },
   cancel: {
     ...{ verb: "cancel", title: "Cancel", done: "Cancelled", isDanger: true, button: "Cancel invocation" },
@@ -42,6 +54,10 @@ export const JOB_ACTIONS = {
     question: "Each invocation runs from the start on the latest version. It is skipped if it has already been retried, or if its caller also failed.",
   },
 };
+
+/** Whether an invocation has a run that a rerun would have to interrupt.
+ * @param {string} status */
+export const canInterrupt = (status) => !["scheduled", "pending", "completed"].includes(status);
 
 /** The actions for a status, the most useful first.
  * @param {string} status

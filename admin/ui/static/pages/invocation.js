@@ -1,7 +1,7 @@
 // One invocation: why it is in its state, who waits for whom, what can be done, and its steps.
 
 import { useState } from "../vendor/libraries.js";
-import { actionsFor } from "../lib/actions.js";
+import { actionsFor, canInterrupt } from "../lib/actions.js";
 import { statusOf } from "../lib/statuses.js";
 import { capital, withoutIds } from "../lib/sentences.js";
 import { duration } from "../lib/times.js";
@@ -40,7 +40,8 @@ export default function Invocation({ parts }) {
     data.reload();
     why.reload();
   };
-  const names = why.value?.actions ?? actionsFor(found.status);
+  const isUnderway = canInterrupt(found.status);
+  const names = [...(why.value?.actions ?? actionsFor(found.status)), ...(isUnderway ? ["interrupt"] : [])];
   const isOnFormer = isStuck && latest && latest !== found.deployment;
   return html`
     <header class="subject">
@@ -53,7 +54,7 @@ export default function Invocation({ parts }) {
       <div class="column-main">
         <${Chain} why=${why.value} id=${id} onDone=${reload} />
         <${Streams} id=${id} isOver=${isOver} />
-        <${Steps} key=${runKey(found)} invocation=${found} times=${times} canRestart=${why.value?.actions.includes("purge-journal")} />
+        <${Steps} key=${runKey(found)} invocation=${found} times=${times} canRestart=${isUnderway || why.value?.actions.includes("purge-journal")} />
       </div>
       <${Facts} of=${found} times=${times} />
     </div>

@@ -26,7 +26,8 @@ export function Actions({ id, names, onDone, isSmall = false, from }) {
     try {
       const query = new URLSearchParams({ ...action.query, ...(from !== undefined && { from_entry: String(from) }) });
       const { value, isDone } = await patch(`${action.root ?? ""}${path`invocations/${id}/${action.verb}`}?${query}`);
-      const link = value?.new_invocation_id && address(["invocations", value.new_invocation_id]);
+      const rerun = value?.new_invocation_id;
+      const link = rerun && rerun !== id ? address(["invocations", rerun]) : undefined;
       setOutcome({ text: isDone ? action.done : `${action.title}: request accepted`, tone: "good", link });
     } catch (error) {
       const { message, code } = /** @type {Error & { code?: string }} */ (error);

@@ -196,7 +196,7 @@ function Detail({ step, timeline, failing }) {
     ${invocation.saved_at ? html`<${SavedValues} step=${step} journal=${invocation.journal} />` : html`
       <${Entry} id=${invocation.id} index=${step.index} title=${inputOf(step)} />
       ${step.completion !== null && html`<${Entry} id=${invocation.id} index=${step.completion} title="Result" />`}
-      ${timeline.canRestart && step.index > 0 && step.kind !== "output" && html`<${Actions} id=${invocation.id} names=${["restart-from"]} from=${step.index} onDone=${() => {}} isSmall=${true} />`}
+      ${timeline.canRestart && step.index > 0 && step.kind !== "output" && html`<${Actions} id=${invocation.id} names=${[invocation.status === "completed" ? "restart-from" : "interrupt-from"]} from=${step.index} onDone=${() => {}} isSmall=${true} />`}
       ${step.child && html`<${Called} id=${step.child} within=${`${within}${step.index}.`} />`}
     `}
   </div>`;
