@@ -42,7 +42,7 @@ from perdure.node.access.permissions import Permission
 from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.ingress import responses
 from perdure.node.ingress.awakeables import make_signal, read_value
-from perdure.node.ingress.invocation_targets import parse_target
+from perdure.node.ingress.invocation_targets import ByUniqueKey, parse_target
 from perdure.node.ingress.invoke_request import make_invoke
 from perdure.node.ingress.node_health import NodeHealth
 from perdure.node.ingress.pending_requests import (
@@ -444,7 +444,23 @@ class IngressApplication:
             return False
         return True
 
-    def _fetch(self, exchange: Exchange, invocation: InvocationId, verb: Verb) -> None:
+    def _fetch_unique(self, exchange: Exchange, target: ByUniqueKey, verb: Verb) -> None:
+        from perdure.node.ingress import unique_lookups  # rare
+
+        unique_lookups.check_lookup(target, exchange.caller, self._catalogue(), self._gateway)
+        pending = self._track(PendingFetch, exchange, target.service, verb.value)
+
+        def fetch(holder: InvocationId) -> None:
+            self._gateway.look_up(holder, partial(self._on_looked_up, pending, holder, verb))
+
+        unique_lookups.look_up(target, verb, self._gateway, pending, fetch)
+
+    def _fetch(
+        self, exchange: Exchange, invocation: InvocationId | ByUniqueKey, verb: Verb
+    ) -> None:
+        if isinstance(invocation, ByUniqueKey):
+            self._fetch_unique(exchange, invocation, verb)
+            return
         if verb is Verb.LOOKUP:
             self._respond_at_once(exchange, responses.found(format_invocation_id(invocation)))
             return

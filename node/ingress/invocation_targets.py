@@ -1,7 +1,7 @@
 """Parses the body of ``/restate/attach``, ``/output`` and ``/lookup``, which names an invocation.
 
 Ids are derived from keys. So a workflow's key or an idempotency key names an invocation as well as
-its id.
+its id. The invocation that has a unique key must be looked up instead.
 """
 
 from codecs import BOM_UTF8
@@ -35,11 +35,21 @@ class _ByIdempotencyKey(
     scope: str | None = None
 
 
-_DECODER = msgspec.json.Decoder(_ById | _ByWorkflow | _ByIdempotencyKey)
+class ByUniqueKey(msgspec.Struct, tag_field="target", tag="uniqueInvocation", rename="camel"):
+    """The unfinished invocation that has a unique key. ``key`` is that of its object."""
+
+    service: str
+    handler: str
+    unique_key: str
+    key: str | None = None
+    scope: str | None = None
 
 
-def parse_target(body: bytes) -> InvocationId:
-    """Returns the id of the invocation that a body names. The invocation may not exist.
+_DECODER = msgspec.json.Decoder(_ById | _ByWorkflow | _ByIdempotencyKey | ByUniqueKey)
+
+
+def parse_target(body: bytes) -> InvocationId | ByUniqueKey:
+    """Returns the id or unique key of the invocation that a body names, which may not exist.
 
     Raises:
         BadRequest: the body or its scope is malformed.
@@ -62,6 +72,8 @@ def parse_target(body: bytes) -> InvocationId:
             check_scope(scope)
         except ScopeError as error:
             raise BadRequest(str(error)) from error
+    if isinstance(target, ByUniqueKey):
+        return target
     if isinstance(target, _ByWorkflow):
         return workflow_invocation_id(target.workflow_name, target.workflow_key, scope)
     return idempotent_invocation_id(

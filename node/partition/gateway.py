@@ -51,6 +51,9 @@ class FoundInvocation(msgspec.Struct, frozen=True):
 OnFound = Callable[[FoundInvocation | PerdureError | None], None]
 """Gets an invocation, None if it is unknown, or the error if no leader could be asked."""
 
+OnHolderFound = Callable[[InvocationId | PerdureError | None], None]
+"""Gets the holder of a unique key, None if it is free, or the error if no leader could be asked."""
+
 Cancel = Callable[[], None]
 """Ends a wait: its callback is no longer called."""
 
@@ -143,6 +146,10 @@ class Gateway(Protocol):
         expired."""
         ...
 
+    def look_up_holder(self, partition_key: int, digest: bytes, on_found: OnHolderFound) -> None:
+        """Calls ``on_found`` with the invocation that has a unique key. See ``find_holder``."""
+        ...
+
     def store(self, partition_key: int) -> PartitionStore:
         """Returns the tables with a partition key. Read them at once: any later callback may change
         them."""
@@ -209,6 +216,9 @@ class LocalGateway:
     ) -> None:
         on_found(find_led(self._partition_of(partition_key_of(invocation)), invocation))
 
+    def look_up_holder(self, partition_key: int, digest: bytes, on_found: OnHolderFound) -> None:
+        on_found(find_holder(self.store(partition_key), digest))
+
     def store(self, partition_key: int) -> PartitionStore:
         return self._partition_of(partition_key).processor.store
 
@@ -243,6 +253,15 @@ async def propose_and_wait(gateway: Gateway, command: Command, partition_key: in
 
     gateway.propose(command, partition_key, on_applied, on_lost)
     return await applied
+
+
+def find_holder(store: PartitionStore, digest: bytes) -> InvocationId | None:
+    """Returns the newest unfinished invocation with a unique key, or None if the key is free.
+
+    A successor takes precedence, so that a client finds the replacement that it has just sent.
+    """
+    holder = store.unique.get(digest)
+    return None if holder is None else holder.successor or holder.run
 
 
 def find_led(local: LocalPartition, invocation: InvocationId) -> FoundInvocation | None:

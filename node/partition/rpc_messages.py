@@ -67,6 +67,19 @@ class FindInvocation(Request[InvocationFound], frozen=True, tag=0x0404):
     invocation: InvocationId
 
 
+class KeyHolderFound(Message, frozen=True, tag=0x0438):
+    """Response to ``FindKeyHolder``. Without an invocation the key is free."""
+
+    invocation: InvocationId | None = None
+
+
+class FindKeyHolder(Request[KeyHolderFound], frozen=True, tag=0x0439):
+    """Asks the partition's leader for the unfinished invocation with a unique key."""
+
+    partition: int
+    digest: bytes
+
+
 class Ended(Message, frozen=True, tag=0x0405):
     """Response to ``WatchInvocation``: the result of the invocation."""
 

@@ -14,7 +14,7 @@ from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import ROUTE_TIMEOUT_MS
 from perdure.engine.commands.actions import Accepted, Existing, Outcome
 from perdure.engine.commands.commands import ClaimKey, Command, Invoke, Signal, SignalOnce
-from perdure.node.partition.gateway import FoundInvocation, LocalPartition, find_led
+from perdure.node.partition.gateway import FoundInvocation, LocalPartition, find_holder, find_led
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.processor import OnApplied, OnLost
 
@@ -42,6 +42,12 @@ async def find_confirmed(local: LocalPartition, invocation: InvocationId) -> Fou
     """
     await local.leader.confirm()
     return find_led(local, invocation)
+
+
+async def find_confirmed_holder(local: LocalPartition, digest: bytes) -> InvocationId | None:
+    """Like ``find_confirmed``, but returns the invocation that has a unique key."""
+    await local.leader.confirm()
+    return find_holder(local.processor.store, digest)
 
 
 def propose_once(

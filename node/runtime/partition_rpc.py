@@ -29,7 +29,9 @@ from perdure.node.partition.rpc_messages import (
     DeliveryRejected,
     Ended,
     FindInvocation,
+    FindKeyHolder,
     InvocationFound,
+    KeyHolderFound,
     MessagesDropped,
     Propose,
     ResultPushed,
@@ -40,6 +42,7 @@ from perdure.node.partition.rpc_messages import (
 from perdure.node.runtime.leader_requests import (
     as_outcome_unknown,
     find_confirmed,
+    find_confirmed_holder,
     not_found,
     propose_once,
     run_of,
@@ -60,6 +63,7 @@ class PartitionRpc:
         self._loop = asyncio.get_running_loop()
         transport.serve(Propose, self._propose)
         transport.serve(FindInvocation, self._look_up)
+        transport.serve(FindKeyHolder, self._look_up_holder)
         transport.serve(WatchInvocation, self._watch)
         transport.serve(UnwatchInvocation, self._unwatch)
         transport.serve(Deliver, self._deliver)
@@ -148,6 +152,14 @@ class PartitionRpc:
             return InvocationFound(
                 lookup.target, lookup.result, lookup.expires_at_ms, lookup.is_started
             )
+
+        self._replies.start(look(), respond)
+
+    def _look_up_holder(self, _: Peer, request: FindKeyHolder, respond: Respond) -> None:
+        local = self._led(request.partition)
+
+        async def look() -> KeyHolderFound:
+            return KeyHolderFound(await find_confirmed_holder(local, request.digest))
 
         self._replies.start(look(), respond)
 

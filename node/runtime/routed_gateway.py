@@ -47,6 +47,7 @@ from perdure.node.partition.gateway import (
     LocalGateway,
     LocalPartition,
     OnFound,
+    OnHolderFound,
     find_invocation,
     find_led,
 )
@@ -56,6 +57,7 @@ from perdure.node.partition.processor import OnApplied, OnLost
 from perdure.node.partition.rpc_messages import (
     Applied,
     FindInvocation,
+    FindKeyHolder,
     Propose,
     ResultPushed,
     UnwatchInvocation,
@@ -67,6 +69,7 @@ from perdure.node.runtime.leader_requests import (
     TRANSIENT,
     as_outcome_unknown,
     find_confirmed,
+    find_confirmed_holder,
     is_repeatable,
     make_repeatable,
     not_found,
@@ -236,6 +239,10 @@ class RoutedGateway:
                 self._start(self._look_up(invocation, partition, on_found))
 
         local.leader.check(on_checked)
+
+    def look_up_holder(self, partition_key: int, digest: bytes, on_found: OnHolderFound) -> None:
+        partition = partition_of(partition_key, self._count)
+        self._start(self._look_up_holder(partition, digest, on_found))
 
     def store(self, partition_key: int) -> PartitionStore:
         return self._local.store(partition_key)
@@ -490,6 +497,22 @@ class RoutedGateway:
             on_found(error)
         else:
             on_found(lookup)
+
+    async def _look_up_holder(
+        self, partition: PartitionId, digest: bytes, on_found: OnHolderFound
+    ) -> None:
+        async def call_node(node: NodeId) -> InvocationId | None:
+            request = FindKeyHolder(partition, digest)
+            holder = await self._transport.request(node, request, ROUTE_REQUEST_TIMEOUT_MS / 1000)
+            return holder.invocation
+
+        call_local = partial(find_confirmed_holder, digest=digest)
+        try:
+            invocation = await self.call_leader(partition, call_local, call_node, may_repeat=True)
+        except PerdureError as error:
+            on_found(error)
+        else:
+            on_found(invocation)
 
     async def call_leader(
         self,

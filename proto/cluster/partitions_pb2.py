@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&perdure/proto/cluster/partitions.proto\x12\x0fperdure.cluster\"h\n\x07Propose\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x15\n\rpartition_key\x18\x02 \x01(\x04\x12\x0f\n\x07\x63ommand\x18\x03 \x01(\x0c\x12\x12\n\nis_awaited\x18\x04 \x01(\x08\x12\x0e\n\x06ticket\x18\x05 \x01(\x04\"\xcc\x02\n\x07\x41pplied\x12\x15\n\x08\x61\x63\x63\x65pted\x18\x01 \x01(\x04H\x01\x88\x01\x01\x12\x35\n\x08\x65xisting\x18\x02 \x01(\x0b\x32#.perdure.cluster.ExistingInvocation\x12\x14\n\x07verdict\x18\x03 \x01(\tH\x02\x88\x01\x01\x12+\n\x07success\x18\x04 \x01(\x0b\x32\x18.perdure.cluster.SuccessH\x00\x12+\n\x07\x66\x61ilure\x18\x05 \x01(\x0b\x32\x18.perdure.cluster.FailureH\x00\x12\x33\n\x07refused\x18\x06 \x01(\x0b\x32\".perdure.cluster.RefusedInvocation\x12\x10\n\x03run\x18\x07 \x01(\x0cH\x03\x88\x01\x01\x12\x11\n\twill_push\x18\x08 \x01(\x08\x42\x08\n\x06resultB\x0b\n\t_acceptedB\n\n\x08_verdictB\x06\n\x04_run\"J\n\x11RefusedInvocation\x12\x0c\n\x04pool\x18\x01 \x01(\t\x12\x0f\n\x07pattern\x18\x02 \x01(\t\x12\x16\n\x0eretry_after_ms\x18\x03 \x01(\x04\"\xb9\x01\n\x12\x45xistingInvocation\x12\x15\n\rexecute_at_ms\x18\x01 \x01(\x04\x12+\n\x07success\x18\x02 \x01(\x0b\x32\x18.perdure.cluster.SuccessH\x00\x12+\n\x07\x66\x61ilure\x18\x03 \x01(\x0b\x32\x18.perdure.cluster.FailureH\x00\x12\x15\n\rexpires_at_ms\x18\x04 \x01(\x04\x12\x11\n\tis_repeat\x18\x05 \x01(\x08\x42\x08\n\x06result\"D\n\x07Success\x12\r\n\x05value\x18\x01 \x01(\x0c\x12\x19\n\x0c\x63ontent_type\x18\x02 \x01(\tH\x00\x88\x01\x01\x42\x0f\n\r_content_type\"n\n\x07\x46\x61ilure\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x30\n\x08metadata\x18\x03 \x03(\x0b\x32\x1e.perdure.cluster.MetadataEntry\x12\x12\n\nstacktrace\x18\x04 \x01(\t\"+\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"7\n\x0e\x46indInvocation\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x12\n\ninvocation\x18\x02 \x01(\x0c\"\xc9\x01\n\x0fInvocationFound\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.perdure.cluster.Target\x12+\n\x07success\x18\x02 \x01(\x0b\x32\x18.perdure.cluster.SuccessH\x00\x12+\n\x07\x66\x61ilure\x18\x03 \x01(\x0b\x32\x18.perdure.cluster.FailureH\x00\x12\x15\n\rexpires_at_ms\x18\x04 \x01(\x04\x12\x12\n\nis_started\x18\x05 \x01(\x08\x42\x08\n\x06result\"R\n\x06Target\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x0f\n\x07handler\x18\x02 \x01(\t\x12\x10\n\x03key\x18\x03 \x01(\tH\x00\x88\x01\x01\x12\x0c\n\x04kind\x18\x04 \x01(\rB\x06\n\x04_key\"H\n\x0fWatchInvocation\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x12\n\ninvocation\x18\x02 \x01(\x0c\x12\x0e\n\x06ticket\x18\x03 \x01(\x04\"k\n\x05\x45nded\x12+\n\x07success\x18\x01 \x01(\x0b\x32\x18.perdure.cluster.SuccessH\x00\x12+\n\x07\x66\x61ilure\x18\x02 \x01(\x0b\x32\x18.perdure.cluster.FailureH\x00\x42\x08\n\x06result\"\x82\x01\n\x0cResultPushed\x12\x0e\n\x06ticket\x18\x01 \x01(\x04\x12+\n\x07success\x18\x02 \x01(\x0b\x32\x18.perdure.cluster.SuccessH\x00\x12+\n\x07\x66\x61ilure\x18\x03 \x01(\x0b\x32\x18.perdure.cluster.FailureH\x00\x42\x08\n\x06result\"#\n\x11UnwatchInvocation\x12\x0e\n\x06ticket\x18\x01 \x01(\x04\"c\n\x07\x44\x65liver\x12\x0e\n\x06source\x18\x01 \x01(\r\x12\x0e\n\x06target\x18\x02 \x01(\r\x12\x10\n\x08sequence\x18\x03 \x01(\x04\x12\x15\n\rpartition_key\x18\x04 \x01(\x04\x12\x0f\n\x07payload\x18\x05 \x01(\x0c\"=\n\tDelivered\x12\x0e\n\x06source\x18\x01 \x01(\r\x12\x0e\n\x06target\x18\x02 \x01(\r\x12\x10\n\x08sequence\x18\x03 \x01(\x04\"D\n\x10\x44\x65liveryRejected\x12\x0e\n\x06source\x18\x01 \x01(\r\x12\x0e\n\x06target\x18\x02 \x01(\r\x12\x10\n\x08\x65xpected\x18\x03 \x01(\x04\"C\n\x0fMessagesDropped\x12\x0e\n\x06source\x18\x01 \x01(\r\x12\x0e\n\x06target\x18\x02 \x01(\r\x12\x10\n\x08sequence\x18\x03 \x01(\x04\"1\n\rLeaderStarted\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\"\x1f\n\nCopyTables\x12\x11\n\tpartition\x18\x01 \x01(\r\"1\n\x0bTablesChunk\x12\"\n\x04rows\x18\x01 \x03(\x0b\x32\x14.perdure.cluster.Row\"!\n\x03Row\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x05value\x18\x02 \x01(\x0c\"\xda\x01\n\x0e\x46orwardRequest\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x0e\n\x06target\x18\x03 \x01(\t\x12\x19\n\x0c\x63ontent_type\x18\x04 \x01(\tH\x00\x88\x01\x01\x12\x13\n\x06\x61\x63\x63\x65pt\x18\x05 \x01(\tH\x01\x88\x01\x01\x12\x0c\n\x04\x62ody\x18\x06 \x01(\x0c\x12\'\n\x06\x63\x61ller\x18\x07 \x01(\x0b\x32\x17.perdure.cluster.Caller\x12\x12\n\nis_of_node\x18\x08 \x01(\x08\x42\x0f\n\r_content_typeB\t\n\x07_accept\">\n\x06\x43\x61ller\x12\x0c\n\x04name\x18\x01 \x01(\t\x12&\n\x06grants\x18\x02 \x03(\x0b\x32\x16.perdure.cluster.Grant\"I\n\x05Grant\x12\x0e\n\x06rights\x18\x01 \x03(\t\x12\x10\n\x08services\x18\x02 \x03(\t\x12\x10\n\x08handlers\x18\x03 \x03(\t\x12\x0c\n\x04keys\x18\x04 \x03(\t\"o\n\x11\x46orwardedResponse\x12\x0e\n\x06status\x18\x01 \x01(\r\x12(\n\x07headers\x18\x02 \x03(\x0b\x32\x17.perdure.cluster.Header\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\x12\x12\n\nis_checked\x18\x04 \x01(\x08\"%\n\x06Header\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\r\n\x05value\x18\x02 \x01(\x0c\"/\n\tAskStream\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0f\n\x07request\x18\x02 \x01(\x0c\" \n\x0eStreamAnswered\x12\x0e\n\x06\x61nswer\x18\x01 \x01(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&perdure/proto/cluster/partitions.proto\x12\x0fperdure.cluster\"h\n\x07Propose\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x15\n\rpartition_key\x18\x02 \x01(\x04\x12\x0f\n\x07\x63ommand\x18\x03 \x01(\x0c\x12\x12\n\nis_awaited\x18\x04 \x01(\x08\x12\x0e\n\x06ticket\x18\x05 \x01(\x04\"\xcc\x02\n\x07\x41pplied\x12\x15\n\x08\x61\x63\x63\x65pted\x18\x01 \x01(\x04H\x01\x88\x01\x01\x12\x35\n\x08\x65xisting\x18\x02 \x01(\x0b\x32#.perdure.cluster.ExistingInvocation\x12\x14\n\x07verdict\x18\x03 \x01(\tH\x02\x88\x01\x01\x12+\n\x07success\x18\x04 \x01(\x0b\x32\x18.perdure.cluster.SuccessH\x00\x12+\n\x07\x66\x61ilure\x18\x05 \x01(\x0b\x32\x18.perdure.cluster.FailureH\x00\x12\x33\n\x07refused\x18\x06 \x01(\x0b\x32\".perdure.cluster.RefusedInvocation\x12\x10\n\x03run\x18\x07 \x01(\x0cH\x03\x88\x01\x01\x12\x11\n\twill_push\x18\x08 \x01(\x08\x42\x08\n\x06resultB\x0b\n\t_acceptedB\n\n\x08_verdictB\x06\n\x04_run\"J\n\x11RefusedInvocation\x12\x0c\n\x04pool\x18\x01 \x01(\t\x12\x0f\n\x07pattern\x18\x02 \x01(\t\x12\x16\n\x0eretry_after_ms\x18\x03 \x01(\x04\"\xb9\x01\n\x12\x45xistingInvocation\x12\x15\n\rexecute_at_ms\x18\x01 \x01(\x04\x12+\n\x07success\x18\x02 \x01(\x0b\x32\x18.perdure.cluster.SuccessH\x00\x12+\n\x07\x66\x61ilure\x18\x03 \x01(\x0b\x32\x18.perdure.cluster.FailureH\x00\x12\x15\n\rexpires_at_ms\x18\x04 \x01(\x04\x12\x11\n\tis_repeat\x18\x05 \x01(\x08\x42\x08\n\x06result\"D\n\x07Success\x12\r\n\x05value\x18\x01 \x01(\x0c\x12\x19\n\x0c\x63ontent_type\x18\x02 \x01(\tH\x00\x88\x01\x01\x42\x0f\n\r_content_type\"n\n\x07\x46\x61ilure\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x30\n\x08metadata\x18\x03 \x03(\x0b\x32\x1e.perdure.cluster.MetadataEntry\x12\x12\n\nstacktrace\x18\x04 \x01(\t\"+\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"7\n\x0e\x46indInvocation\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x12\n\ninvocation\x18\x02 \x01(\x0c\"\xc9\x01\n\x0fInvocationFound\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.perdure.cluster.Target\x12+\n\x07success\x18\x02 \x01(\x0b\x32\x18.perdure.cluster.SuccessH\x00\x12+\n\x07\x66\x61ilure\x18\x03 \x01(\x0b\x32\x18.perdure.cluster.FailureH\x00\x12\x15\n\rexpires_at_ms\x18\x04 \x01(\x04\x12\x12\n\nis_started\x18\x05 \x01(\x08\x42\x08\n\x06result\"2\n\rFindKeyHolder\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0e\n\x06\x64igest\x18\x02 \x01(\x0c\"8\n\x0eKeyHolderFound\x12\x17\n\ninvocation\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x42\r\n\x0b_invocation\"R\n\x06Target\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x0f\n\x07handler\x18\x02 \x01(\t\x12\x10\n\x03key\x18\x03 \x01(\tH\x00\x88\x01\x01\x12\x0c\n\x04kind\x18\x04 \x01(\rB\x06\n\x04_key\"H\n\x0fWatchInvocation\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x12\n\ninvocation\x18\x02 \x01(\x0c\x12\x0e\n\x06ticket\x18\x03 \x01(\x04\"k\n\x05\x45nded\x12+\n\x07success\x18\x01 \x01(\x0b\x32\x18.perdure.cluster.SuccessH\x00\x12+\n\x07\x66\x61ilure\x18\x02 \x01(\x0b\x32\x18.perdure.cluster.FailureH\x00\x42\x08\n\x06result\"\x82\x01\n\x0cResultPushed\x12\x0e\n\x06ticket\x18\x01 \x01(\x04\x12+\n\x07success\x18\x02 \x01(\x0b\x32\x18.perdure.cluster.SuccessH\x00\x12+\n\x07\x66\x61ilure\x18\x03 \x01(\x0b\x32\x18.perdure.cluster.FailureH\x00\x42\x08\n\x06result\"#\n\x11UnwatchInvocation\x12\x0e\n\x06ticket\x18\x01 \x01(\x04\"c\n\x07\x44\x65liver\x12\x0e\n\x06source\x18\x01 \x01(\r\x12\x0e\n\x06target\x18\x02 \x01(\r\x12\x10\n\x08sequence\x18\x03 \x01(\x04\x12\x15\n\rpartition_key\x18\x04 \x01(\x04\x12\x0f\n\x07payload\x18\x05 \x01(\x0c\"=\n\tDelivered\x12\x0e\n\x06source\x18\x01 \x01(\r\x12\x0e\n\x06target\x18\x02 \x01(\r\x12\x10\n\x08sequence\x18\x03 \x01(\x04\"D\n\x10\x44\x65liveryRejected\x12\x0e\n\x06source\x18\x01 \x01(\r\x12\x0e\n\x06target\x18\x02 \x01(\r\x12\x10\n\x08\x65xpected\x18\x03 \x01(\x04\"C\n\x0fMessagesDropped\x12\x0e\n\x06source\x18\x01 \x01(\r\x12\x0e\n\x06target\x18\x02 \x01(\r\x12\x10\n\x08sequence\x18\x03 \x01(\x04\"1\n\rLeaderStarted\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\"\x1f\n\nCopyTables\x12\x11\n\tpartition\x18\x01 \x01(\r\"1\n\x0bTablesChunk\x12\"\n\x04rows\x18\x01 \x03(\x0b\x32\x14.perdure.cluster.Row\"!\n\x03Row\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x05value\x18\x02 \x01(\x0c\"\xda\x01\n\x0e\x46orwardRequest\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x0e\n\x06target\x18\x03 \x01(\t\x12\x19\n\x0c\x63ontent_type\x18\x04 \x01(\tH\x00\x88\x01\x01\x12\x13\n\x06\x61\x63\x63\x65pt\x18\x05 \x01(\tH\x01\x88\x01\x01\x12\x0c\n\x04\x62ody\x18\x06 \x01(\x0c\x12\'\n\x06\x63\x61ller\x18\x07 \x01(\x0b\x32\x17.perdure.cluster.Caller\x12\x12\n\nis_of_node\x18\x08 \x01(\x08\x42\x0f\n\r_content_typeB\t\n\x07_accept\">\n\x06\x43\x61ller\x12\x0c\n\x04name\x18\x01 \x01(\t\x12&\n\x06grants\x18\x02 \x03(\x0b\x32\x16.perdure.cluster.Grant\"I\n\x05Grant\x12\x0e\n\x06rights\x18\x01 \x03(\t\x12\x10\n\x08services\x18\x02 \x03(\t\x12\x10\n\x08handlers\x18\x03 \x03(\t\x12\x0c\n\x04keys\x18\x04 \x03(\t\"o\n\x11\x46orwardedResponse\x12\x0e\n\x06status\x18\x01 \x01(\r\x12(\n\x07headers\x18\x02 \x03(\x0b\x32\x17.perdure.cluster.Header\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\x12\x12\n\nis_checked\x18\x04 \x01(\x08\"%\n\x06Header\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\r\n\x05value\x18\x02 \x01(\x0c\"/\n\tAskStream\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0f\n\x07request\x18\x02 \x01(\x0c\" \n\x0eStreamAnswered\x12\x0e\n\x06\x61nswer\x18\x01 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -49,44 +49,48 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_FINDINVOCATION']._serialized_end=1046
   _globals['_INVOCATIONFOUND']._serialized_start=1049
   _globals['_INVOCATIONFOUND']._serialized_end=1250
-  _globals['_TARGET']._serialized_start=1252
-  _globals['_TARGET']._serialized_end=1334
-  _globals['_WATCHINVOCATION']._serialized_start=1336
-  _globals['_WATCHINVOCATION']._serialized_end=1408
-  _globals['_ENDED']._serialized_start=1410
-  _globals['_ENDED']._serialized_end=1517
-  _globals['_RESULTPUSHED']._serialized_start=1520
-  _globals['_RESULTPUSHED']._serialized_end=1650
-  _globals['_UNWATCHINVOCATION']._serialized_start=1652
-  _globals['_UNWATCHINVOCATION']._serialized_end=1687
-  _globals['_DELIVER']._serialized_start=1689
-  _globals['_DELIVER']._serialized_end=1788
-  _globals['_DELIVERED']._serialized_start=1790
-  _globals['_DELIVERED']._serialized_end=1851
-  _globals['_DELIVERYREJECTED']._serialized_start=1853
-  _globals['_DELIVERYREJECTED']._serialized_end=1921
-  _globals['_MESSAGESDROPPED']._serialized_start=1923
-  _globals['_MESSAGESDROPPED']._serialized_end=1990
-  _globals['_LEADERSTARTED']._serialized_start=1992
-  _globals['_LEADERSTARTED']._serialized_end=2041
-  _globals['_COPYTABLES']._serialized_start=2043
-  _globals['_COPYTABLES']._serialized_end=2074
-  _globals['_TABLESCHUNK']._serialized_start=2076
-  _globals['_TABLESCHUNK']._serialized_end=2125
-  _globals['_ROW']._serialized_start=2127
-  _globals['_ROW']._serialized_end=2160
-  _globals['_FORWARDREQUEST']._serialized_start=2163
-  _globals['_FORWARDREQUEST']._serialized_end=2381
-  _globals['_CALLER']._serialized_start=2383
-  _globals['_CALLER']._serialized_end=2445
-  _globals['_GRANT']._serialized_start=2447
-  _globals['_GRANT']._serialized_end=2520
-  _globals['_FORWARDEDRESPONSE']._serialized_start=2522
-  _globals['_FORWARDEDRESPONSE']._serialized_end=2633
-  _globals['_HEADER']._serialized_start=2635
-  _globals['_HEADER']._serialized_end=2672
-  _globals['_ASKSTREAM']._serialized_start=2674
-  _globals['_ASKSTREAM']._serialized_end=2721
-  _globals['_STREAMANSWERED']._serialized_start=2723
-  _globals['_STREAMANSWERED']._serialized_end=2755
+  _globals['_FINDKEYHOLDER']._serialized_start=1252
+  _globals['_FINDKEYHOLDER']._serialized_end=1302
+  _globals['_KEYHOLDERFOUND']._serialized_start=1304
+  _globals['_KEYHOLDERFOUND']._serialized_end=1360
+  _globals['_TARGET']._serialized_start=1362
+  _globals['_TARGET']._serialized_end=1444
+  _globals['_WATCHINVOCATION']._serialized_start=1446
+  _globals['_WATCHINVOCATION']._serialized_end=1518
+  _globals['_ENDED']._serialized_start=1520
+  _globals['_ENDED']._serialized_end=1627
+  _globals['_RESULTPUSHED']._serialized_start=1630
+  _globals['_RESULTPUSHED']._serialized_end=1760
+  _globals['_UNWATCHINVOCATION']._serialized_start=1762
+  _globals['_UNWATCHINVOCATION']._serialized_end=1797
+  _globals['_DELIVER']._serialized_start=1799
+  _globals['_DELIVER']._serialized_end=1898
+  _globals['_DELIVERED']._serialized_start=1900
+  _globals['_DELIVERED']._serialized_end=1961
+  _globals['_DELIVERYREJECTED']._serialized_start=1963
+  _globals['_DELIVERYREJECTED']._serialized_end=2031
+  _globals['_MESSAGESDROPPED']._serialized_start=2033
+  _globals['_MESSAGESDROPPED']._serialized_end=2100
+  _globals['_LEADERSTARTED']._serialized_start=2102
+  _globals['_LEADERSTARTED']._serialized_end=2151
+  _globals['_COPYTABLES']._serialized_start=2153
+  _globals['_COPYTABLES']._serialized_end=2184
+  _globals['_TABLESCHUNK']._serialized_start=2186
+  _globals['_TABLESCHUNK']._serialized_end=2235
+  _globals['_ROW']._serialized_start=2237
+  _globals['_ROW']._serialized_end=2270
+  _globals['_FORWARDREQUEST']._serialized_start=2273
+  _globals['_FORWARDREQUEST']._serialized_end=2491
+  _globals['_CALLER']._serialized_start=2493
+  _globals['_CALLER']._serialized_end=2555
+  _globals['_GRANT']._serialized_start=2557
+  _globals['_GRANT']._serialized_end=2630
+  _globals['_FORWARDEDRESPONSE']._serialized_start=2632
+  _globals['_FORWARDEDRESPONSE']._serialized_end=2743
+  _globals['_HEADER']._serialized_start=2745
+  _globals['_HEADER']._serialized_end=2782
+  _globals['_ASKSTREAM']._serialized_start=2784
+  _globals['_ASKSTREAM']._serialized_end=2831
+  _globals['_STREAMANSWERED']._serialized_start=2833
+  _globals['_STREAMANSWERED']._serialized_end=2865
 # @@protoc_insertion_point(module_scope)

@@ -114,6 +114,20 @@ class InvocationFound(_message.Message):
     is_started: bool
     def __init__(self, target: _Optional[_Union[Target, _Mapping]] = ..., success: _Optional[_Union[Success, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., expires_at_ms: _Optional[int] = ..., is_started: _Optional[bool] = ...) -> None: ...
 
+class FindKeyHolder(_message.Message):
+    __slots__ = ("partition", "digest")
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    partition: int
+    digest: bytes
+    def __init__(self, partition: _Optional[int] = ..., digest: _Optional[bytes] = ...) -> None: ...
+
+class KeyHolderFound(_message.Message):
+    __slots__ = ("invocation",)
+    INVOCATION_FIELD_NUMBER: _ClassVar[int]
+    invocation: bytes
+    def __init__(self, invocation: _Optional[bytes] = ...) -> None: ...
+
 class Target(_message.Message):
     __slots__ = ("service", "handler", "key", "kind")
     SERVICE_FIELD_NUMBER: _ClassVar[int]

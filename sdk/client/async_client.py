@@ -246,24 +246,31 @@ class Client:
         handler: Handler[P, R] | BoundHandler[P, R],
         *,
         idempotency_key: str | None = None,
+        unique: Unique | str | None = None,
         scope: str | None = None,
     ) -> Started[R]:
-        """Finds an invocation by its workflow key or idempotency key.
+        """Finds an invocation by its workflow key, idempotency key or unique key.
 
             run = await client.lookup(Signup("ada").run)
             order = await client.lookup(buy, idempotency_key="order-17")
+            syncing = await client.lookup(sync, unique="acme")
 
         Args:
             handler: The handler that was called, including the key of its object or workflow.
-            idempotency_key: The idempotency key of the call. It is required except for a workflow's
-                ``run``.
+            idempotency_key: The idempotency key of the call. Either this or ``unique`` is required,
+                except for a workflow's ``run``.
+            unique: The unique key of an unfinished invocation, with any placeholders filled in.
             scope: The scope of the call, if it had one.
 
         Raises:
             TerminalError: The invocation doesn't exist (``code`` 404).
-            TypeError: ``idempotency_key`` is missing, or the handler belongs to a service and
-                declares ``unique``.
+            TypeError: Both keys or neither were passed, or ``idempotency_key`` was passed for a
+                service's handler that declares ``unique``.
         """
+        if unique is not None:
+            if idempotency_key is not None:
+                raise TypeError("pass either idempotency_key= or unique=, not both")
+            return await self._lookup_unique(handler, unique, scope)
         declared, key = target_of(handler)
         service = declared.service_name
         if declared.kind == "WORKFLOW":
@@ -271,17 +278,16 @@ class Client:
         elif declared.options.unique is not None and key is None and not scope:
             raise TypeError(
                 f"{declared!r} has a unique key, so an idempotency key doesn't determine its "
-                "invocation. Find it by a label, or repeat the call with the same keys"
+                "invocation. Pass unique= instead, or repeat the call with the same keys"
             )
         elif idempotency_key:
             target = {"target": "idempotentInvocation", "idempotencyKey": idempotency_key}
             target |= {"service": service, "handler": declared.name, "key": key}
         else:
-            raise TypeError(f"{declared!r} is not a workflow's run, so pass idempotency_key=")
-        body = msgspec.json.encode({**target, "scope": scope})
-        headers = {"content-type": "application/json"}
-        content = await self.request("POST", "/restate/lookup", body, headers)
-        started = self.invocation(handler, msgspec.json.decode(content)["invocationId"])
+            raise TypeError(
+                f"{declared!r} is not a workflow's run, so pass idempotency_key= or unique="
+            )
+        started = self.invocation(handler, await self._lookup_id({**target, "scope": scope}))
         try:
             await started.status()  # the id is derived from the key, even if it was never used
         except TerminalError as error:
@@ -444,6 +450,26 @@ class Client:
                     raise
                 await self._pause(0.2 * tries)
         raise AssertionError("the last try returns or raises")
+
+    async def _lookup_unique(
+        self, handler: Handler[P, R] | BoundHandler[P, R], unique: Unique | str, scope: str | None
+    ) -> Started[R]:
+        declared, key = target_of(handler)
+        target = {
+            "target": "uniqueInvocation",
+            "service": declared.service_name,
+            "handler": declared.name,
+            "key": key,
+            "uniqueKey": (unique if isinstance(unique, Unique) else Unique(unique)).key,
+            "scope": scope,
+        }
+        return self.invocation(handler, await self._lookup_id(target))
+
+    async def _lookup_id(self, target: Mapping[str, str | None]) -> str:
+        body, headers = msgspec.json.encode(target), {"content-type": "application/json"}
+        content = await self.request("POST", "/restate/lookup", body, headers)
+        invocation_id: str = msgspec.json.decode(content)["invocationId"]
+        return invocation_id
 
     async def _describe(self, invocation_id: str, codec: Codec) -> Listed:
         from perdure.sdk.client.selection import read_listed  # rarely needed

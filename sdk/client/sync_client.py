@@ -255,10 +255,13 @@ class SyncClient:
         handler: Handler[P, R] | BoundHandler[P, R],
         *,
         idempotency_key: str | None = None,
+        unique: Unique | str | None = None,
         scope: str | None = None,
     ) -> SyncStarted[R]:
-        """Finds an invocation by its workflow key or idempotency key. See ``Client.lookup``."""
-        found = self._client.lookup(handler, idempotency_key=idempotency_key, scope=scope)
+        """Finds an invocation by its workflow, idempotency or unique key. See ``Client.lookup``."""
+        found = self._client.lookup(
+            handler, idempotency_key=idempotency_key, unique=unique, scope=scope
+        )
         return _bind(self._runner.run(found), self._runner)
 
     def list(self, **filters: "Unpack[Filters]") -> "SyncSelection":

@@ -328,6 +328,11 @@ def test_restart_as_new(shop: Shop) -> None:
     assert "no step or call named 'missing'" in refused.err
 
 
+def test_interrupt_needs_a_step_rather_than_an_index(shop: Shop) -> None:
+    refused = shop.type("invocations", "restart-as-new", "inv_1", "--interrupt", "--from", "1")
+    assert (refused.code, "--from-step" in refused.err) == (exit_codes.USAGE, True)
+
+
 def test_retry_starts_a_failed_invocation_once(shop: Shop) -> None:
     old = shop.send("/Greeter/refuse")
     shop.wait_status(old, "completed")

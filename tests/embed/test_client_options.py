@@ -15,12 +15,14 @@ async def echo(number: int) -> int:
 
 
 def test_each_call_gets_its_own_automatic_key(durable: Durable) -> None:
+    durable.serve(echoes)
     labelled = durable.client.using(labels={"team": "a"})
     assert [labelled.call(echo, number) for number in (1, 2)] == [1, 2]
     assert [labelled.send(echo, number).result() for number in (3, 4)] == [3, 4]
 
 
 def test_calls_share_an_explicit_key(durable: Durable) -> None:
+    durable.serve(echoes)
     keyed = durable.client.using(idempotency_key="once")
     assert [keyed.call(echo, number) for number in (1, 2)] == [1, 1]
 

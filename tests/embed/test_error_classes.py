@@ -1,4 +1,4 @@
-"""``Cancelled`` and ``AlreadyRunning`` reach every kind of caller, and are stored as plain errors."""
+"""``Cancelled`` and ``AlreadyRunning`` reach every caller, and are stored as plain errors."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ from perdure.sdk.runtime.payloads import payloads_for
 from perdure.sdk.serialization.error_codec import from_failure, to_failure
 from perdure.testing import Durable
 
-CODEC = AesGcmCodec({"k1": bytes(32)}, full_coverage=True)
+CODEC = AesGcmCodec({"k1": bytes(32)})
 callers = Service("ErrorClassCallers", elsewhere=True)
 sync_callers = blocking.Service("ErrorClassSyncCallers", elsewhere=True)
 

@@ -1,11 +1,22 @@
 """Unique keys, from the SDK to the engine."""
 
 import asyncio
+import json
 from pathlib import Path
 
 import pytest
 
-from perdure import Embedded, Object, Service, TerminalError, Unique, handler, step
+from perdure import (
+    AesGcmCodec,
+    App,
+    Embedded,
+    Object,
+    Service,
+    TerminalError,
+    Unique,
+    handler,
+    step,
+)
 from perdure.testing import Durable
 
 blog = Service("UniqueBlog", elsewhere=True)
@@ -126,3 +137,46 @@ def test_client_chooses_keys_and_repeats_requests(
     asyncio.run(main())
     assert events == ["new"]
     assert "ignores" not in caplog.text
+
+
+@pytest.mark.parametrize("codec", [None, AesGcmCodec({"k1": bytes(32)})])
+@pytest.mark.parametrize("scope", [None, "acme"])
+def test_client_finds_an_invocation_by_its_key(
+    durable: Durable, scope: str | None, codec: AesGcmCodec | None
+) -> None:
+    durable.serve(App(blog, UniqueInbox, codec=codec))
+    client, refresh = durable.client, UniqueInbox("ada").refresh
+    syncing = client.using(scope=scope).send(sync, "ä/1", 1)
+    refreshing = client.using(scope=scope).send(refresh, 2)
+    assert client.lookup(refresh, unique="", scope=scope) == refreshing
+    with pytest.raises(TerminalError, match="in the scope 'other' has the unique key"):
+        client.lookup(sync, unique="ä/1", scope="other")
+    holder = client.lookup(sync, unique="ä/1", scope=scope)
+    assert (holder, holder.result()) == (syncing, 1)
+    with pytest.raises(TerminalError, match="no unfinished invocation of UniqueBlog/sync") as free:
+        client.lookup(sync, unique="ä/1", scope=scope)
+    assert free.value.code == 404
+
+
+def test_lookup_finds_the_replacement_during_cleanup(durable: Durable) -> None:
+    durable.serve(blog)
+    client = durable.client
+    old, new = client.send(render, "p", "old"), client.send(render, "p", "new")
+    assert old.status().stage == "started"
+    assert client.lookup(render, unique=Unique("p", replace=True)) == new
+    with pytest.raises(TypeError, match="not both"):
+        client.lookup(render, unique="p", idempotency_key="k")
+
+
+def test_ingress_accepts_a_unique_key_as_a_target(durable: Durable) -> None:
+    def post(verb: str, **fields: str) -> bytes:
+        target = {"target": "uniqueInvocation", "service": "UniqueBlog", "handler": "sync"}
+        body = json.dumps(target | {"uniqueKey": "a"} | fields).encode()
+        return durable.client.request("POST", f"/restate/{verb}", body, {})
+
+    durable.start(sync, "a", 1)
+    assert json.loads(post("status")) == {"stage": "started"}
+    for fields, code in (({"key": "a"}, 400), ({"handler": "other"}, 404), ({"scope": "/"}, 400)):
+        with pytest.raises(TerminalError) as refused:
+            post("lookup", **fields)
+        assert refused.value.code == code

@@ -77,6 +77,12 @@ def test_replacement_waits_for_the_upgrade_and_survives_a_failover() -> None:
             NodeClient(cluster.lives()[0]).propose(command, key, done, done)
             return await reply
 
+        async def find_holders(digest: bytes) -> set[object]:
+            replies = [loop.create_future() for _ in cluster.lives()]
+            for life, reply in zip(cluster.lives(), replies, strict=True):
+                life.host.gateway.look_up_holder(7, digest, reply.set_result)
+            return set(await asyncio.gather(*replies))
+
         old = cluster.machines[2]
         old.apply_version = UNIQUE_KEYS - 1
         await cluster.start()
@@ -99,6 +105,8 @@ def test_replacement_waits_for_the_upgrade_and_survives_a_failover() -> None:
             await cluster.until(lambda: _is_formed(cluster), "every partition has a leader")
             assert await propose(first) == Existing(0, CANCELED, 0, True, first.id)
             assert await propose(second) == Existing(1 << 50, None, 0, True, second.id)
+            assert await find_holders(b"key") == {second.id}
+            assert await find_holders(b"free") == {None}
         await cluster._check_tables()
         for life in cluster.lives():
             await life.machine.end("kill")

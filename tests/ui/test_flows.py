@@ -322,6 +322,25 @@ def test_page_follows_the_rerun_of_a_workflow(visitor: Visitor, running: Running
     page.get_by_role("checkbox", name="Called by").uncheck()
 
 
+def test_unfinished_invocation_is_stopped_and_rerun(visitor: Visitor, running: RunningShop) -> None:
+    items = [{"name": "interrupt", "count": 1, "cents": 200_000}]
+    order = {"customer": "anna@example.com", "items": items, "card": GOOD_CARD, "note": ""}
+    page = visitor.open(f"invocations/{running.shop.send('Checkout/9101/run/send', order)}")
+    page.get_by_text("Promise approved").first.wait_for()
+    page.get_by_role("button", name="Rerun", exact=True).click()
+    assert "from the start" in page.get_by_role("dialog").inner_text()
+    page.get_by_role("button", name="Stop and rerun").click()
+    page.get_by_text("Rerun started", exact=True).wait_for()
+    page.locator(".facts").get_by_text("Run", exact=True).wait_for()
+    page.get_by_role("button", name="Stock/interrupt/reserve").click()
+    page.get_by_role("button", name="Rerun from here").click()
+    assert "callers receive the new result" in page.get_by_role("dialog").inner_text()
+    page.get_by_role("button", name="Stop and rerun").click()
+    page.locator(".facts").get_by_text("3", exact=True).wait_for()
+    running.shop.call("Checkout/9101/approve")
+    page.get_by_role("heading", level=1).filter(has_text="Succeeded after").wait_for()
+
+
 def test_columns_are_added_and_remembered(visitor: Visitor, running: RunningShop) -> None:
     page = visitor.open("invocations?service=Payments")
     page.get_by_text("Columns", exact=True).click()

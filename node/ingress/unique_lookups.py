@@ -1,0 +1,74 @@
+"""Finds the invocation that a request identifies by its unique key."""
+
+from collections.abc import Callable
+
+from perdure.core.errors import BadRequest, NotFound, PerdureError
+from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.node.access.authenticator import check_permission
+from perdure.node.access.caller import Caller
+from perdure.node.access.permissions import Permission
+from perdure.node.ingress import responses
+from perdure.node.ingress.invocation_targets import ByUniqueKey
+from perdure.node.ingress.pending_requests import PendingFetch
+from perdure.node.ingress.routes import Verb
+from perdure.node.partition.gateway import Gateway
+from perdure.node.registry.catalogue import Catalogue
+from perdure.node.registry.unique import locate_key
+
+_SHOWN_CHARACTERS = 100  # of a key, which may have a megabyte
+
+
+def check_lookup(
+    target: ByUniqueKey, caller: Caller, catalogue: Catalogue, gateway: Gateway
+) -> None:
+    """Checks that the caller could call the handler, because unique keys are easy to guess.
+
+    Raises:
+        PerdureError: The request is refused.
+    """
+    check_permission(caller, Permission.CALL, target.service, target.handler, target.key)
+    name, service = f"{target.service}/{target.handler}", catalogue.service(target.service)
+    route = catalogue.latest(target.service, target.handler)
+    if service is None or route is None:
+        raise NotFound(f"there is no handler {name}")
+    if not route.effective.public:
+        raise BadRequest(f"{name} is private, so clients can't look up its unique keys")
+    if service.type.is_keyed != (target.key is not None):
+        problem = "is required" if service.type.is_keyed else "is only for objects"
+        raise BadRequest(f'"key" {problem}: the unique key of {name} belongs in "uniqueKey"')
+    gateway.check_version(LIFECYCLE, "lookups by unique key")
+
+
+def look_up(
+    target: ByUniqueKey,
+    verb: Verb,
+    gateway: Gateway,
+    pending: PendingFetch,
+    fetch: Callable[[InvocationId], None],
+) -> None:
+    """Responds to a lookup or with an error, and otherwise passes the invocation to ``fetch``."""
+
+    def on_found(holder: InvocationId | PerdureError | None) -> None:
+        if holder is None:
+            pending.reject(_not_found(target))
+        elif isinstance(holder, PerdureError):
+            pending.reject(holder)
+        elif verb is Verb.LOOKUP:
+            pending.respond(responses.found(format_invocation_id(holder)))
+        else:
+            fetch(holder)
+
+    partition_key, digest = locate_key(
+        target.service, target.handler, target.key, target.scope or "", (target.unique_key,)
+    )
+    gateway.look_up_holder(partition_key, digest, on_found)
+
+
+def _not_found(target: ByUniqueKey) -> NotFound:
+    owner = target.service if target.key is None else f"{target.service}/{target.key}"
+    scope = f" in the scope {target.scope!r}" if target.scope else ""
+    return NotFound(
+        f"no unfinished invocation of {owner}/{target.handler}{scope} has the unique key "
+        f"{target.unique_key[:_SHOWN_CHARACTERS]!r}"
+    )
