@@ -1,5 +1,6 @@
 """What the client can list and change with keys of limited rights."""
 
+import json
 from typing import Any
 
 import pytest
@@ -36,6 +37,27 @@ def test_keys_see_and_change_only_their_own(closed_node: RunningNode) -> None:
         assert limited.list(**wanted).kill().done == 1
     with connect(closed_node, "operator") as operator:
         assert operator.list(**wanted).kill().done == 1
+
+
+@pytest.mark.slow
+def test_unique_key_is_found_only_by_those_who_may_call(closed_node: RunningNode) -> None:
+    def look_up(client: SyncClient, key: str) -> str:
+        target = {"target": "uniqueInvocation", "service": "Keyed", "handler": "hold"}
+        body = json.dumps(target | {"key": key, "uniqueKey": "k"}).encode()
+        return json.loads(client.request("POST", "/restate/lookup", body, {}))["invocationId"]
+
+    headers = {**bearer("admin"), "x-perdure-unique": "join:k", "x-perdure-labels": "suite=unique"}
+    for key in ("eu-unique", "us-unique"):
+        closed_node.send(f"/Keyed/{key}/hold/send", **headers)
+    with connect(closed_node, "viewer") as viewer, pytest.raises(AccessRefused):
+        look_up(viewer, "eu-unique")
+    with connect(closed_node, "limited") as limited:
+        assert look_up(limited, "eu-unique").startswith("inv_")
+        for key in ("us-unique", "us-unused"):
+            with pytest.raises(AccessRefused):
+                look_up(limited, key)
+    with connect(closed_node, "operator") as operator:
+        assert operator.list(labels={"suite": "unique"}).kill().done == 2
 
 
 def test_bulk_signal_needs_both_rights_for_an_invocation() -> None:

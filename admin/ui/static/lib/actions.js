@@ -3,7 +3,7 @@
 /** @typedef {{ verb: string, root?: string, query?: Record<string, string>, title: string, done: string, icon?: string, isMain?: boolean, isDanger?: boolean,
  *   question?: string, heading?: string, button?: string }} Action  `root`: of the request's path. `question`: asked before; `heading`, `button`: of its dialog. */
 
-const KEPT = "The invocation keeps its ID, its lock and its unique key, and its callers receive the new result.";
+const KEPT = "Changes to an object's state are not undone. The invocation keeps its ID, its lock and its unique key, and its callers receive the new result.";
 
 /** @type {Record<string, Action>} */
 export const ACTIONS = {
