@@ -636,7 +636,7 @@ class Workflow(Object):
                 await self.approved.resolve(True)
 
     Start the workflow by calling ``Signup("ada").run``. Calling it again with the same key raises
-    ``TerminalError`` with code 409; use ``Client.lookup`` to get the result of the existing run.
+    ``AlreadyRunning``; use ``Client.lookup`` to get the result of the existing run.
 
     Workflows accept the same class keywords as objects. See ``Object``.
     """

@@ -508,7 +508,7 @@ def _completed(row: Invocation | None, text: str) -> Completed:
         case _:
             raise Conflict(
                 f"{text} is still running or waiting: cancel or kill it first, or rerun it with "
-                "the interrupt option"
+                "the interrupt option (interrupt=True, or --interrupt on the command line)"
             )
 
 
