@@ -7,7 +7,8 @@ import pytest
 
 from perdure import AesGcmCodec, TerminalError, UndecodablePayload, decode_text
 from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
-from perdure.engine.outcomes import outcome_of
+from perdure.engine.outcomes import guess_outcome
+from perdure.engine.tables.invocations import Failure, InvocationOutcome
 from perdure.sdk.protocol.wire import ERROR_TEXT_CHARACTERS_MAX
 from perdure.sdk.runtime.payloads import payloads_for
 
@@ -77,7 +78,7 @@ def test_undecodable_text_is_returned_unchanged() -> None:
 def test_server_can_still_recognize_a_cancellation_that_a_caller_passes_on() -> None:
     for message in ("canceled", "cancelled", "killed"):
         failure = payloads_for(CODEC).encode_error(TerminalError(message, code=409))
-        assert outcome_of(failure.code, failure.message) != "failed"
+        assert guess_outcome(Failure(failure.code, failure.message)) is not InvocationOutcome.FAILED
 
 
 @pytest.mark.parametrize("keys", ["a-bare-key", {"unset": None}])

@@ -228,7 +228,7 @@ def test_lock_is_held_until_all_stopped_steps_have_ended(leader: Leader) -> None
     leader.start(other)
     leader.workers.stops[FIRST, killed]()
     assert [*leader.started] == [other]
-    assert leader.owners.is_waiting_for_stop(leader.row(follower))
+    assert leader.owners.is_waiting_for_stop(follower, leader.row(follower))
     leader.workers.stops[SECOND, killed]()
     assert [*leader.started] == [other, follower]
 

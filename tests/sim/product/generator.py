@@ -50,7 +50,7 @@ FEATURES = {
     "debounced": Feature(0.1),
     # Calls
     "join": Feature(0.3),
-    "replace": Feature(needs=("call",)),
+    "replace": Feature(needs=("call", "saga")),
     "deadline": Feature(),
     "delay": Feature(0.1, needs=("send",)),
     "idempotency": Feature(needs=("purge",)),
@@ -64,6 +64,7 @@ FEATURES = {
     "purge": Feature(0.1),
     "bulk": Feature(needs=("cancel",)),
     "rerun": Feature(0.4),
+    "interrupt": Feature(0.2, needs=("rerun",)),
     "erase": Feature(),
     "deploy": Feature(0.2),
     "backfill": Feature(0.03),
@@ -79,7 +80,7 @@ _STORIES = 3
 _DEPTH_MAX = 2
 _OPERATIONS_MAX = 6  # in one story, after which nothing is nested any more
 _SECONDS = (0, 1, 3, 8)
-_STEP_NAMES = {s.Work: "work", s.Gate: "gate"}
+_STEP_NAMES = {s.Work: "work", s.Gate: "gate", s.Ask: "ask"}
 
 
 class _Position(NamedTuple):
@@ -269,12 +270,14 @@ class _Generator:
         dice = self._dice
         names = [_STEP_NAMES[type(each)] for each in call.body if type(each) in _STEP_NAMES]
         steps = [f"{name}#{occurrence}" for name in names for occurrence in ("1", "last", "last")]
-        before = [verb for verb in ("pause", "cancel", "kill") if self._maybe(verb, 0.6)]
+        interrupt = self._maybe("interrupt", 0.8)
+        stops = ("pause", "cancel", "kill")
+        before = [verb for verb in stops if self._maybe(verb, 0.2 if interrupt else 0.6)]
         after = [verb for verb in ("cancel", "kill") if self._maybe(verb, 0.25)]
         from_step, after_fix = dice.choice([None, *steps]), dice.random() < 0.7
         return [
             *(self._apply(verb, call) for verb in before),
-            s.Rerun(call.token, from_step, after_fix, after=self._pause()),
+            s.Rerun(call.token, from_step, after_fix, interrupt, after=self._pause()),
             *(self._apply(verb, call) for verb in after),
         ]
 

@@ -131,8 +131,11 @@ class History:
         return bool(is_direct) or self.may_be_cancelled_by_caller(site)
 
     def may_be_cancelled_by_caller(self, site: Site) -> bool:
-        if site.parent is None or not site.call.is_awaited:
+        if site.parent is None:
             return False
+        is_repeated = site.call.target != "workflow" and self.single(site.parent, "interrupt")
+        if is_repeated or not site.call.is_awaited:
+            return bool(is_repeated)
         return site.token in self.tree.under_timeout or self.may_be_cancelled(site.parent)
 
     def may_be_stopped(self, site: Site) -> bool:

@@ -203,12 +203,28 @@ def keys_are_exclusive(history: History) -> Verdicts:
                 yield first.ended <= second.began, (first, second)
 
 
+@invariant(
+    "A rerun doesn't start a step until those of the run before it have stopped.", _without_faults
+)
+def reruns_do_not_overlap(history: History) -> Verdicts:
+    for rerun in history.find(Kind.RERUN):
+        site = history.site_of(rerun.token)
+        requests = history.single(site, "rerun")
+        original = [event.invocation for event in requests if event.at == rerun.detail][-1]
+        for old, new in combinations(history.steps_of(site), 2):
+            is_left_running = history.is_in_background(old) and old.is_complete
+            is_across = old.began < rerun.detail and rerun.at <= new.began and not is_left_running
+            if is_across and (old.invocation, new.invocation) == (original, rerun.invocation):
+                yield old.ended <= new.began, (old, new)
+
+
 # --- Cancellation ---------------------------------------------------------------------------------
 
 
 @invariant(
-    "A saga that fails or is cancelled runs all its compensations. Only a kill, an erasure, a "
-    "timeout or an explicit cancellation that follows another cancellation interrupts them.",
+    "A saga that fails or is cancelled runs all its compensations. Only a kill, an erasure, an "
+    "interrupting rerun, a timeout or an explicit cancellation that follows another cancellation "
+    "cuts them short.",
     _after_the_end,
 )
 def compensations_finish(history: History) -> Verdicts:
@@ -218,7 +234,8 @@ def compensations_finish(history: History) -> Verdicts:
         site = history.site_of(token)
         explicit = sum(event.invocation == id for event in history.single(site, "cancel"))
         is_cancelled_twice = explicit + history.may_be_cancelled_implicitly(site) > 1
-        if not (is_cancelled_twice or history.may_be_killed(site) or history.may_time_out(token)):
+        is_stopped = history.may_be_killed(site) or history.single(site, "interrupt")
+        if not (is_cancelled_twice or is_stopped or history.may_time_out(token)):
             yield (token, id) in ended, (token, id)
 
 
@@ -321,7 +338,7 @@ def reruns_start_afresh(history: History) -> Verdicts:
             or history.may_be_cancelled_by_caller(site)
             or history.has_unknown_outcome(site)
         )
-        if record and record.is_rerun and not is_excused:
+        if record and not is_excused:
             yield record.outcome != "cancelled" and record.deadline == inf, record
 
 

@@ -143,11 +143,11 @@ class Operator:
                 case s.Bulk(verb):
                     self.ledger.record(Kind.BULK, story.call.token, detail=verb)
                     await getattr(self.client.list(labels={"tenant": story.tenant}), verb)()
-                case s.Rerun(call, from_step, after_fix):
+                case s.Rerun(call, from_step, after_fix, interrupt):
                     if after_fix:
                         self.world.fixed_tenants.add(story.tenant)
                     if invocation_id := self._latest_invocation(call):
-                        await self.rerun(call, invocation_id, from_step)
+                        await self._rerun(call, invocation_id, from_step, interrupt)
                 case s.Answer(in_bulk):
                     for question in self.ledger.find(*QUESTIONS):
                         if self.tree.site_of(question.token).story is story:
@@ -185,10 +185,11 @@ class Operator:
             else:
                 await getattr(self.handle(invocation_id), verb)()
 
-    async def rerun(self, token: int, invocation_id: str, from_step: str | None = None) -> None:
+    async def _rerun(self, token: int, id: str, from_step: str | None, interrupt: bool) -> None:
         requested = self.ledger.now()
-        self.ledger.record(Kind.MANAGING, token, invocation_id, "rerun")
-        started = await self.handle(invocation_id).restart(from_step=from_step)
+        for verb in ("rerun", "interrupt") if interrupt else ("rerun",):
+            self.ledger.record(Kind.MANAGING, token, id, verb)
+        started = await self.handle(id).restart(from_step=from_step, interrupt=interrupt)
         self.ledger.record(Kind.RERUN, token, started.id, requested)
 
     async def answer(self, question: Event, *, in_bulk: bool = False) -> None:

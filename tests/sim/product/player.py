@@ -67,10 +67,10 @@ async def _perform_all(
 
 
 async def _watch_upgrade(operator: Operator) -> None:
-    if operator.backend.is_on_old_version:
-        while operator.backend.is_on_old_version:
-            await asyncio.sleep(0.25)
-        operator.ledger.record(Kind.UPGRADED)
+    while operator.backend.is_on_old_version:
+        await asyncio.sleep(0.25)
+        if not operator.backend.is_on_old_version:
+            operator.ledger.record(Kind.UPGRADED)
 
 
 def _note_faults(operator: Operator) -> None:

@@ -161,6 +161,7 @@ class Rerun(Action):
     call: int
     from_step: str | None = None
     after_fix: bool = False  # the tenant's gates pass from now on
+    interrupt: bool = False
 
 
 class Answer(Action):
