@@ -50,7 +50,7 @@ class StreamAppend(msgspec.Struct, frozen=True, array_like=True, gc=False):
     the one that writes, for streams of invocations. ``chunk``: what it
     writes. ``tries``: how often it has begun that. ``edition``: the name of the try, which may go
     on in the next attempt. ``opens``: the stream may not exist
-    yet, and ``number`` is 0.
+    yet, and ``number`` is 0. ``accepted_lsn``: the run to which the attempt belongs, or 0.
     """
 
     stream: bytes
@@ -65,6 +65,7 @@ class StreamAppend(msgspec.Struct, frozen=True, array_like=True, gc=False):
     tries: int = 0
     edition: str = ""
     opens: Opening | None = None
+    accepted_lsn: int = 0
 
 
 class Extension(msgspec.Struct, frozen=True, array_like=True, gc=False):

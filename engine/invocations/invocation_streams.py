@@ -7,22 +7,27 @@ looks for streams.
 
 import msgspec
 
-from perdure.core.ids import InvocationId
+from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import STREAM_AFTER_END_MS
 from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.engine.commands.stream_commands import (
     CreateStream,
+    Opening,
     StreamAppend,
     StreamChanged,
     StreamResult,
 )
+from perdure.engine.invocations.kept_messages import KeptCommands, KeptMessages, is_plain_piece
 from perdure.engine.invocations.transition_types import (
+    ContinueHandover,
     Handover,
     Removal,
     RerunHandover,
     Termination,
 )
-from perdure.engine.streams.streams import create, remove
+from perdure.engine.streams.chunks import remove_items, scan_pages
+from perdure.engine.streams.streams import create, extend, remove
 from perdure.engine.tables.invocations import (
     Completed,
     Inboxed,
@@ -30,7 +35,19 @@ from perdure.engine.tables.invocations import (
     InvocationOutcome,
     Scheduled,
 )
-from perdure.engine.tables.streams import Stream, StreamState, invocation_streams, split_stream_name
+from perdure.engine.tables.streams import (
+    JSON,
+    Stream,
+    StreamState,
+    StreamWriter,
+    chunk_suffix,
+    discarded_call_suffix,
+    invocation_streams,
+    is_attempt_producer,
+    split_stream_name,
+    stream_group,
+    stream_key,
+)
 
 _SCAN_COUNT = 128
 OUTCOME_WORDS = {
@@ -50,14 +67,13 @@ def open_stream(context: ApplyContext, append: StreamAppend) -> Stream | StreamR
     if owner is None or row is None or isinstance(row, Completed | Scheduled | Inboxed):
         return StreamResult.STALE_ATTEMPT
     accepted_lsn = row.spec.accepted_lsn
+    if append.accepted_lsn not in (0, accepted_lsn):
+        return StreamResult.STALE_ATTEMPT
     known = context.store.streams.get(append.stream)
     if known is not None and known.spec.accepted_lsn == accepted_lsn:
         return known
     expect_end(context, owner[0], row)
-    command = CreateStream(append.opens.name, append.opens.content_type, accepted_lsn=accepted_lsn)
-    made = create(context, command).stream
-    assert made is not None
-    return made
+    return _create(context, append.opens, accepted_lsn, row.spec.run.number if row.spec.run else 0)
 
 
 def expect_end(context: ApplyContext, target: InvocationId, row: Invocation) -> None:
@@ -88,19 +104,94 @@ def close(end: Termination) -> None:
         context.actions.append(StreamChanged((key,)))
 
 
-def hand_over(handover: Handover) -> None:
-    """Passes the open streams of a run on to the next one."""
+def hand_over(handover: ContinueHandover) -> None:
+    """Passes the open streams of a run on to the next one, and makes their content final."""
     context = handover.context
-    for key, stream in _streams_of(context, handover.id) if handover.has_attachers else ():
-        if stream.spec.accepted_lsn == handover.row.spec.accepted_lsn:
-            spec = msgspec.structs.replace(stream.spec, accepted_lsn=context.lsn)
-            context.store.streams.put(key, msgspec.structs.replace(stream, spec=spec))
+    for key, stream in _streams_of_run(handover):
+        spec = msgspec.structs.replace(stream.spec, accepted_lsn=context.lsn)
+        if context.store.apply_version >= LIFECYCLE:
+            spec = msgspec.structs.replace(spec, first_run=handover.run.number, settled=stream.tail)
+        context.store.streams.put(key, msgspec.structs.replace(stream, spec=spec))
 
 
 def keep_retained(rerun: RerunHandover) -> None:
-    """Passes on the messages that the kept commands have published."""
-    if not isinstance(rerun.row, Completed):
-        hand_over(rerun)
+    """Passes on the messages of the kept commands, and of the runs that continued as new."""
+    is_in_place = rerun.new_id == rerun.id
+    if not is_in_place and not rerun.row.progress.has_attachers:
+        return
+    commands = KeptCommands(rerun)
+    for key, stream in _streams_of_run(rerun):
+        if stream.state == StreamState.DELETED:
+            continue
+        messages = KeptMessages(rerun.context.store, commands, stream)
+        if is_in_place:
+            _rewind(rerun.context, key, messages)
+        else:
+            _copy(rerun, messages)
+    if is_in_place and (calls := commands.discarded_in_flight()):
+        _refuse_calls(rerun, calls)
+
+
+def _rewind(context: ApplyContext, key: bytes, messages: KeptMessages) -> None:
+    """Takes back the discarded messages, and opens the stream for the new run."""
+    stream = remove_items(context, messages.stream, 0, messages.is_discarded)
+    writers, group = context.store.stream_writers, stream_group(stream.spec.number)
+    for suffix, _ in scan_pages(writers.scan_from, group, b""):
+        if is_attempt_producer(suffix):  # its extensions may still be on their way
+            writers.delete(group, suffix)
+    spec = msgspec.structs.replace(stream.spec, accepted_lsn=context.lsn, expires_at_ms=0)
+    reopened = msgspec.structs.replace(stream, spec=spec, state=StreamState.OPEN, outcome="")
+    context.store.streams.put(key, reopened)
+    context.actions.append(StreamChanged((key,)))
+
+
+def _copy(rerun: RerunHandover, messages: KeptMessages) -> None:
+    """Copies the kept messages to the new invocation.
+
+    A fork would keep the discarded messages stored even after the original has been erased.
+    """
+    context, source = rerun.context, messages.stream
+    writers = context.store.stream_writers
+    name = format_invocation_id(rerun.new_id) + source.spec.name.removeprefix(
+        format_invocation_id(rerun.id)
+    )
+    copy: Stream | None = None
+    for item in messages.kept_items():
+        if copy is None:
+            copy = _create(context, Opening(name, source.spec.content_type), context.lsn, 0)
+        if is_plain_piece(item.chunk):  # a step of the new run may replace it
+            group, suffix = stream_group(copy.spec.number), chunk_suffix(item.chunk)
+            if writers.get(group, suffix) is None:
+                writers.put(group, suffix, StreamWriter(0, copy.tail))
+        copy = extend(context, copy, item)
+    if copy is not None:
+        first_run, settled = source.spec.first_run, source.spec.settled
+        spec = msgspec.structs.replace(copy.spec, first_run=first_run, settled=settled)
+        context.store.streams.put(stream_key(name), msgspec.structs.replace(copy, spec=spec))
+        rerun.has_attachers = True
+
+
+def _refuse_calls(rerun: RerunHandover, calls: list[str]) -> None:
+    """Stops discarded calls from appending later. The main stream lists them for all streams."""
+    context, name = rerun.context, format_invocation_id(rerun.id)
+    main = context.store.streams.get(stream_key(name))
+    if main is None or main.spec.accepted_lsn != context.lsn:
+        main = _create(context, Opening(name, JSON), context.lsn, rerun.run.number)
+        rerun.has_attachers = True
+    group = stream_group(main.spec.number)
+    for call in calls:
+        context.store.stream_writers.put(group, discarded_call_suffix(call), StreamWriter(0, 0))
+
+
+def _create(context: ApplyContext, opening: Opening, accepted_lsn: int, run: int) -> Stream:
+    command = CreateStream(opening.name, opening.content_type, accepted_lsn=accepted_lsn)
+    stream = create(context, command).stream
+    assert stream is not None
+    if context.store.apply_version >= LIFECYCLE:
+        spec = msgspec.structs.replace(stream.spec, first_run=run)
+        stream = msgspec.structs.replace(stream, spec=spec)
+        context.store.streams.put(stream_key(opening.name), stream)
+    return stream
 
 
 def delete_unless_expired(removal: Removal) -> None:
@@ -125,6 +216,13 @@ def drop_streams(context: ApplyContext, target: InvocationId) -> None:
         else:
             remove(context, key, stream)
         context.actions.append(StreamChanged((key,)))
+
+
+def _streams_of_run(handover: Handover) -> list[tuple[bytes, Stream]]:
+    """Returns the old run's streams, without those of an earlier invocation with its id."""
+    row = handover.row
+    streams = _streams_of(handover.context, handover.id) if row.progress.has_attachers else []
+    return [(key, each) for key, each in streams if each.spec.accepted_lsn == row.spec.accepted_lsn]
 
 
 def _streams_of(context: ApplyContext, target: InvocationId) -> list[tuple[bytes, Stream]]:

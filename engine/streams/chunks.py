@@ -5,6 +5,9 @@ takes back what earlier attempts wrote to it. All else stays, and moves up. A br
 on the text is another one.
 """
 
+from collections.abc import Callable, Iterator
+from typing import TypeVar
+
 import msgspec
 
 from perdure.core.limits import STREAM_BREAKS_MAX
@@ -14,6 +17,7 @@ from perdure.engine.commands.stream_commands import StreamAppend
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.streams import (
     Stream,
+    StreamItem,
     StreamRewrite,
     StreamWriter,
     chunk_suffix,
@@ -22,7 +26,8 @@ from perdure.engine.tables.streams import (
     stream_group,
 )
 
-_SCAN_COUNT = 1_000_000
+V = TypeVar("V")
+_PAGE_ROWS = 16_384
 
 
 def next_break(
@@ -101,28 +106,59 @@ def claim_chunk(context: ApplyContext, stream: Stream, append: StreamAppend) -> 
 
 
 def _take_back(context: ApplyContext, stream: Stream, chunk: str, begin: int) -> Stream:
-    """Removes the items of a piece, which begins at ``begin``. Later items move up."""
+    """Removes the items of a piece, which begins at ``begin``."""
+    return remove_items(context, stream, begin, lambda _, item: item.chunk == chunk)
+
+
+def remove_items(
+    context: ApplyContext, stream: Stream, begin: int, is_removed: Callable[[int, StreamItem], bool]
+) -> Stream:
+    """Removes items from ``begin`` on, except for settled ones. Later items move up.
+
+    ``is_removed`` is called in order, with each item and the position where it begins.
+    """
     store, group = context.store, stream_group(stream.spec.number)
-    rows = store.stream_items.scan_from(group, position_suffix(begin + 1), _SCAN_COUNT)
-    removed = next((at for at, (_, item) in enumerate(rows) if item.chunk == chunk), None)
-    if removed is None:
-        return stream
-    cut = int.from_bytes(rows[removed][0]) - rows[removed][1].count
-    for suffix, _ in rows[removed:]:
-        store.stream_items.delete(group, suffix)
-    tail, size = cut, stream.size
+    cut: int | None = None
+    tail, size = stream.tail, stream.size
     begins: dict[str, int] = {}
-    for _, item in rows[removed:]:
-        if item.chunk == chunk:
+    for position, item in scan_items(store, stream, max(begin, stream.spec.settled)):
+        if is_removed(position, item):
+            store.stream_items.delete(group, position_suffix(position + item.count))
             size -= item.size
-            continue
-        begins.setdefault(item.chunk, tail)
-        tail += item.count
-        store.stream_items.put(group, position_suffix(tail), item, len(item.payload))
+            if cut is None:
+                cut = tail = position
+        elif cut is not None:
+            store.stream_items.delete(group, position_suffix(position + item.count))
+            begins.setdefault(item.chunk, tail)
+            tail += item.count
+            store.stream_items.put(group, position_suffix(tail), item, len(item.payload))
+    if cut is None:
+        return stream
     for name, position in begins.items():
         _move_begin(context, group, name, position, cut)
     breaks = (*stream.breaks, next_break(context, stream.breaks, cut))[-STREAM_BREAKS_MAX:]
     return msgspec.structs.replace(stream, tail=tail, size=size, breaks=breaks)
+
+
+def scan_items(
+    store: PartitionStore, stream: Stream, begin: int
+) -> Iterator[tuple[int, StreamItem]]:
+    """Yields the items from ``begin`` on, each with the position where it begins."""
+    group = stream_group(stream.spec.number)
+    for suffix, item in scan_pages(store.stream_items.scan_from, group, position_suffix(begin + 1)):
+        yield int.from_bytes(suffix) - item.count, item
+
+
+def scan_pages(
+    scan_from: Callable[[bytes, bytes, int], list[tuple[bytes, V]]], group: bytes, lower: bytes
+) -> Iterator[tuple[bytes, V]]:
+    """Yields a group's rows page by page. The caller may change the rows that it has passed."""
+    while True:
+        rows = scan_from(group, lower, _PAGE_ROWS)
+        yield from rows
+        if len(rows) < _PAGE_ROWS:
+            return
+        lower = rows[-1][0] + b"\0"
 
 
 def _move_begin(context: ApplyContext, group: bytes, chunk: str, position: int, cut: int) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 import msgspec
 
 from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.engine.commands.stream_commands import (
     CreateStream,
     DeleteStream,
@@ -32,6 +33,8 @@ from perdure.engine.streams.chunks import (
     note_loss,
 )
 from perdure.engine.tables.streams import (
+    CALL_CHUNK,
+    CALL_EDITION,
     FREE_STREAM_COUNT,
     ITEM_OVERHEAD_BYTES,
     STREAM_COUNTER,
@@ -40,9 +43,12 @@ from perdure.engine.tables.streams import (
     StreamSpec,
     StreamState,
     StreamWriter,
+    discarded_call_suffix,
+    invocation_streams,
     media_type,
     position_suffix,
     producer_suffix,
+    split_stream_name,
     stream_group,
     stream_key,
     stream_partition_key,
@@ -149,11 +155,9 @@ def _append(context: ApplyContext, append: StreamAppend, open_stream: OpenStream
         return StreamOutcome(StreamResult.MISSING)
     if stream.state == StreamState.DELETED:
         return StreamOutcome(StreamResult.DELETED, stream)
-    if append.attempt < stream.attempt:
+    producer, call = append.producer, _call_of(context, append)
+    if _is_discarded(context, stream, call) if call else _is_superseded(context, stream, append):
         return StreamOutcome(StreamResult.STALE_ATTEMPT, stream)
-    if append.chunk and is_outdated(context, stream, append):
-        return StreamOutcome(StreamResult.STALE_ATTEMPT, stream)
-    producer = append.producer
     if producer is not None and (rejection := _check_producer(context, stream, append, producer)):
         return rejection
     if stream.state == StreamState.CLOSED:
@@ -163,15 +167,16 @@ def _append(context: ApplyContext, append: StreamAppend, open_stream: OpenStream
         return StreamOutcome(StreamResult.SEQUENCE_OLD, stream)
     if stream.lost_epoch != store.lost_epoch:
         stream = note_loss(context, stream)
+    chunk = CALL_CHUNK + call if call else append.chunk
     if producer is not None:
         suffix = producer_suffix(0 if append.edition else append.attempt, producer.name)
-        chunk = append.chunk if knows_writers(store) else ""
-        writer = StreamWriter(producer.epoch, producer.sequence, 0, chunk)
+        known_chunk = chunk if knows_writers(store) else ""
+        writer = StreamWriter(producer.epoch, producer.sequence, 0, known_chunk)
         store.stream_writers.put(stream_group(stream.spec.number), suffix, writer)
     if append.chunk:
         stream = claim_chunk(context, stream, append)
     if append.count:
-        stream = extend(context, stream, StreamItem(append.payload, append.count, append.chunk))
+        stream = extend(context, stream, StreamItem(append.payload, append.count, chunk))
     stream = Stream(
         stream.spec,
         stream.breaks,
@@ -182,7 +187,7 @@ def _append(context: ApplyContext, append: StreamAppend, open_stream: OpenStream
         StreamState.CLOSED if append.closes else StreamState.OPEN,
         append.sequence or stream.last_sequence,
         stream.fork_count,
-        append.attempt,
+        stream.attempt if call else append.attempt,
         stream.outcome,
         stream.lost_epoch,
     )
@@ -190,6 +195,30 @@ def _append(context: ApplyContext, append: StreamAppend, open_stream: OpenStream
     if producer is None:
         return StreamOutcome(StreamResult.DONE, stream)
     return StreamOutcome(StreamResult.DONE, stream, producer.epoch, producer.sequence)
+
+
+def _call_of(context: ApplyContext, append: StreamAppend) -> str:
+    """Returns the id of the call to ``perdure.Streams`` that an append comes from, or ""."""
+    if append.edition != CALL_EDITION or append.accepted_lsn or append.producer is None:
+        return ""
+    return append.producer.name if context.store.apply_version >= LIFECYCLE else ""
+
+
+def _is_discarded(context: ApplyContext, stream: Stream, call: str) -> bool:
+    """Returns whether a rerun has discarded a call. Later attempts and runs don't affect it."""
+    owner = split_stream_name(stream.spec.name)
+    main = context.store.streams.get(invocation_streams(owner[0])) if owner is not None else None
+    if main is None:
+        return False
+    group = stream_group(main.spec.number)
+    return context.store.stream_writers.get(group, discarded_call_suffix(call)) is not None
+
+
+def _is_superseded(context: ApplyContext, stream: Stream, append: StreamAppend) -> bool:
+    """Returns whether a later run, attempt or try has taken over from the writer of an append."""
+    if append.attempt < stream.attempt or append.accepted_lsn not in (0, stream.spec.accepted_lsn):
+        return True
+    return bool(append.chunk) and is_outdated(context, stream, append)
 
 
 def _extend(context: ApplyContext, extension: Extension) -> StreamOutcome:
@@ -273,6 +302,8 @@ def delete(context: ApplyContext, command: DeleteStream) -> StreamOutcome:
         return StreamOutcome(StreamResult.MISSING)
     if stream.state == StreamState.DELETED:
         return StreamOutcome(StreamResult.DELETED, stream)
+    if command.number and stream.spec.first_run is not None and not stream.spec.expires_at_ms:
+        return StreamOutcome(StreamResult.STILL_OPEN, stream)  # a rerun has overtaken its expiry
     if stream.fork_count:
         kept = msgspec.structs.replace(stream, state=StreamState.DELETED)
         context.store.streams.put(key, kept)

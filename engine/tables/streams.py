@@ -14,6 +14,7 @@ Positions count what lies before them: messages if the content type is JSON, els
 """
 
 import hashlib
+import re
 from enum import IntEnum
 from functools import lru_cache
 
@@ -29,6 +30,14 @@ STREAM_COUNTER = b"stream"
 FREE_STREAM_COUNT = b"streams"
 """Key in ``sequences`` of the number of free-standing streams."""
 
+STREAMS_SERVICE = "perdure.Streams"
+"""The built-in service that appends on behalf of its caller."""
+CALL_EDITION = "call"
+"""The edition of appends that come from calls to ``perdure.Streams``."""
+CALL_CHUNK = ";"
+"""Precedes the call's id in the chunk of such an item. A piece's name can't start with it."""
+
+_STEP_CHUNK = re.compile(r"@([0-9]{1,20})\.[0-9]+\Z")
 _INVOCATION = b"i"
 _FREE = b"s"
 _KEY_BYTES_MAX = 240
@@ -83,6 +92,10 @@ class StreamSpec(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     ``lifetime_ms``: how long it is kept after it was last read or written. ``accepted_lsn``: that
     of the invocation that it belongs to, or 0.
+
+    An invocation's stream outlives its runs. ``first_run`` is the number of the oldest run whose
+    steps a rerun can still discard, or None before apply version 7. Everything before the position
+    ``settled`` was published before the invocation last continued as new, and is final.
     """
 
     name: str
@@ -94,6 +107,8 @@ class StreamSpec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     inherited: tuple[StreamPart, ...] = ()
     origin: ForkOrigin | None = None
     accepted_lsn: int = 0
+    first_run: int | None = None
+    settled: int = 0
 
 
 class Stream(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -124,7 +139,11 @@ class Stream(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The content of one append: ``count`` messages, separated by commas, or bytes."""
+    """The content of one append: ``count`` messages, separated by commas, or bytes.
+
+    ``chunk`` is its piece. It also identifies the command that published it, if that is a step of
+    perdure's SDK (see ``step_of_chunk``) or a call (see ``CALL_CHUNK``).
+    """
 
     payload: bytes
     count: int
@@ -220,6 +239,22 @@ def producer_suffix(attempt: int, producer: str) -> bytes:
 
 def chunk_suffix(chunk: str) -> bytes:
     return b"q" + _fitted(chunk.encode(), _KEY_BYTES_MAX)
+
+
+def step_of_chunk(chunk: str) -> tuple[int, int] | None:
+    """Returns the run number and completion id that the SDK's ``StepPieces`` put in a name."""
+    match = _STEP_CHUNK.search(chunk)
+    return divmod(int(match[1]), 1 << 32) if match is not None else None
+
+
+def discarded_call_suffix(call: str) -> bytes:
+    """Returns the suffix that marks a call as discarded by a rerun, in the main stream."""
+    return b"d" + _fitted(call.encode(), _KEY_BYTES_MAX)
+
+
+def is_attempt_producer(suffix: bytes) -> bool:
+    """Returns whether a suffix belongs to a producer other than a call to ``perdure.Streams``."""
+    return suffix.startswith(b"p") and not suffix.startswith(producer_suffix(0, "inv_"))
 
 
 def fork_suffix(fork: str, number: int) -> bytes:

@@ -111,6 +111,8 @@ class StreamLifetimes:
                 self._read_at.pop(key, None)
                 continue
             deadline = self.deadline(key, stream)
+            if not deadline:  # a rerun has reopened it, or another stream has taken its name
+                continue
             if deadline > now:
                 self._push(deadline, key)
                 continue

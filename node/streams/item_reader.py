@@ -70,17 +70,18 @@ def _scan(
 ) -> list[tuple[int, StreamItem]]:
     group = stream_group(stream.spec.number)
     items: list[tuple[int, StreamItem]] = []
-    size = 0
+    size, count = 0, _SCAN_COUNT
     while position < end and size < bytes_max:
-        rows = store.stream_items.scan_from(group, position_suffix(position + 1), _SCAN_COUNT)
+        rows = store.stream_items.scan_from(group, position_suffix(position + 1), count)
         for suffix, item in rows:
             position = int.from_bytes(suffix)
             items.append((position - item.count, item))
             size += len(item.payload)
             if size >= bytes_max:
                 break
-        if len(rows) < _SCAN_COUNT:
+        if len(rows) < count:
             break
+        count *= 2  # each scan sorts all rows that are still in memory, as they are after a rerun
     return items
 
 

@@ -11,6 +11,7 @@ from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import STREAMS_FREE_MAX, STREAMS_PER_INVOCATION_MAX
 from perdure.core.summary import Summary
 from perdure.engine.commands.actions import Outcome
+from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.engine.commands.stream_commands import (
     CreateStream,
     DeleteStream,
@@ -24,6 +25,7 @@ from perdure.engine.commands.stream_commands import (
 )
 from perdure.engine.tables.invocations import Completed, Invocation
 from perdure.engine.tables.streams import (
+    CALL_EDITION,
     FREE_STREAM_COUNT,
     JSON,
     Stream,
@@ -321,11 +323,7 @@ class PartitionStreams:
             respond(describe_outcome(StreamOutcome(StreamResult.EXISTS, stream)))
             return
         if stream is None:
-            if len(self._streams_of(owner)) >= STREAMS_PER_INVOCATION_MAX:
-                raise TooManyRequests(
-                    f"an invocation is limited to {STREAMS_PER_INVOCATION_MAX} streams: reuse an "
-                    "existing stream"
-                )
+            self._check_stream_count(owner)
             is_main = request.name == format_invocation_id(owner)
             opens = Opening(request.name, JSON if is_main else request.content_type or JSON)
         expected = stream.spec.content_type if stream is not None else opens and opens.content_type
@@ -339,6 +337,7 @@ class PartitionStreams:
                 response = msgspec.structs.replace(response, is_closed=True)
             respond(response)
 
+        names_run = self._store.apply_version >= LIFECYCLE and not request.is_internal
         append = StreamAppend(
             key,
             stream.spec.number if stream is not None else 0,
@@ -350,8 +349,9 @@ class PartitionStreams:
             number,
             request.chunk,
             request.tries,
-            "call" if request.is_internal else request.edition,
+            CALL_EDITION if request.is_internal else request.edition,
             opens,
+            row.spec.accepted_lsn if names_run else 0,
         )
         self._publish(append, confirm if request.closes else respond)
 
@@ -421,7 +421,11 @@ class PartitionStreams:
 
         self._leader.propose(command, 0, on_applied, respond)
 
-    def _streams_of(self, invocation: InvocationId) -> list[Stream]:
+    def _check_stream_count(self, invocation: InvocationId) -> None:
         prefix = invocation_streams(invocation)
-        rows = self._store.streams.scan(prefix, STREAMS_PER_INVOCATION_MAX + 1)
-        return [stream for key, stream in rows if key.startswith(prefix)]
+        rows = self._store.streams.scan(prefix, STREAMS_PER_INVOCATION_MAX)
+        if sum(key.startswith(prefix) for key, _ in rows) >= STREAMS_PER_INVOCATION_MAX:
+            raise TooManyRequests(
+                f"an invocation is limited to {STREAMS_PER_INVOCATION_MAX} streams: reuse an "
+                "existing stream"
+            )

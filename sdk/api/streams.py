@@ -65,7 +65,7 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
             ``piece``.
     """
     pieces = step_pieces.get()
-    tries = 0
+    writer_id, tries = f"{_ENTROPY.bits(64):x}", 0
     if ctx is not None:
         found = ctx.request().attempt_headers.get(HEADER, "")
         piece = _claim(found, piece)
@@ -78,12 +78,14 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
         found = pieces.find_address() if pieces is not None else ""
         if pieces is not None and piece:
             piece, tries = pieces.name(piece)
+        elif pieces is not None:
+            piece = pieces.name_unretracted(writer_id)
     if not found:
         raise OutsideHandler(
             "there is no running invocation to publish to. Call streams.open() in a step, with "
             "perdure 0.3 or later as the server"
         )
-    writer = Writer(f"{_ENTROPY.bits(64):x}", name, piece, tries)
+    writer = Writer(writer_id, name, piece, tries)
     if ctx is not None or pieces is None:
         return StreamWriter(writer, lambda: found, lambda: None)
     home = pieces.streams.loop

@@ -24,7 +24,8 @@ class Writer(Protocol):
 class StepPieces:
     """Names the chunks that one call of a step publishes.
 
-    Every attempt of the call produces the same names, and no other call does. ``streams`` is
+    Every attempt of the call produces the same names, and no other call does. In a rerun, the
+    server reads the step's number from them to decide which messages to keep. ``streams`` is
     replaced if the step outlives the invocation's attempt and the next one adopts it.
     """
 
@@ -52,6 +53,10 @@ class StepPieces:
         """Returns a chunk name that is unique in the invocation, and the step's attempt number."""
         self._used[piece] = count = self._used.get(piece, 0) + 1
         return f"{piece}@{self._step}.{count}", self._attempts
+
+    def name_unretracted(self, writer: str) -> str:
+        """Returns a chunk name that no retry reuses, but that still identifies the step."""
+        return f"{writer}@{self._step}.0"
 
     async def close_writers(self) -> None:
         """Closes the writers that the step has left open, so that no message is lost."""

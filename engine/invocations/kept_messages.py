@@ -1,0 +1,176 @@
+"""Decides which messages of a stream a rerun keeps.
+
+An item's chunk normally identifies the step or call that published it. That isn't so for steps of
+other SDKs, nor for calls and unnamed pieces in release 0.6.0. Such calls are recognized by their
+content. Such steps are judged by their position, and keep their messages in case of doubt.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from perdure.core.ids import format_invocation_id
+from perdure.engine.invocations.children import callees
+from perdure.engine.invocations.transition_types import RerunHandover
+from perdure.engine.streams.chunks import scan_items
+from perdure.engine.tables.journal import Entry
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.streams import (
+    CALL_CHUNK,
+    STREAMS_SERVICE,
+    Stream,
+    StreamItem,
+    producer_suffix,
+    step_of_chunk,
+    stream_group,
+)
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType as T
+
+
+class _AppendInput(msgspec.Struct):
+    messages: list[msgspec.Raw]
+
+
+class _Call(msgspec.Struct, frozen=True):
+    """A call to ``perdure.Streams``. ``completion_id`` is None if it is one-way."""
+
+    input: bytes
+    completion_id: int | None
+    is_kept: bool
+
+
+class KeptCommands:
+    """The commands of the old run that can publish, and whether the rerun keeps them.
+
+    Attributes:
+        steps: The completion ids of the kept steps. Those without a result run again, so they
+            count as discarded.
+        calls: The calls to ``perdure.Streams`` by their ids, in the order of the journal.
+    """
+
+    def __init__(self, rerun: RerunHandover) -> None:
+        self._journal = journal = rerun.journal
+        run = rerun.row.spec.run
+        self.run_number = run.number if run is not None else 0
+        self.started_at_ms = journal[0].appended_at_ms
+        self.steps = _steps(rerun.entries) - _steps(rerun.pending)
+        self.discards_steps = self.steps != _steps(journal)
+        self.calls = dict(_calls(journal, rerun.command.cut))
+
+    def discarded_in_flight(self) -> list[str]:
+        """Returns the discarded calls that may have yet to append their messages."""
+        discarded = {id: call for id, call in self.calls.items() if not call.is_kept}
+        completed = {
+            pb.NotificationMessage.FromString(entry.payload).completion_id
+            for entry in (self._journal if discarded else ())
+            if entry.type == T.CALL_COMPLETION
+        }
+        return [id for id, call in discarded.items() if call.completion_id not in completed]
+
+
+class KeptMessages:
+    """Judges the items of one stream, in a single pass from its beginning to its end.
+
+    Attributes:
+        stream: The stream, with ``first_run`` and ``settled`` filled in if it lacked them.
+    """
+
+    def __init__(self, store: PartitionStore, commands: KeptCommands, stream: Stream) -> None:
+        self._store = store
+        self._commands = commands
+        self.stream = stream
+        self._has_discarded = False
+        self._call_chunks = self._match_unmarked_calls()
+        if stream.spec.first_run is None:
+            first_run, settled = commands.run_number, self._estimate_settled()
+            spec = msgspec.structs.replace(stream.spec, first_run=first_run, settled=settled)
+            self.stream = msgspec.structs.replace(stream, spec=spec)
+
+    def is_discarded(self, position: int, item: StreamItem) -> bool:
+        """Returns whether the rerun discards the next item that isn't settled."""
+        commands, chunk = self._commands, self._call_chunks.get(position, item.chunk)
+        if (step := step_of_chunk(chunk)) is not None:
+            run, completion_id = step
+            is_kept = run < (self.stream.spec.first_run or 0) or completion_id in commands.steps
+        elif chunk.startswith(CALL_CHUNK):
+            call = commands.calls.get(chunk.removeprefix(CALL_CHUNK))
+            is_kept = call is None or call.is_kept  # None: it was in flight when its run continued
+        else:
+            is_kept = bool(commands.steps) and not (commands.discards_steps and self._has_discarded)
+        self._has_discarded |= not is_kept
+        return not is_kept
+
+    def kept_items(self) -> Iterator[StreamItem]:
+        """Yields the items that the rerun keeps, for a copy of the stream."""
+        for position, item in scan_items(self._store, self.stream, 0):
+            if position < self.stream.spec.settled or not self.is_discarded(position, item):
+                chunk = self._call_chunks.get(position)
+                yield item if chunk is None else msgspec.structs.replace(item, chunk=chunk)
+
+    def _match_unmarked_calls(self) -> dict[int, str]:
+        """Returns the chunks that the items of calls lack before apply version 7, by position."""
+        stream, group = self.stream, stream_group(self.stream.spec.number)
+        chunks: dict[bytes, list[str]] = {}
+        for id, call in self._commands.calls.items():
+            producer = self._store.stream_writers.get(group, producer_suffix(0, id))
+            if producer is not None and not producer.edition:
+                chunks.setdefault(_payload_of(call), []).append(CALL_CHUNK + id)
+        # Earlier runs may have published the same content, so the last occurrences count.
+        positions = {payload: deque[int](maxlen=len(each)) for payload, each in chunks.items()}
+        for position, item in scan_items(self._store, stream, 0) if chunks else ():
+            if not item.chunk and item.payload in positions:
+                positions[item.payload].append(position)
+        return {
+            position: chunk
+            for payload, matches in positions.items()
+            for position, chunk in zip(matches, chunks[payload], strict=False)
+        }
+
+    def _estimate_settled(self) -> int:
+        """Returns the position of the first item that can't belong to an earlier run."""
+        commands, stream = self._commands, self.stream
+        if not commands.run_number or stream.spec.created_at_ms > commands.started_at_ms:
+            return 0
+        for position, item in scan_items(self._store, stream, 0):
+            chunk = self._call_chunks.get(position, item.chunk)
+            step = step_of_chunk(chunk)
+            is_own_step = step is not None and step[0] == commands.run_number
+            if is_own_step or chunk.removeprefix(CALL_CHUNK) in commands.calls:
+                return position
+        return stream.tail
+
+
+def is_plain_piece(chunk: str) -> bool:
+    """Returns whether a chunk is a piece whose name is the same in every run."""
+    return bool(chunk) and not chunk.startswith(CALL_CHUNK) and step_of_chunk(chunk) is None
+
+
+def _steps(entries: Iterable[Entry]) -> set[int]:
+    payloads = (entry.payload for entry in entries if entry.type == T.RUN_COMMAND)
+    return {pb.RunCommandMessage.FromString(payload).result_completion_id for payload in payloads}
+
+
+def _calls(journal: list[Entry], cut: int) -> Iterator[tuple[str, _Call]]:
+    called = callees(journal)
+    for index, entry in enumerate(journal):
+        message: pb.CallCommandMessage | pb.OneWayCallCommandMessage
+        if entry.type == T.CALL_COMMAND:
+            message = pb.CallCommandMessage.FromString(entry.payload)
+            completion_id: int | None = message.result_completion_id
+        elif entry.type == T.ONE_WAY_CALL_COMMAND:
+            message, completion_id = pb.OneWayCallCommandMessage.FromString(entry.payload), None
+        else:
+            continue
+        callee = called.get(message.invocation_id_notification_idx)
+        if message.service_name == STREAMS_SERVICE and callee is not None:
+            yield format_invocation_id(callee), _Call(message.parameter, completion_id, index < cut)
+
+
+def _payload_of(call: _Call) -> bytes:
+    """Returns the payload of the item that a call has appended."""
+    try:
+        return b",".join(map(bytes, msgspec.json.decode(call.input, type=_AppendInput).messages))
+    except (msgspec.DecodeError, RecursionError):
+        return b""
