@@ -1,7 +1,7 @@
 """The built-in service ``perdure.Streams``: handlers of any SDK publish by an ordinary call.
 
-The call is in the journal of its caller. So its messages are there once and in order, and are never
-taken back.
+The call is in the journal of its caller. So its messages are there once and in order, and only a
+rerun that discards the call takes them back.
 """
 
 from collections.abc import Callable
@@ -11,13 +11,11 @@ import msgspec
 from perdure.core.errors import BadRequest, NotFound, PerdureError
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
 from perdure.engine.commands.stream_commands import Producer, StreamResult
-from perdure.engine.tables.streams import JSON, split_stream_name
+from perdure.engine.tables.streams import JSON, STREAMS_SERVICE, split_stream_name
 from perdure.node.builtin.call import Call, TerminalError
 from perdure.node.builtin.services import BuiltinHandler, BuiltinServices
 from perdure.node.streams.requests import Write
 from perdure.node.streams.stream_access import StreamAccess
-
-SERVICE = "perdure.Streams"
 
 
 class AppendInput(msgspec.Struct, forbid_unknown_fields=True):
@@ -35,7 +33,7 @@ class AppendHandler:
     """
 
     def __init__(self, services: BuiltinServices) -> None:
-        services.add(SERVICE, {"append": BuiltinHandler(function=self.append)})
+        services.add(STREAMS_SERVICE, {"append": BuiltinHandler(function=self.append)})
         self.access: StreamAccess | None = None
         self.find_caller: Callable[[InvocationId], InvocationId | None] = lambda _: None
 

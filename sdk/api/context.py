@@ -184,7 +184,12 @@ async def stream(*messages: Any, name: str = "") -> None:
     made: Call[None] = Call(invocation, id_completion, completion)
     invocation.expect_into(made, _read_nothing)
     journal.add(commands.call(request, id_completion=id_completion, completion=completion))
-    await made
+    appends = invocation.appends = invocation.appends or set()
+    appends.add(completion)
+    try:
+        await made
+    finally:
+        appends.discard(completion)
 
 
 def _read_nothing(notification: Notification) -> None:

@@ -80,6 +80,7 @@ class Invocation:
     part_seed: int | None = None  # overrides the random seed in the Start message
     part_id = b""  # overrides the invocation's id in awakeables
     next_declaration: str | None = None  # of the next run's input, if the handler continues as new
+    appends: set[int] | None = None  # the completion ids of unfinished `stream` calls
     undone: tuple[tuple[int, int], ...] = ()  # compensated by sagas: see ``Ending``
     _shields = 0  # the number of sagas that are compensating
     _holds_cancel = False  # a cancellation waits for them
@@ -583,6 +584,8 @@ class Invocation:
         """Starts any new steps, and returns whether there were some. Quick ones finish inline."""
         if not self.runs_steps or self._is_writing_paused or self.steps.are_stopping:
             return False
+        if self.next_declaration is not None:
+            return False  # the run is ending
         self._is_driving = True  # so that a step that finishes inline doesn't re-enter this method
         try:
             return self.steps.begin(self)
@@ -615,7 +618,11 @@ class Invocation:
             for check in self.on_idle:
                 check()
             if self._task.done() and not self.unsent_cancels:
-                self._finish(self._task)
+                if self._appends_in_flight():
+                    # Nothing is delivered meanwhile, so signals are left for the next run.
+                    self.steps.stop_all()
+                else:
+                    self._finish(self._task)
                 return
             # Notifications are delivered one at a time, and only once all tasks are waiting. That
             # makes races between tasks end the same way in every replay.
@@ -652,6 +659,15 @@ class Invocation:
         self._received[signal] += 1
 
     # --- Endings ----------------------------------------------------------------------------------
+
+    def _appends_in_flight(self) -> list[int]:
+        """Returns the ``stream`` calls that must complete before the handler continues as new.
+
+        The next run could overtake their messages, or end and close the stream before they arrive.
+        """
+        if self.next_declaration is None or not self.appends or not self.runs_steps:
+            return []
+        return [each for each in self.appends if not self.journal.has_completion(each)]
 
     def _finish(self, task: "asyncio.Task[bytes]") -> None:
         is_cancelled = task.cancelled()
@@ -696,6 +712,8 @@ class Invocation:
 
     def _find_condition(self) -> Condition:
         assert self._task is not None
+        if not self.unsent_cancels and (appends := self._appends_in_flight()):
+            return find_condition((), appends, (), ())
         signals = [
             name
             for name, futures in self._signals.items()

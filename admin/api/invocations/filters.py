@@ -22,10 +22,10 @@ from perdure.core.limits import LABELS_MAX
 from perdure.engine.outcomes import OUTCOME_NAMES, guess_outcome, outcome_of
 from perdure.engine.tables import invocations
 from perdure.engine.tables.invocations import Completed, Failure, Inboxed, Invoked, Scheduled
+from perdure.engine.tables.streams import STREAMS_SERVICE as STREAMS
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
 from perdure.node.invoker.cancellation import mask_numbers
-from perdure.node.streams.append_handler import SERVICE as STREAMS
 from perdure.node.streams.subscription_names import SERVICE as SUBSCRIPTIONS
 
 _ATTENTION_STATUSES = frozenset({"paused", "backing-off", "ready", "pending"})
