@@ -79,6 +79,11 @@ def workflow_invocation_id(service: str, key: str, scope: str | None = None) -> 
     return make_invocation_id(partition_key, workflow_uuid(service, key, scope))
 
 
+def workflow_use_uuid(caller: bytes, lsn: int, number: int, *names: str) -> int:
+    """Returns the u128 uuid of a handler's nth start of the reusable workflow with these names."""
+    return _sha_uuid("use", caller.hex(), str(lsn), str(number), *names)
+
+
 def idempotent_invocation_id(
     service: str, key: str | None, handler: str, idempotency_key: str, scope: str | None = None
 ) -> InvocationId:

@@ -9,6 +9,7 @@ from perdure.core.invariant import invariant
 from perdure.engine.commands.actions import Action, Rejected, SendMessage, SetTimer
 from perdure.engine.commands.commands import (
     Attach,
+    AttachWorkflow,
     Cancel,
     ClaimKey,
     Complete,
@@ -41,6 +42,7 @@ Message = (
     | Signal
     | Complete
     | Attach
+    | AttachWorkflow
     | Cancel
     | Kill
     | Erase

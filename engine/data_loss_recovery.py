@@ -22,6 +22,7 @@ from perdure.engine.commands.actions import ScanLostCalls
 from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.engine.commands.commands import (
     Attach,
+    AttachWorkflow,
     Complete,
     DataLoss,
     Invoke,
@@ -35,8 +36,9 @@ from perdure.engine.invocations.accept import accept_call
 from perdure.engine.invocations.admission import ALREADY_INVOKED, add_attacher, is_second_start
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.coalesced_callers import reported_callee, run_of_call
-from perdure.engine.invocations.completions import awaits_results
+from perdure.engine.invocations.completions import attach_workflow, awaits_results
 from perdure.engine.invocations.journal_commands import attach_target, make_child
+from perdure.engine.invocations.workflow_uses import resolve_key
 from perdure.engine.pools.ticket_renewal import report_members
 from perdure.engine.schedules import request_run_results
 from perdure.engine.sources import forget_samples
@@ -58,6 +60,7 @@ from perdure.engine.tables.timers import (
     outbox_counter,
     result_request_key,
 )
+from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 
@@ -181,6 +184,9 @@ def handle_result_request(context: ApplyContext, command: RequestResult) -> None
         context.send(sink.caller, Complete(sink, payload, False))
         return
     is_call = sink.type == MessageType.CALL_COMPLETION
+    if row is None and not is_call and resolve_key(context.store, command.id) is not None:
+        attach_workflow(context, AttachWorkflow(command.id, sink, command.wait))
+        return
     match row:
         case None if command.call is not None:
             accept_call(context, command.call)
@@ -217,7 +223,10 @@ def _is_run_of_another(spec: Spec, request: RequestResult) -> bool:
     """Returns whether another caller has started this workflow run."""
     if spec.target.kind != HandlerKind.WORKFLOW_RUN or spec.sink == request.sink:
         return False
-    return request.call is None or is_second_start(spec, request.call.source)
+    if request.call is None:
+        return True
+    is_reusable = request.call.target.kind == ReusableKind.START
+    return not is_reusable and is_second_start(spec, request.call.source)
 
 
 def _missing_results(

@@ -24,6 +24,7 @@ from perdure.engine.commands.erasure_commands import (
 from perdure.engine.invocations import cancellation
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.children import children, joined_runs
+from perdure.engine.invocations.workflow_uses import is_superseded, use_id_of
 from perdure.engine.objects import drop_object
 from perdure.engine.outcomes import ERASED
 from perdure.engine.tables.coalescing import CoalescedInput
@@ -110,8 +111,9 @@ def has_workflow_started(store: PartitionStore, spec: Spec) -> bool:
     return any(
         row.spec.target.kind == HandlerKind.WORKFLOW_RUN
         and object_of(row.spec) == group
+        and not is_superseded(store, other, row.spec)
         and (row.spec.run is not None or not isinstance(row, Scheduled | Inboxed))
-        for _, row in _invocations_with_key(store, spec)
+        for other, row in _invocations_with_key(store, spec)
     )
 
 
@@ -245,9 +247,10 @@ def _delete(context: ApplyContext, command: Erase, row: Invocation) -> None:
     is_complete = context.store.apply_version >= COMPLETE_ERASURE
     if is_complete and spec.target.kind == HandlerKind.WORKFLOW_SHARED:
         _erase_promises(context, target, spec)
-    cancellation.erase(context, target, row)
     if spec.target.kind == HandlerKind.WORKFLOW_RUN:
-        _erase_workflow(context, spec, command)
+        _erase_workflow(context, command, row)
+    else:
+        cancellation.erase(context, target, row)
 
 
 def _forward(
@@ -263,18 +266,30 @@ def _forward(
 def _erase_promises(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
     """Deletes the promises that a call has completed, unless the workflow may depend on them."""
     names = completed_promises(context.store, target)
-    if names and not has_workflow_started(context.store, spec):
+    if not names or is_superseded(context.store, target, spec):
+        return
+    if not has_workflow_started(context.store, spec):
         group = context.object_of(spec)
         for name in names:
             context.store.promises.delete(group, text_suffix(name))
 
 
-def _erase_workflow(context: ApplyContext, spec: Spec, command: Erase) -> None:
-    """Erases a workflow's state, and the calls of its other handlers, except other customers'."""
-    group, selector, label = context.object_of(spec), command.selector, command.label
-    drop_object(context.store, group)
-    for other, row in _invocations_with_key(context.store, spec):
-        if _lacks(row.spec.labels, label) or is_selected(row.spec, selector, label):
+def _erase_workflow(context: ApplyContext, command: Erase, row: Invocation) -> None:
+    """Erases a workflow with its state and the calls of its other handlers.
+
+    Other customers' calls are spared, and so are other uses of its key.
+    """
+    store, spec, selector, label = context.store, row.spec, command.selector, command.label
+    use = use_id_of(store, command.id, spec)
+    is_reused = store.workflow_uses.get(command.id) is not None
+    cancellation.erase(context, command.id, row)
+    group = context.object_of(spec)
+    if is_reused and object_selector(group) == selector:
+        return  # the erasure lists the whole key, so reading it for each use would be quadratic
+    for other, call in _invocations_with_key(store, spec):
+        if object_of(call.spec) == group and use_id_of(store, other, call.spec) != use:
+            continue
+        if _lacks(call.spec.labels, label) or is_selected(call.spec, selector, label):
             context.send(other, Erase(other, selector, label, object=object_selector(group)))
 
 

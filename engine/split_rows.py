@@ -295,6 +295,7 @@ DIVISIONS: dict[int, Division] = {
     TableId.CHUNKS: _by(_leading_partition_key),
     TableId.CHUNK_COUNTS: _by(_leading_partition_key),
     TableId.CHUNK_ROOTS: _by(_leading_invocation),
+    TableId.WORKFLOW_USES: _by(_leading_partition_key),
     TableId.OUTCOMES: _by(_trailing_invocation),
     TableId.LATE_AWAKEABLES: _by(_leading_invocation),
     TableId.AWAKEABLE_FORWARDS: _by(_leading_invocation),

@@ -24,6 +24,7 @@ from perdure.engine.commands.commands import (
     AdoptRules,
     Announce,
     Attach,
+    AttachWorkflow,
     Cancel,
     ClaimKey,
     Command,
@@ -282,6 +283,8 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             return schedules.apply_command(context, command)
         case Ingest() | ReleaseParked():
             return sources.apply_command(context, command)
+        case AttachWorkflow():
+            completions.attach_workflow(context, command)
         case LeaveRun():
             leave_run(context, command)
         case Erase() | EraseState() | ErasePool() | ScheduleScrub():

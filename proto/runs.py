@@ -39,6 +39,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     - ``continued_lsn``: the record with which the invocation last continued as new.
     - ``earlier_cancels``: for each cancel signal that a rerun has retained, the last command that
       may depend on it. If the handler gets that far without the signal, it ignores it.
+    - ``origin_lsn``: the accepted LSN of the run of ``origin`` that was rerun first.
     """
 
     number: int
@@ -49,6 +50,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     origin: bytes = b""
     continued_lsn: int = 0
     earlier_cancels: tuple[int, ...] = ()
+    origin_lsn: int = 0
 
 
 class Continuation(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -13,6 +13,7 @@ from perdure.admin.sql.value_formatting import Document, command_type, to_json
 from perdure.core.ids import format_invocation_id
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.engine.tables.journal import CallInfo, Entry
+from perdure.engine.tables.workflow_uses import handler_kind
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
@@ -129,9 +130,10 @@ def _target(message: Any, call: CallInfo | None) -> Document:
     handler = {"handler": message.handler_name, "scope": message.scope or None}
     if call is None or call.key is None:
         return {"Service": {"name": message.service_name, **handler}}
-    is_workflow = call.kind in (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
+    kind = HandlerKind(handler_kind(call.kind))
+    is_workflow = kind in (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
     document = {"name": message.service_name, "key": call.key, **handler}
-    document["handler_ty"] = _HANDLER_TYPES.get(HandlerKind(call.kind), "Shared")
+    document["handler_ty"] = _HANDLER_TYPES.get(kind, "Shared")
     return {"Workflow" if is_workflow else "VirtualObject": document}
 
 

@@ -27,6 +27,7 @@ from perdure.embed.testing.runs import ReplayDiffers, Run, Stuck
 from perdure.embed.testing.service_link import Interruption
 from perdure.embed.testing.services import ServicesInTest, call_by_name, send_signals
 from perdure.embed.testing.stubs import Replaceable, Stub
+from perdure.node.ingress.invoke_request import QUERY_HEADER
 from perdure.proto.automatic_keys import PREFIX
 from perdure.proto.frames import FrameReader, is_command
 from perdure.sdk.api import step_execution
@@ -460,7 +461,8 @@ class Durable:
         """Starts an invocation, retrying if the engine crashes, and returns its ID."""
         self._calls += 1
         while True:
-            call = self._engine.ingress.using(idempotency_key=f"{PREFIX}{self._calls}")
+            key = f"{PREFIX}{self._calls}"
+            call = self._engine.ingress.using(idempotency_key=key, headers={QUERY_HEADER: "true"})
             try:
                 return (await call.send(handler, *args, **kwargs)).id
             except Unreachable:

@@ -12,6 +12,7 @@ import msgspec
 from perdure.embed.testing.asgi_service import AsgiService
 from perdure.embed.testing.service_link import ServiceLink
 from perdure.embed.testing.virtual_time import VirtualClock
+from perdure.node.ingress.invoke_request import QUERY_HEADER
 from perdure.sdk.api import step_execution
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.context import running
@@ -132,7 +133,7 @@ async def call_by_name(ingress: Client, target: str, args: tuple[Any, ...]) -> s
     path = "/".join(quote(part, safe="") for part in target.split("/"))
     body = msgspec.json.encode(args[0]) if args else b""
     headers = {"content-type": "application/json"} if args else {}
-    content = await ingress.request("POST", f"/{path}/send", body, headers)
+    content = await ingress.request("POST", f"/{path}/send", body, headers | {QUERY_HEADER: "true"})
     invocation_id: str = msgspec.json.decode(content)["invocationId"]
     return invocation_id
 

@@ -217,6 +217,7 @@ class OperatorResult(Enum):
     NOT_RESTARTABLE = "not_restartable"
     TOO_MANY = "too_many"
     KEY_HELD = "key_held"
+    SUPERSEDED = "superseded"
 
 
 class Accepted(msgspec.Struct, frozen=True):

@@ -17,6 +17,7 @@ from perdure.engine.commands.apply_version import (
     LIFECYCLE,
     OPERATORS_COMPLETE_PROMISES,
     POOL_HOLDS,
+    REUSABLE_WORKFLOWS,
     RULE_SET,
     RUNS,
     SCHEDULES,
@@ -29,6 +30,7 @@ from perdure.engine.commands.apply_version import (
 )
 from perdure.engine.commands.commands import (
     AdoptRules,
+    AttachWorkflow,
     ClaimKey,
     Command,
     CompareTables,
@@ -48,6 +50,7 @@ from perdure.engine.commands.commands import (
 from perdure.engine.commands.erasure_commands import ErasePool, ErasureCommand
 from perdure.engine.commands.pool_commands import HoldPool, PoolMessage, RefreshPools
 from perdure.engine.commands.stream_commands import Publish, StreamCommand
+from perdure.engine.tables.workflow_uses import ReusableKind
 
 _SINCE: dict[type[Command], int] = {
     CompareTables: COMPARES_TABLES,
@@ -59,6 +62,7 @@ _SINCE: dict[type[Command], int] = {
     Rerun: RUNS,
     ClaimKey: ACCOUNTED_CALLS,
     SignalOnce: ACCOUNTED_CALLS,
+    AttachWorkflow: REUSABLE_WORKFLOWS,
     **dict.fromkeys(get_args(PoolMessage), SHARED_POOLS),
     HoldPool: POOL_HOLDS,
     **dict.fromkeys(get_args(ErasureCommand), ERASURE),
@@ -72,6 +76,8 @@ _SINCE: dict[type[Command], int] = {
 def needed_version(command: Command) -> int:
     """Returns the first apply version that knows the command with all its fields."""
     for call in _calls_in(command):
+        if call.target.kind >= ReusableKind.START:
+            return REUSABLE_WORKFLOWS
         if call.labels or call.deadline_ms:
             return LABELS
         if call.coalescing is not None and call.coalescing.on_conflict:

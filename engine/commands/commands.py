@@ -45,6 +45,7 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     """Accepts an invocation. ``input``: payload of its Input entry. ``execute_at_ms`` 0: now.
 
     ``coalescing``: joins other calls. The invocation may then have the id of the first one.
+    In a call to a reusable workflow, the kind of ``target`` is a ``ReusableKind``.
     """
 
     id: InvocationId
@@ -132,6 +133,14 @@ class Attach(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
     """
 
     id: InvocationId
+    sink: CallerSink
+    wait: bool
+
+
+class AttachWorkflow(msgspec.Struct, frozen=True, array_like=True, tag=69, gc=False):
+    """Like ``Attach``, for the latest use of the workflow key that ``key_id`` is derived from."""
+
+    key_id: InvocationId
     sink: CallerSink
     wait: bool
 
@@ -466,6 +475,7 @@ Command = (
     | SignalOnce
     | Complete
     | Attach
+    | AttachWorkflow
     | Cancel
     | Kill
     | Purge

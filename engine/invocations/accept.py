@@ -18,10 +18,12 @@ from perdure.engine.invocations.coalescing import coalesce_call, start_coalesced
 from perdure.engine.invocations.ending import end, progress_of
 from perdure.engine.invocations.pools import take_granted
 from perdure.engine.invocations.unique_keys import accept_unique_call
+from perdure.engine.invocations.workflow_calls import Admission, accept_shared_call, accept_start
 from perdure.engine.outcomes import QUEUE_FULL
 from perdure.engine.pools.shared_pools import prevent_rejection
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import (
+    HandlerKind,
     Inboxed,
     InvocationOutcome,
     Queued,
@@ -29,17 +31,28 @@ from perdure.engine.tables.invocations import (
     SourceKind,
     Status,
 )
+from perdure.engine.tables.workflow_uses import ReusableKind
 
 
-def accept_call(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
+def accept_call(context: ApplyContext, command: Invoke) -> Admission:
     """Creates an invocation for the call, or adds the call to an existing one."""
+    kind = command.target.kind
+    if kind < HandlerKind.WORKFLOW_RUN:
+        is_plain = command.coalescing is None and command.flow is None
+        return accept(context, command) if is_plain else _admit(context, command)
+    if kind in (HandlerKind.WORKFLOW_RUN, ReusableKind.START):
+        return accept_start(context, command, _admit)
+    return accept_shared_call(context, command, _admit)
+
+
+def _admit(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
     options = command.coalescing
     if options is None:
         outcome = accept(context, command)
         if command.flow is None:
             return outcome
     else:
-        outcome = _accept_shared_call(context, command, options)
+        outcome = _accept_coalesced(context, command, options)
     if command.source.kind != SourceKind.INGRESS and not isinstance(outcome, Rejected):
         prevent_rejection(context, outcome.run or command.id)
     return outcome
@@ -76,7 +89,7 @@ def apply_slot_decision(context: ApplyContext, command: SlotDecision) -> None:
         end(context, target, row, progress_of(context, row), QUEUE_FULL, InvocationOutcome.FAILED)
 
 
-def _accept_shared_call(
+def _accept_coalesced(
     context: ApplyContext, command: Invoke, options: CoalescingOptions
 ) -> Accepted | Existing | Rejected:
     version = context.store.apply_version

@@ -36,6 +36,7 @@ from perdure.engine.tables.objects import Lock, WaitingInvocation
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import line_of, pools_of, queue_of
 from perdure.engine.tables.timers import TimerKind
+from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.proto.frames import MessageType
 
 ALREADY_INVOKED = Failure(409, "the workflow method was already invoked")
@@ -273,7 +274,8 @@ def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) 
     result = existing.result
     if command.sink is not None:
         sink = command.sink
-        if is_second_start(known.spec, command.source):
+        is_reusable = command.target.kind == ReusableKind.START  # its id identifies the call
+        if not is_reusable and is_second_start(known.spec, command.source):
             payload = notifications.result_for(sink, ALREADY_INVOKED)
             context.send(sink.caller, Complete(sink, payload, True))
         elif (latest := _rerun_to_attach_to(context.store, command, known)) is not None:

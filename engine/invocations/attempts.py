@@ -32,6 +32,7 @@ from perdure.engine.commands.effects import (
 )
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.await_tree import evaluate, sample
+from perdure.engine.invocations.child_workflows import identify_start
 from perdure.engine.invocations.children import unfinished_cancelled_calls
 from perdure.engine.invocations.continuation import continue_as_new
 from perdure.engine.invocations.ending import end
@@ -45,6 +46,7 @@ from perdure.engine.invocations.journal_writer import (
 )
 from perdure.engine.invocations.pausing import set_paused
 from perdure.engine.invocations.pools import back_off
+from perdure.engine.invocations.workflow_uses import group_of
 from perdure.engine.outcomes import cancellation_of, guess_outcome
 from perdure.engine.pools.shared_pools import request_hold
 from perdure.engine.tables.futures import Combinator, Future
@@ -61,6 +63,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import EventKind
 from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.proto.frames import MessageType
 from perdure.proto.runs import ENDING_TAG
 
@@ -76,7 +79,7 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
         return Stale()
     context.attempt = command
     journal = JournalWriter(context, command.id, row.progress)
-    group = b"" if row.spec.target.key is None else context.object_of(row.spec)
+    group = b"" if row.spec.target.key is None else group_of(context, command.id, row.spec)
     indices: list[int] = []
     completions: list[int] = []
     for effect in command.effects:
@@ -84,6 +87,8 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
             if journal.pin != command.pin and _may_pin(context, journal, command.pin):
                 journal.set_pin(command.pin)
             if isinstance(effect, Append):
+                if effect.call is not None and effect.call.kind == ReusableKind.START:
+                    effect = identify_start(context.store, command.id, row.spec, effect)
                 index = journal.append(effect.type_code, effect.payload, effect.call)
                 apply_command = EFFECTS.get(effect.type_code)
                 if apply_command is not None:

@@ -20,6 +20,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.journal import Entry, completion_suffix, run_of_suffix
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.workflow_uses import handler_kind
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 
@@ -101,14 +102,16 @@ def kill_all(end: Termination) -> None:
 
 def detach(handover: ContinueHandover) -> None:
     """Lets unfinished calls run on. The new run neither hears from them nor reaches them."""
-    handover.set_run(origin=b"")
+    handover.set_run(origin=b"", origin_lsn=0)
 
 
 def keep_or_cancel(rerun: RerunHandover) -> None:
     """Adopts the calls of the kept commands, and cancels those that will be made again."""
     old = rerun.row.spec
     if rerun.attaches_to_workflows:
-        rerun.set_run(origin=origin_of(rerun.id, old))
+        rerun.set_run(
+            origin=origin_of(rerun.id, old), origin_lsn=rerun.run.origin_lsn or old.accepted_lsn
+        )
     if isinstance(rerun.row, Completed):
         return
     # Results that are already on their way are addressed to the old runs.
@@ -124,7 +127,7 @@ def keep_or_cancel(rerun: RerunHandover) -> None:
 
 def _child_to_repeat(entry: Entry) -> InvocationId | None:
     """Returns the child of a call, unless repeating the call would attach to that same child."""
-    if entry.call is None or entry.call.kind == HandlerKind.WORKFLOW_RUN:
+    if entry.call is None or handler_kind(entry.call.kind) == HandlerKind.WORKFLOW_RUN:
         return None
     kind = pb.CallCommandMessage if entry.type == T.CALL_COMMAND else pb.OneWayCallCommandMessage
     has_key = kind.FromString(entry.payload).HasField("idempotency_key")

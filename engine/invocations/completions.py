@@ -5,7 +5,7 @@ from typing import TypeGuard
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext, timers_of
 from perdure.engine.commands.apply_version import EARLY_SIGNALS
-from perdure.engine.commands.commands import Attach, Complete, Signal
+from perdure.engine.commands.commands import Attach, AttachWorkflow, Complete, Signal
 from perdure.engine.invocations import awakeables, notifications
 from perdure.engine.invocations.accept import start_scheduled
 from perdure.engine.invocations.admission import add_attacher, add_early_notification
@@ -16,6 +16,7 @@ from perdure.engine.invocations.ending import expire
 from perdure.engine.invocations.journal_writer import deliver_notification
 from perdure.engine.invocations.key_claims import on_call_timer
 from perdure.engine.invocations.pools import end_retry_delay, wake_rate_limited
+from perdure.engine.invocations.workflow_uses import resolve_key
 from perdure.engine.pools.ticket_renewal import continue_renewal
 from perdure.engine.schedules import end_run
 from perdure.engine.sources import end_sample
@@ -111,6 +112,15 @@ def attach(context: ApplyContext, command: Attach) -> None:
                 return
             message = Complete(sink, notifications.void(sink.completion_id), False)
     context.send(sink.caller, message)
+
+
+def attach_workflow(context: ApplyContext, command: AttachWorkflow) -> None:
+    """Like ``attach``, for the invocation that a workflow's key refers to."""
+    target = resolve_key(context.store, command.key_id)
+    if target is None:
+        context.send(command.sink.caller, encode_completion(command.sink, NOT_FOUND))
+    else:
+        attach(context, Attach(target, command.sink, command.wait))
 
 
 def fire_timers(context: ApplyContext, keys: list[bytes]) -> None:

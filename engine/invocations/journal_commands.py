@@ -22,13 +22,21 @@ from perdure.core.labels import merge_labels
 from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
 from perdure.engine import objects
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.apply_version import LIFECYCLE
-from perdure.engine.commands.commands import Attach, Cancel, Invoke, LeaveRun, Signal
+from perdure.engine.commands.apply_version import LIFECYCLE, REUSABLE_WORKFLOWS
+from perdure.engine.commands.commands import (
+    Attach,
+    AttachWorkflow,
+    Cancel,
+    Invoke,
+    LeaveRun,
+    Signal,
+)
 from perdure.engine.commands.effects import Append
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.children import first_own_lsn
 from perdure.engine.invocations.journal_writer import JournalWriter
 from perdure.engine.invocations.workflow_state import save_initial_values
+from perdure.engine.invocations.workflow_uses import NOT_RUNNING, has_use_ended
 from perdure.engine.pools.scopes import parse_flow
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import (
@@ -47,6 +55,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import CallInfo, run_suffix
 from perdure.engine.tables.timers import TimerKind
+from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 
@@ -118,19 +127,20 @@ def make_child(
     headers = [(header.key, header.value) for header in message.headers]
     if call.traceparent is not None and all(name != "traceparent" for name, _ in headers):
         headers.append(("traceparent", call.traceparent))
-    # Workflow runs are identified by their key, so an idempotency key has no effect.
+    # An idempotency key has no effect on a workflow that runs once per key.
     has_key = message.HasField("idempotency_key") and call.kind != HandlerKind.WORKFLOW_RUN
     # This text is only shown to people. It is truncated, because with a long key the message could
     # be too large for a log record.
     called_by = spec.target.text()[:EVENT_TEXT_CHARACTERS_MAX]
     is_of_hook = spec.source.kind in FROM_HOOKS
     source_kind = SourceKind.SERVICE_OF_HOOK if is_of_hook else SourceKind.SERVICE
+    kind = ReusableKind.QUERY if call.kind == ReusableKind.MESSAGE and sink else call.kind
     lineage = None
     if spec.run is not None and spec.run.origin:
         lineage = Lineage(InvocationId(spec.run.origin), spec.accepted_lsn)
     return Invoke(
         call.child,
-        Target(message.service_name, message.handler_name, call.key, call.kind),
+        Target(message.service_name, message.handler_name, call.key, kind),
         Source(source_kind, caller, called_by, 0, lineage),
         sink,
         execute_at_ms,
@@ -217,7 +227,12 @@ def _get_promise(invocation: CommandContext, command: Append) -> None:
     message = pb.GetPromiseCommandMessage.FromString(command.payload)
     completion_id = message.result_completion_id
     sink = invocation.sink(completion_id, T.GET_PROMISE_COMPLETION)
-    result = objects.get_promise(invocation.context, invocation.group, message.key, sink)
+    store = invocation.context.store
+    result: Result | None
+    if has_use_ended(store, invocation.id, invocation.spec):
+        result = objects.peek_promise(store, invocation.group, message.key) or NOT_RUNNING
+    else:
+        result = objects.get_promise(invocation.context, invocation.group, message.key, sink)
     if result is not None:
         _complete_with(invocation, T.GET_PROMISE_COMPLETION, completion_id, result)
 
@@ -241,7 +256,9 @@ def _complete_promise(invocation: CommandContext, command: Append) -> None:
         if message.WhichOneof("completion") == "completion_failure"
         else Success(message.completion_value.content)
     )
-    if objects.complete_promise(invocation.context, invocation.group, message.key, result):
+    if has_use_ended(invocation.context.store, invocation.id, invocation.spec):
+        _complete_with(invocation, T.COMPLETE_PROMISE_COMPLETION, completion_id, NOT_RUNNING)
+    elif objects.complete_promise(invocation.context, invocation.group, message.key, result):
         payload = notifications.void(completion_id)
         invocation.journal.complete(T.COMPLETE_PROMISE_COMPLETION, completion_id, payload)
     else:
@@ -346,15 +363,26 @@ def _complete_awakeable(invocation: CommandContext, command: Append) -> None:
 def _attach(invocation: CommandContext, command: Append) -> None:
     message = pb.AttachInvocationCommandMessage.FromString(command.payload)
     sink = invocation.sink(message.result_completion_id, T.ATTACH_INVOCATION_COMPLETION)
-    target = attach_target(message)
-    invocation.context.send(target, Attach(target, sink, True))
+    _request_result(invocation.context, message, sink, wait=True)
 
 
 def _get_invocation_output(invocation: CommandContext, command: Append) -> None:
     message = pb.GetInvocationOutputCommandMessage.FromString(command.payload)
     sink = invocation.sink(message.result_completion_id, T.GET_INVOCATION_OUTPUT_COMPLETION)
+    _request_result(invocation.context, message, sink, wait=False)
+
+
+def _request_result(
+    context: ApplyContext,
+    message: pb.AttachInvocationCommandMessage | pb.GetInvocationOutputCommandMessage,
+    sink: CallerSink,
+    wait: bool,
+) -> None:
     target = attach_target(message)
-    invocation.context.send(target, Attach(target, sink, False))
+    if message.HasField("workflow_target") and context.store.apply_version >= REUSABLE_WORKFLOWS:
+        context.send(target, AttachWorkflow(target, sink, wait))
+    else:
+        context.send(target, Attach(target, sink, wait))
 
 
 def _complete_with(

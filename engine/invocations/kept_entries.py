@@ -11,6 +11,7 @@ from perdure.engine.invocations.children import callees
 from perdure.engine.invocations.journal_commands import EFFECTS, CommandContext
 from perdure.engine.invocations.journal_writer import JournalWriter
 from perdure.engine.invocations.notifications import FIRST_AWAKEABLE
+from perdure.engine.invocations.workflow_uses import group_of
 from perdure.engine.tables.invocations import Spec
 from perdure.engine.tables.journal import (
     Entry,
@@ -124,7 +125,7 @@ def wait_again(
     Returns the spec with any results that were available immediately added to its prefix.
     """
     journal = JournalWriter(context, target, first_progress(spec, False, context.now_ms))
-    group = b"" if spec.target.key is None else context.object_of(spec)
+    group = b"" if spec.target.key is None else group_of(context, target, spec)
     invocation = CommandContext(context, target, spec, journal, group)
     called = callees(entries)
     for entry in pending:

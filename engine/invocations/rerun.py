@@ -1,6 +1,6 @@
 """Reruns an invocation from one of its commands. The new run keeps the entries before that one.
 
-A completed invocation's rerun gets a new id, except in a workflow, whose id follows from its key.
+A completed invocation's rerun gets a new id, except in a workflow, which is replaced by it.
 An unfinished invocation is rerun under its own id, so its callers, lock and unique key stay as they
 are. ``Restart`` is Restate's variant, which refuses to keep a command that has no result.
 """
@@ -19,6 +19,7 @@ from perdure.engine.invocations.kept_entries import (
 from perdure.engine.invocations.key_holders import is_key_contested
 from perdure.engine.invocations.runs import begin_run, inherited
 from perdure.engine.invocations.transition_types import RerunHandover
+from perdure.engine.invocations.workflow_uses import is_superseded
 from perdure.engine.tables.invocations import (
     Completed,
     HandlerKind,
@@ -109,6 +110,9 @@ def _find_obstacle(
         has_valid_id = context.store.invocations.get(command.new_id) is None
     if not has_valid_id:
         return OperatorResult.NOT_RESTARTABLE
+    is_workflow = row.spec.target.kind == HandlerKind.WORKFLOW_RUN
+    if is_workflow and is_superseded(context.store, command.id, row.spec):
+        return OperatorResult.SUPERSEDED
     return OperatorResult.KEY_HELD if is_key_contested(context, row) else None
 
 

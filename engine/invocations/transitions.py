@@ -25,6 +25,7 @@ from perdure.engine.invocations import (
     run_identity,
     shared_calls,
     workflow_state,
+    workflow_uses,
 )
 from perdure.engine.invocations.coalescing import join_inputs
 from perdure.engine.invocations.journal_writer import relabel
@@ -287,6 +288,14 @@ RESOURCES = (
         on_rerun=workflow_state.roll_back,
         on_end=If("spec.target.kind", workflow_state.drop_unless_retained),
         on_purge=workflow_state.delete,
+    ),
+    Resource(
+        name="reusable workflow key",
+        tables=(TableId.WORKFLOW_USES,),
+        on_continue="All runs of an invocation belong to the same use.",
+        on_rerun=workflow_uses.keep_binding,
+        on_end=If("spec.target.kind", workflow_uses.close),
+        on_purge=If("spec.target.kind", workflow_uses.forget),
     ),
     Resource(
         name="object lock",

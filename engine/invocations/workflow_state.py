@@ -18,6 +18,7 @@ from perdure.engine.invocations.transition_types import (
     RerunHandover,
     Termination,
 )
+from perdure.engine.invocations.workflow_uses import is_superseded, reject_pending_promises
 from perdure.engine.tables.invocations import HandlerKind, Spec
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.keys import state_suffix, text_suffix
@@ -57,10 +58,14 @@ def roll_back(rerun: RerunHandover) -> None:
 
 
 def drop_unless_retained(end: Termination) -> None:
-    """Deletes the state of a workflow that has run, if it leaves no record."""
+    """Deletes the state of a workflow if it leaves no record."""
     context, target = end.context, end.spec.target
-    if end.is_retained or end.is_removed or target.kind != HandlerKind.WORKFLOW_RUN:
+    if end.is_retained or target.kind != HandlerKind.WORKFLOW_RUN:
         return
+    if context.store.workflow_uses.get(end.id) is not None:
+        reject_pending_promises(context, context.object_of(end.spec))
+    elif end.is_removed:
+        return  # its promises are kept for the next start
     drop_workflow(context, end.id, end.spec)
     if context.store.apply_version < ALL_DROP_WORKFLOWS:
         context.actions.append(WorkflowDropped(target.service, target.key or ""))
@@ -74,7 +79,8 @@ def delete(removal: Removal) -> None:
 def drop_workflow(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
     """Deletes the state and promises that belong to an invocation, if it is a workflow's run."""
     if spec.target.kind == HandlerKind.WORKFLOW_RUN:
-        objects.drop_object(context.store, context.object_of(spec))
+        if not is_superseded(context.store, target, spec):
+            objects.drop_object(context.store, context.object_of(spec))
         if spec.run is not None and spec.run.continued_lsn:
             context.store.initial_state.clear(target)
 

@@ -512,8 +512,9 @@ def object_of(spec: Spec) -> bytes:
 
 
 def lock_of(spec: Spec) -> bytes:
-    """Returns the object or unique key that an invocation holds while it runs, or nothing."""
-    return object_of(spec) if spec.target.kind == HandlerKind.EXCLUSIVE else spec.unique
+    """Returns the object, workflow or unique key that an invocation holds while it runs, if any."""
+    has_key = spec.target.kind in (HandlerKind.EXCLUSIVE, HandlerKind.WORKFLOW_RUN)
+    return object_of(spec) if has_key else spec.unique
 
 
 def origin_of(invocation: InvocationId, spec: Spec) -> InvocationId:

@@ -5,6 +5,7 @@
 | ``journal`` | id, u32 index | ``Entry`` |
 | ``notifications`` | id, notification id | journal index, and whether the notification failed |
 | | id, id of a gathered run | the invocation has calls in it, and has cancelled so many |
+| | id, digest of a reusable workflow's key | how often the run has started it |
 | ``events`` | id, u32 number | ``Event``: failed attempts and the like, for people |
 | ``late_awakeables`` | id, u32 number | ``Entry`` of a signal that arrived after the end |
 | ``awakeable_forwards`` | id, id of a rerun | 0: the rerun has kept awakeables of that invocation |
@@ -113,6 +114,11 @@ def named_signal_suffix(name: str) -> bytes:
 def run_suffix(run: InvocationId) -> bytes:
     """Returns the suffix of a gathered run in ``notifications``."""
     return _RUN + run
+
+
+def start_count_suffix(digest: bytes) -> bytes:
+    """Returns the suffix of a count of workflow starts in ``notifications``."""
+    return b"w" + digest
 
 
 def run_of_suffix(suffix: bytes) -> InvocationId | None:

@@ -49,6 +49,7 @@ from perdure.engine.tables.streams import Stream, StreamItem, StreamWriter
 from perdure.engine.tables.table_rows import ENCODE_KEY, TABLE_COUNT, Groups, Layers, Rows, TableId
 from perdure.engine.tables.timers import Outgoing
 from perdure.engine.tables.unique import KeyHolder
+from perdure.engine.tables.workflow_uses import Use
 from perdure.storage.kv_store import KeyValueStore
 
 _ENCODE = msgspec.msgpack.Encoder().encode
@@ -128,6 +129,7 @@ class PartitionStore(Layers):
         self.initial_state: Groups[InitialValue] = Groups(self, TableId.INITIAL_STATE, InitialValue)
         self.promises: Groups[Promise] = Groups(self, TableId.PROMISES, Promise)
         self.listeners: Groups[CallerSink] = Groups(self, TableId.LISTENERS, CallerSink)
+        self.workflow_uses: Rows[Use] = Rows(self, TableId.WORKFLOW_USES, Use)
         self.names: Rows[ObjectNames] = Rows(self, TableId.NAMES, ObjectNames)
         self.timers: Rows[int] = Rows(self, TableId.TIMERS, int)
         self.expiries: Rows[int] = Rows(self, TableId.EXPIRIES, int)

@@ -71,6 +71,7 @@ class TableId(IntEnum):
     AWAKEABLE_FORWARDS = 53
     INITIAL_STATE = 54
     CALLS = 57
+    WORKFLOW_USES = 58
 
 
 # Tables whose keys or groups are invocation ids.

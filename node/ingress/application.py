@@ -32,7 +32,7 @@ from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import MESSAGE_BYTES_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import Outcome
-from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, LABELS
+from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, LABELS, REUSABLE_WORKFLOWS
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import Command, Invoke
 from perdure.engine.tables.invocations import Result, Target
@@ -42,7 +42,7 @@ from perdure.node.access.permissions import Permission
 from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.ingress import responses
 from perdure.node.ingress.awakeables import make_signal, read_value
-from perdure.node.ingress.invocation_targets import ByUniqueKey, parse_target
+from perdure.node.ingress.invocation_targets import ByUniqueKey, is_workflow_key, parse_target
 from perdure.node.ingress.invoke_request import make_invoke
 from perdure.node.ingress.node_health import NodeHealth
 from perdure.node.ingress.pending_requests import (
@@ -73,6 +73,7 @@ from perdure.node.ingress.stream_requests import PREFIX
 from perdure.node.ingress.stream_responses import EXPOSED
 from perdure.node.ingress.streams import StreamEndpoint, StreamOptions
 from perdure.node.partition.gateway import FoundInvocation, Gateway
+from perdure.node.registry import reusable
 from perdure.node.registry.calls import enter_pools
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.model import OutputRules, ServiceType
@@ -337,11 +338,12 @@ class IngressApplication:
             case Fetch():
                 check_method(exchange.method, *READ)
                 require_any_target(caller, Permission.CALL)
-                self._fetch(exchange, request.id, request.verb)
+                self._fetch(exchange, request.id, request.verb, request.is_key)
             case FetchByBody():
                 check_method(exchange.method, "POST")
                 require_any_target(caller, Permission.CALL)
-                self._fetch(exchange, parse_target(exchange.body), request.verb)
+                target = parse_target(exchange.body)
+                self._fetch(exchange, target, request.verb, is_workflow_key(exchange.body))
             case CompleteAwakeable():
                 check_method(exchange.method, "POST")
                 require_any_target(caller, Permission.COMPLETE)
@@ -409,6 +411,8 @@ class IngressApplication:
                 needed_version(command), "limits, debouncing, batching and unique keys"
             )
         assert route is not None  # ``make_invoke`` has rejected unknown handlers
+        if route.reusable_kind:
+            self._gateway.check_version(REUSABLE_WORKFLOWS, reusable.FEATURE)
         pending: PendingCall | PendingSend
         if call.is_send:
             pending = self._track(PendingSend, exchange, call.service, "send")
@@ -456,16 +460,17 @@ class IngressApplication:
         unique_lookups.look_up(target, verb, self._gateway, pending, fetch)
 
     def _fetch(
-        self, exchange: Exchange, invocation: InvocationId | ByUniqueKey, verb: Verb
+        self, exchange: Exchange, invocation: InvocationId | ByUniqueKey, verb: Verb, is_key: bool
     ) -> None:
         if isinstance(invocation, ByUniqueKey):
             self._fetch_unique(exchange, invocation, verb)
             return
-        if verb is Verb.LOOKUP:
+        if verb is Verb.LOOKUP and not is_key:
             self._respond_at_once(exchange, responses.found(format_invocation_id(invocation)))
             return
         pending = self._track(PendingFetch, exchange, "", verb.value)
-        self._gateway.look_up(invocation, partial(self._on_looked_up, pending, invocation, verb))
+        on_found = partial(self._on_looked_up, pending, invocation, verb)
+        self._gateway.look_up(invocation, on_found, is_key)
 
     def _on_looked_up(
         self,
@@ -477,7 +482,14 @@ class IngressApplication:
         if isinstance(lookup, PerdureError):
             pending.reject(lookup)
             return
-        if lookup is None or not _may(pending.exchange, Permission.CALL, lookup.target):
+        if lookup is not None and not _may(pending.exchange, Permission.CALL, lookup.target):
+            lookup = None
+        if lookup is not None and lookup.id is not None:
+            invocation = lookup.id
+        if verb is Verb.LOOKUP:
+            pending.respond(responses.found(format_invocation_id(invocation)))
+            return
+        if lookup is None:
             pending.respond_not_found(invocation, verb)
             return
         pending.service = lookup.target.service

@@ -48,6 +48,11 @@ class ByUniqueKey(msgspec.Struct, tag_field="target", tag="uniqueInvocation", re
 _DECODER = msgspec.json.Decoder(_ById | _ByWorkflow | _ByIdempotencyKey | ByUniqueKey)
 
 
+def is_workflow_key(body: bytes) -> bool:
+    """Returns whether a body that ``parse_target`` has accepted gives the key of a workflow."""
+    return isinstance(_DECODER.decode(body.removeprefix(BOM_UTF8)), _ByWorkflow)
+
+
 def parse_target(body: bytes) -> InvocationId | ByUniqueKey:
     """Returns the id or unique key of the invocation that a body names, which may not exist.
 

@@ -40,8 +40,10 @@ from perdure.web.header_fields import combine, decode_text
 PATH_HEADER = "x-restate-ingress-path"
 METHODS = ("GET", "POST")
 PRIORITY_HEADER = "x-perdure-urgency"
+QUERY_HEADER = "x-perdure-query"
+"""Marks a send as a query. The pytest fixture needs this, because it sends all of its calls."""
 _NOT_FORWARDED = frozenset(
-    {"connection", "host", "idempotency-key", "idempotency-expires", PRIORITY_HEADER}
+    {"connection", "host", "idempotency-key", "idempotency-expires", PRIORITY_HEADER, QUERY_HEADER}
 )
 _RESERVED_PREFIXES = ("x-restate-", "x-perdure-schedule", "x-perdure-planned-at")
 """Handlers trust these headers, so only the server may set them."""
@@ -89,9 +91,10 @@ def make_invoke(
     """
     if route is None:
         raise NotFound(f"service {call.service!r} has no handler {call.handler!r}")
-    kind = route.handler.kind
-    fields = combine(request.headers)
+    kind, fields = route.handler.kind, combine(request.headers)
     idempotency_key = fields.get("idempotency-key")
+    if kind == HandlerKind.WORKFLOW_RUN and not route.reusable_kind:
+        idempotency_key = _drop_automatic_key(idempotency_key)
     _check_callable(call, route, idempotency_key is not None)
     if request.method not in METHODS:
         raise MethodNotAllowed(
@@ -99,8 +102,7 @@ def make_invoke(
         )
     check_input(route.handler, fields.get("content-type"), request.body)
     query = _query(request.target) if "?" in request.target else _NO_QUERY
-    delay = query.get("delay")
-    delay_ms = parse_delay_ms(delay) if delay is not None else None
+    delay_ms = parse_delay_ms(query["delay"]) if "delay" in query else None
     limit_key = fields.get("x-restate-limit-key", query.get("limit-key", ""))
     has_flow = call.scope is not None or limit_key or PRIORITY_HEADER in fields
     flow = _flow(call.scope, limit_key, fields.get(PRIORITY_HEADER)) if has_flow else None
@@ -119,6 +121,7 @@ def make_invoke(
         idempotency_key=idempotency_key,
         execute_at_ms=0 if delay_ms is None else clock.now_ms() + delay_ms,
         flow=flow,
+        is_query=not call.is_send or QUERY_HEADER in fields,
     )
     made = calls.make_invoke(
         route, handler_call, _source(kind, entropy), clock, entropy, rule, choose_partition_key
@@ -135,6 +138,11 @@ def _check_coalesced(call: Call, rule: CoalescingRule, key: str | None, is_delay
     problem = rule.find_problem(has_idempotency_key=has_key, is_delayed=is_delayed)
     if problem is not None:
         raise BadRequest(f"{call.service}/{call.handler}: {problem}")
+
+
+def _drop_automatic_key(key: str | None) -> str | None:
+    """Lets clients that still take a workflow for reusable start it."""
+    return None if key is not None and is_automatic(key) else key
 
 
 def _source(kind: int, entropy: Entropy) -> Source:
@@ -185,7 +193,11 @@ def _check_callable(call: Call, route: Route, has_idempotency_key: bool) -> None
             f"service {call.service!r} is on deployment {route.deployment_id}, with a protocol "
             "version that is no longer supported: register it with a newer SDK"
         )
-    if has_idempotency_key and route.handler.kind == HandlerKind.WORKFLOW_RUN:
+    if (
+        has_idempotency_key
+        and route.handler.kind == HandlerKind.WORKFLOW_RUN
+        and not route.reusable_kind
+    ):
         raise BadRequest("a workflow runs once per key, so it doesn't accept an idempotency-key")
     if call.scope is not None:
         try:

@@ -11,9 +11,10 @@ from typing import Protocol
 from perdure.core.errors import NotFound, PerdureError, QueueFull
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.invariant import invariant
-from perdure.engine.commands.actions import Accepted, Existing, Outcome, Rejected
+from perdure.engine.commands.actions import Accepted, Existing, OperatorResult, Outcome, Rejected
 from perdure.engine.invocations.admission import ALREADY_INVOKED
 from perdure.engine.invocations.completions import NOT_FOUND
+from perdure.engine.invocations.workflow_uses import NOT_RUNNING
 from perdure.engine.tables.invocations import HandlerKind, Result, Success
 from perdure.node.ingress import responses
 from perdure.node.ingress.content_types import output_content_type
@@ -89,6 +90,11 @@ class Pending:
             )
         )
 
+    def reject_not_running(self) -> None:
+        """Responds that the call is for a reusable workflow that isn't running."""
+        self.id = None
+        self.reject(NotFound(NOT_RUNNING.message))
+
     def on_disconnect(self) -> None:
         """Stops waiting, because the client has disconnected."""
         self._close(None, False)
@@ -143,6 +149,9 @@ class PendingCall(Pending):
         if isinstance(outcome, Rejected):
             self.reject_to_queue(outcome)
             return
+        if outcome is OperatorResult.NOT_FOUND:
+            self.reject_not_running()
+            return
         self.is_new = isinstance(outcome, Accepted)
         if isinstance(outcome, Accepted | Existing) and outcome.run is not None:
             self.id = outcome.run
@@ -173,6 +182,9 @@ class PendingSend(Pending):
         """Responds that the send is accepted, now or earlier."""
         if isinstance(outcome, Rejected):
             self.reject_to_queue(outcome)
+            return
+        if outcome is OperatorResult.NOT_FOUND:
+            self.reject_not_running()
             return
         invariant(
             isinstance(outcome, Accepted | Existing),

@@ -60,10 +60,14 @@ class Call(msgspec.Struct, frozen=True):
 
 
 class Fetch(msgspec.Struct, frozen=True):
-    """A request for an invocation's result, now (OUTPUT) or at its end (ATTACH), or its status."""
+    """A request for an invocation's result, now (OUTPUT) or at its end (ATTACH), or its status.
+
+    ``is_key``: ``id`` is derived from a workflow's key, and stands for the key's latest use.
+    """
 
     id: InvocationId
     verb: Verb
+    is_key: bool = False
 
 
 class FetchByBody(msgspec.Struct, frozen=True):
@@ -275,7 +279,7 @@ def _workflow(rest: list[str], type_of: TypeOf) -> Fetch:
             f"bad path: expected /{RESERVED}/workflow/{{name}}/{{key}}/attach|output|status"
         )
     verb = _parse_verb(rest[2])
-    return Fetch(workflow_invocation_id(rest[0], decode_segment(rest[1])), verb)
+    return Fetch(workflow_invocation_id(rest[0], decode_segment(rest[1])), verb, is_key=True)
 
 
 def _attach(rest: list[str], type_of: TypeOf) -> Fetch | FetchByBody:

@@ -131,7 +131,8 @@ class WebhookReceiver:
         key = Template(webhook.key).fill(values) if webhook.key else None
         if webhook.scheme == Scheme.NONE:
             check_permission(exchange.caller, Permission.CALL, service, handler, key)
-        is_run = route is not None and route.handler.kind == HandlerKind.WORKFLOW_RUN
+        kind = None if route is None else route.reusable_kind or route.handler.kind
+        runs_once = kind == HandlerKind.WORKFLOW_RUN
         call = HandlerCall(
             service=service,
             handler=handler,
@@ -140,8 +141,7 @@ class WebhookReceiver:
             headers=tuple(
                 field for field in recorded.select(fields).items() if _is_forwarded(field[0])
             ),
-            # Workflows run once for each key anyway.
-            idempotency_key=None if delivery is None or is_run else f"{name}:{delivery}",
+            idempotency_key=None if delivery is None or runs_once else f"{name}:{delivery}",
         )
         return resolve(catalogue, call, _SOURCE, self._clock, self._entropy)
 

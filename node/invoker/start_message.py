@@ -4,9 +4,10 @@ from perdure.core.hashing import random_seed
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import format_labels
 from perdure.engine.commands.apply_version import POOL_HOLDS, RUNS
+from perdure.engine.invocations.workflow_uses import NO_OBJECT, is_superseded
 from perdure.engine.objects import first_state_entries, get_state
 from perdure.engine.outcomes import cancellation_of, is_expired
-from perdure.engine.tables.invocations import Completed, Spec, Started, object_of
+from perdure.engine.tables.invocations import Completed, HandlerKind, Spec, Started, object_of
 from perdure.engine.tables.objects import StateEntry
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.registry.catalogue import Effective, Route
@@ -44,7 +45,8 @@ def start_frame(
         start.partial_state = True
     else:
         start.key = target.key
-        _add_state(start, route.effective, store, object_of(row.spec))
+        is_late = target.kind == HandlerKind.WORKFLOW_SHARED and is_superseded(store, id, row.spec)
+        _add_state(start, route.effective, store, NO_OBJECT if is_late else object_of(row.spec))
     declared = route.declared_input(row.spec.created_at_ms)
     if route.takes_stream_frames and store.apply_version >= RUNS:
         run = row.spec.run

@@ -18,6 +18,7 @@ from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partit
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import Command
 from perdure.engine.invocations.admission import expires_at_ms
+from perdure.engine.invocations.workflow_uses import resolve_key
 from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Result, Scheduled, Target
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.invocation_session import InvocationSession
@@ -40,12 +41,14 @@ class FoundInvocation(msgspec.Struct, frozen=True):
     """An invocation's target, and its result if it has ended.
 
     ``expires_at_ms``: when the result is deleted. ``is_started``: an attempt has begun.
+    ``id``: the invocation that a workflow's key was resolved to, if the lookup was by key.
     """
 
     target: Target
     result: Result | None
     expires_at_ms: int
     is_started: bool
+    id: InvocationId | None = None
 
 
 OnFound = Callable[[FoundInvocation | PerdureError | None], None]
@@ -141,9 +144,11 @@ class Gateway(Protocol):
         self,
         invocation: InvocationId,
         on_found: OnFound,
+        is_key: bool = False,
     ) -> None:
         """Calls ``on_found`` with the invocation, or with None if it is unknown or its result has
-        expired."""
+        expired. ``is_key``: the id is derived from a workflow's key, and stands for its latest use.
+        """
         ...
 
     def look_up_holder(self, partition_key: int, digest: bytes, on_found: OnHolderFound) -> None:
@@ -213,8 +218,9 @@ class LocalGateway:
         self,
         invocation: InvocationId,
         on_found: OnFound,
+        is_key: bool = False,
     ) -> None:
-        on_found(find_led(self._partition_of(partition_key_of(invocation)), invocation))
+        on_found(find_led(self._partition_of(partition_key_of(invocation)), invocation, is_key))
 
     def look_up_holder(self, partition_key: int, digest: bytes, on_found: OnHolderFound) -> None:
         on_found(find_holder(self.store(partition_key), digest))
@@ -264,8 +270,14 @@ def find_holder(store: PartitionStore, digest: bytes) -> InvocationId | None:
     return None if holder is None else holder.successor or holder.run
 
 
-def find_led(local: LocalPartition, invocation: InvocationId) -> FoundInvocation | None:
+def find_led(
+    local: LocalPartition, invocation: InvocationId, is_key: bool = False
+) -> FoundInvocation | None:
     """Returns an invocation of a partition that this node leads, as ``find_invocation`` does."""
+    if is_key:
+        latest = resolve_key(local.processor.store, invocation)
+        lookup = None if latest is None else find_led(local, latest)
+        return None if lookup is None else msgspec.structs.replace(lookup, id=latest)
     session = local.leader.invoker.session_of(invocation)
     return find_invocation(local.processor.store, invocation, session)
 

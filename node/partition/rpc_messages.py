@@ -51,20 +51,25 @@ class ResultPushed(Message, frozen=True, tag=0x0418):
 class InvocationFound(Message, frozen=True, tag=0x0403):
     """Response to ``FindInvocation``. Without a target the invocation is unknown.
 
-    ``is_started``: an attempt has begun.
+    ``is_started``: an attempt has begun. ``id``: what a workflow's key was resolved to.
     """
 
     target: Target | None
     result: Result | None
     expires_at_ms: int
     is_started: bool = True
+    id: InvocationId | None = None
 
 
 class FindInvocation(Request[InvocationFound], frozen=True, tag=0x0404):
-    """Asks the partition's leader for an invocation's target and result."""
+    """Asks the partition's leader for an invocation's target and result.
+
+    ``is_key``: as for ``Gateway.look_up``.
+    """
 
     partition: int
     invocation: InvocationId
+    is_key: bool = False
 
 
 class KeyHolderFound(Message, frozen=True, tag=0x0438):

@@ -28,6 +28,7 @@ from perdure.engine.commands.apply_version import (
     COALESCING,
     FLOW_CONTROL,
     LABELS,
+    REUSABLE_WORKFLOWS,
     SHARED_POOLS,
     UNIQUE_KEYS,
 )
@@ -41,7 +42,7 @@ from perdure.engine.tables.invocations import (
     make_flow,
 )
 from perdure.engine.tables.journal import CallInfo
-from perdure.node.registry import unique
+from perdure.node.registry import reusable, unique
 from perdure.node.registry.call_options import LABELS_NEED_UPGRADE, OPTION_HEADERS, resolve_options
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
@@ -109,7 +110,9 @@ class CatalogueResolver:
                 f"service {callee.service} is on the deprecated deployment {route.deployment_id}, "
                 "which speaks no supported protocol version: register it with a newer SDK"
             )
-        kind = route.handler.kind
+        if route.reusable_kind and self._version() < REUSABLE_WORKFLOWS:
+            raise CommandPrecondition(reusable.NEEDS_UPGRADE)
+        kind = route.reusable_kind or route.handler.kind
         key = None if kind == HandlerKind.SERVICE else callee.key
         if key is None and callee.key:
             raise CommandPrecondition(
@@ -125,7 +128,7 @@ class CatalogueResolver:
         has_idempotency_key = (
             callee.idempotency_key is not None and kind != HandlerKind.WORKFLOW_RUN
         )
-        completion, journal = route.effective.retention(kind, has_idempotency_key)
+        completion, journal = route.effective.retention(route.handler.kind, has_idempotency_key)
         flow = self._enter_pools(callee, key)
         rule = self._catalogue().coalescing_rule(callee.service, callee.handler)
         if rule is not None:
@@ -269,9 +272,9 @@ def new_invocation_id(
 ) -> InvocationId:
     """Returns the id of a new invocation.
 
-    It is derived from the key of a workflow run, or from the idempotency key. Otherwise it is
-    random. All ids in a scope have the partition key of the scope. If any partition may run the
-    invocation, ``choose_partition_key`` returns the partition key for the service and a random
+    It is derived from the key of a workflow that runs once, or from the idempotency key. Otherwise
+    it is random. All ids in a scope have the partition key of the scope. If any partition may run
+    the invocation, ``choose_partition_key`` returns the partition key for the service and a random
     bucket.
     """
     scope = flow.scope if flow is not None else None

@@ -20,6 +20,7 @@ from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.pools.scopes import ScopeError
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import CallerSink, FlowControl, HandlerKind, Source, Target
+from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.node.registry import unique
 from perdure.node.registry.call_options import OPTION_HEADERS, resolve_options
 from perdure.node.registry.callee import find_long_key, new_invocation_id
@@ -37,7 +38,7 @@ class HandlerCall(msgspec.Struct, frozen=True, kw_only=True):
     """A call, as its caller names it. ``key`` is None for plain services.
 
     ``execute_at_ms`` 0: now. ``sink``: the receiver of the result, if not a client. ``flow``:
-    scope and limit key (``engine/pools/scopes.py``).
+    scope and limit key (``engine/pools/scopes.py``). ``is_query``: a client waits for the result.
     """
 
     service: str
@@ -49,6 +50,7 @@ class HandlerCall(msgspec.Struct, frozen=True, kw_only=True):
     execute_at_ms: int = 0
     sink: CallerSink | None = None
     flow: FlowControl | None = None
+    is_query: bool = False
 
 
 def parse_handler_path(path: str, catalogue: Catalogue) -> tuple[str, str | None, str]:
@@ -94,7 +96,8 @@ def resolve(
     if is_plain != (call.key is None):
         need = "has no keys" if is_plain else "needs a key"
         raise BadRequest(f"{call.service!r} {need}")
-    if call.idempotency_key is not None and route.handler.kind == HandlerKind.WORKFLOW_RUN:
+    runs_once = route.handler.kind == HandlerKind.WORKFLOW_RUN and not route.reusable_kind
+    if call.idempotency_key is not None and runs_once:
         raise BadRequest("a workflow runs once per key, so it doesn't accept an idempotency-key")
     if (problem := find_long_key(call.key, call.idempotency_key)) is not None:
         raise BadRequest(problem)
@@ -176,7 +179,8 @@ def make_invoke(
     Raises:
         BadRequest: the call can't join others.
     """
-    kind, idempotency_key, coalescing = route.handler.kind, call.idempotency_key, None
+    kind: int = route.handler.kind
+    idempotency_key, coalescing = call.idempotency_key, None
     body, id = call.input, None
     completion_ms, journal_ms = route.effective.retention(kind, idempotency_key is not None)
     if rule is not None and _has_own_id(call):
@@ -184,6 +188,9 @@ def make_invoke(
     elif rule is not None:
         id, coalescing = _coalesce(call, rule, completion_ms, clock, entropy)
         idempotency_key = None
+    if route.reusable_kind:
+        is_query = call.is_query and route.reusable_kind == ReusableKind.MESSAGE
+        kind = ReusableKind.QUERY if is_query else ReusableKind(route.reusable_kind)
     target = Target(call.service, call.handler, call.key, kind)
     return Invoke(
         id=id

@@ -29,6 +29,7 @@ from perdure.node.registry.model import (
 )
 from perdure.node.registry.pool_members import HandlerPools
 from perdure.node.registry.retry_metadata import with_metadata
+from perdure.node.registry.reusable import reusable_kind
 from perdure.node.registry.versions import (
     Presence,
     find_former,
@@ -105,6 +106,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     ``takes_stream_frames``: the service has perdure's SDK (proto/stream_frames.py).
     ``ignores_runs``: that SDK is too old to give each run its own identity (proto/runs.py).
     ``inputs``: as ``accepted_inputs``. ``is_sticky``: each invocation stays on one worker's host.
+    ``reusable_kind``: the ``ReusableKind`` of one-way calls if the workflow is reusable, else 0.
     """
 
     deployment_id: str
@@ -124,6 +126,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     inputs: tuple[FormerInput, ...] = ()
     is_sticky: bool = False
     call_options: DeclaredOptions | None = None
+    reusable_kind: int = 0
 
     def target(self, path: str) -> str:
         """Returns the request target for a path of the protocol, such as ``/invoke/S/h``."""
@@ -290,6 +293,7 @@ class Catalogue:
             inputs=accepted_inputs(self.registry, service_name, handler_name),
             is_sticky=origin.is_connected and STICKY in handler.metadata,
             call_options=read_declared(handler.metadata, handler.input.content_type),
+            reusable_kind=reusable_kind(service, handler),
         )
 
     def service(self, name: str) -> Service | None:

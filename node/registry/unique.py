@@ -29,7 +29,7 @@ NEEDS_UPGRADE = "unique keys can't be used until all nodes run release 0.6.0 or 
 
 _GROUP_BYTES = 16
 _MODES = {"join": OnConflict.JOIN, "replace": OnConflict.REPLACE}
-_WORKFLOW = "a workflow already runs once per key, so it can't have a unique key"
+_WORKFLOW = "a workflow is identified by its own key, so it can't have a unique key"
 COALESCING_CONFLICT = "a handler that debounces or batches calls can't have a unique key"
 _template = lru_cache(maxsize=1024)(Template)
 
@@ -62,7 +62,7 @@ def identify_call(
         BadRequest: the key is invalid, or the call can't have one.
     """
     scope = flow.scope if flow is not None else ""
-    if target.kind == HandlerKind.WORKFLOW_RUN:
+    if handler.kind == HandlerKind.WORKFLOW_RUN:
         raise BadRequest(_WORKFLOW)
     if HEADER in headers:
         on_conflict, text = _split(headers[HEADER])

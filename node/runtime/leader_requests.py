@@ -34,14 +34,16 @@ def run_of(command: Invoke, outcome: Outcome) -> InvocationId:
     return command.id if joined is None else joined
 
 
-async def find_confirmed(local: LocalPartition, invocation: InvocationId) -> FoundInvocation | None:
+async def find_confirmed(
+    local: LocalPartition, invocation: InvocationId, is_key: bool = False
+) -> FoundInvocation | None:
     """Returns an invocation from a leader's tables, once its leadership is confirmed.
 
     Raises:
         PartitionUnavailable: another node may lead, and know more of the invocation.
     """
     await local.leader.confirm()
-    return find_led(local, invocation)
+    return find_led(local, invocation, is_key)
 
 
 async def find_confirmed_holder(local: LocalPartition, digest: bytes) -> InvocationId | None:

@@ -146,11 +146,11 @@ class PartitionRpc:
         local = self._led(request.partition)
 
         async def look() -> InvocationFound:
-            lookup = await find_confirmed(local, request.invocation)
+            lookup = await find_confirmed(local, request.invocation, request.is_key)
             if lookup is None:
                 return InvocationFound(None, None, 0)
             return InvocationFound(
-                lookup.target, lookup.result, lookup.expires_at_ms, lookup.is_started
+                lookup.target, lookup.result, lookup.expires_at_ms, lookup.is_started, lookup.id
             )
 
         self._replies.start(look(), respond)

@@ -226,17 +226,18 @@ class RoutedGateway:
         self,
         invocation: InvocationId,
         on_found: OnFound,
+        is_key: bool = False,
     ) -> None:
         partition = partition_of(partition_key_of(invocation), self._count)
         if (local := self._led_here(partition)) is None:
-            self._start(self._look_up(invocation, partition, on_found))
+            self._start(self._look_up(invocation, partition, on_found, is_key))
             return
 
         def on_checked(error: PerdureError | None) -> None:
             if error is None:
-                on_found(find_led(local, invocation))
+                on_found(find_led(local, invocation, is_key))
             else:  # asks the next leader
-                self._start(self._look_up(invocation, partition, on_found))
+                self._start(self._look_up(invocation, partition, on_found, is_key))
 
         local.leader.check(on_checked)
 
@@ -478,17 +479,18 @@ class RoutedGateway:
         invocation: InvocationId,
         partition: PartitionId,
         on_found: OnFound,
+        is_key: bool,
     ) -> None:
         async def call_local(local: LocalPartition) -> FoundInvocation | None:
-            return await find_confirmed(local, invocation)
+            return await find_confirmed(local, invocation, is_key)
 
         async def call_node(node: NodeId) -> FoundInvocation | None:
-            request = FindInvocation(partition, invocation)
+            request = FindInvocation(partition, invocation, is_key)
             known = await self._transport.request(node, request, ROUTE_REQUEST_TIMEOUT_MS / 1000)
             if known.target is None:
                 return None
             return FoundInvocation(
-                known.target, known.result, known.expires_at_ms, known.is_started
+                known.target, known.result, known.expires_at_ms, known.is_started, known.id
             )
 
         try:

@@ -7,7 +7,7 @@ from perdure.cluster.control.register_cache import retry_until_available
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.node.config import coalescing, declared_limits
-from perdure.node.registry import call_options, pool_members, retry_metadata, unique
+from perdure.node.registry import call_options, pool_members, retry_metadata, reusable, unique
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.manifest import Discovered
 from perdure.node.registry.model import Service
@@ -30,6 +30,7 @@ def check_discovered(discovered: Discovered) -> None:
     call_options.check_declared(discovered.services)
     declared_limits.check_declared(discovered.services)
     retry_metadata.check_declared(discovered.services)
+    reusable.check_declared(discovered.services)
     unique.check_declared(discovered.services)
 
 

@@ -68,7 +68,7 @@ class ScheduleChanges:
             raise BadRequest(
                 f"{service} is built into perdure: schedules can only call your own services"
             )
-        check_workflow(definition, route.handler.kind)
+        check_workflow(definition, route.reusable_kind or route.handler.kind)
         content_type = dict(definition.headers).get("content-type") if definition.input else None
         try:
             self._check_input(route.handler, content_type, definition.input)

@@ -14,6 +14,7 @@ from perdure.core.structured_logging import logger
 from perdure.engine.tables.schedules import Definition
 from perdure.node.registry.manifest import Discovered
 from perdure.node.registry.model import Registry, Service
+from perdure.node.registry.reusable import reusable_kind
 from perdure.node.schedules.calls import check_workflow
 from perdure.node.schedules.fields import ScheduleFields, check_name, read_definition
 from perdure.node.schedules.intervals import read_interval
@@ -55,7 +56,7 @@ def check_declarations(discovered: Discovered) -> None:
                     declared = read_declaration(text, service.name, handler.name)
                     if service.type.is_keyed and declared.call.count("/") == 1:
                         raise BadRequest("a schedule for an object needs a `key`")
-                    check_workflow(declared, handler.kind)
+                    check_workflow(declared, reusable_kind(service, handler) or handler.kind)
             except BadRequest as error:
                 reason = f"the schedule of {name} can't be used: {error.message}"
                 raise BadRequest(reason) from error

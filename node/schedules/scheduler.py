@@ -17,7 +17,7 @@ from perdure.core.limits import CLOCK_BACK_MS_MAX, SCHEDULE_BYTES_PER_RECORD
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
 from perdure.engine.commands.actions import Action, RunCounted, ScheduleChanged, ScheduleDue
-from perdure.engine.commands.apply_version import LABELS, UNIQUE_KEYS
+from perdure.engine.commands.apply_version import LABELS, REUSABLE_WORKFLOWS, UNIQUE_KEYS
 from perdure.engine.commands.commands import (
     PauseSchedule,
     PlannedRun,
@@ -35,8 +35,9 @@ from perdure.engine.tables.schedules import (
     split_schedule_key,
     split_schedule_time_key,
 )
+from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.node.partition.timers import TimerWindow
-from perdure.node.registry import unique
+from perdure.node.registry import reusable, unique
 from perdure.node.registry.call_options import LABELS_NEED_UPGRADE
 from perdure.node.schedules.calls import RunCalls
 from perdure.node.schedules.declared import declared_schedules
@@ -197,6 +198,11 @@ class Scheduler:
                 raise NotImplementedHere(LABELS_NEED_UPGRADE)
             if call.coalescing is not None and self._store.apply_version < UNIQUE_KEYS:
                 raise NotImplementedHere(unique.NEEDS_UPGRADE)  # runs of schedules never gather
+            if (
+                call.target.kind >= ReusableKind.START
+                and self._store.apply_version < REUSABLE_WORKFLOWS
+            ):
+                raise NotImplementedHere(reusable.NEEDS_UPGRADE)
         except PerdureError as error:
             log.warning("schedule.run.failed", schedule=name, reason=error)
             return PlannedRun(planned_ms, None, error.message)

@@ -17,6 +17,7 @@ from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
 from perdure.engine.tables.ruleset import Subscription
 from perdure.engine.tables.sources import ParkedRecord, partition_key_of_source
+from perdure.engine.tables.workflow_uses import handler_kind
 from perdure.node.registry import unique
 from perdure.node.registry.callee import find_long_key, new_invocation_id
 from perdure.node.registry.calls import add_options, enter_pools
@@ -89,7 +90,7 @@ class RecordCalls:
         """
         if record.problem:
             raise ValueError(record.problem)
-        kind = callee.route.handler.kind
+        kind = callee.route.reusable_kind or callee.route.handler.kind
         key = None if kind == HandlerKind.SERVICE else read_key(record.key)
         target, coalescing = Target(callee.service, callee.handler, key, kind), None
         if kind == HandlerKind.WORKFLOW_RUN:
@@ -102,7 +103,7 @@ class RecordCalls:
             if callee.coalescing_rule is not None:
                 partition_key, coalescing = _coalesce(callee, callee.coalescing_rule, record)
             id = make_invocation_id(partition_key, uuid)
-        completion_ms, journal_ms = callee.route.effective.retention(kind, False)
+        completion_ms, journal_ms = callee.route.effective.retention(handler_kind(kind), False)
         headers = [(SUBSCRIPTION_HEADER, self._id)]
         headers += [each for each in record.headers if not _is_reserved(each[0])]
         input = input_entry(headers, record.value or b"")

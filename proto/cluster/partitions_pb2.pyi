@@ -93,26 +93,30 @@ class MetadataEntry(_message.Message):
     def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
 
 class FindInvocation(_message.Message):
-    __slots__ = ("partition", "invocation")
+    __slots__ = ("partition", "invocation", "is_key")
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     INVOCATION_FIELD_NUMBER: _ClassVar[int]
+    IS_KEY_FIELD_NUMBER: _ClassVar[int]
     partition: int
     invocation: bytes
-    def __init__(self, partition: _Optional[int] = ..., invocation: _Optional[bytes] = ...) -> None: ...
+    is_key: bool
+    def __init__(self, partition: _Optional[int] = ..., invocation: _Optional[bytes] = ..., is_key: _Optional[bool] = ...) -> None: ...
 
 class InvocationFound(_message.Message):
-    __slots__ = ("target", "success", "failure", "expires_at_ms", "is_started")
+    __slots__ = ("target", "success", "failure", "expires_at_ms", "is_started", "id")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
     IS_STARTED_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
     target: Target
     success: Success
     failure: Failure
     expires_at_ms: int
     is_started: bool
-    def __init__(self, target: _Optional[_Union[Target, _Mapping]] = ..., success: _Optional[_Union[Success, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., expires_at_ms: _Optional[int] = ..., is_started: _Optional[bool] = ...) -> None: ...
+    id: bytes
+    def __init__(self, target: _Optional[_Union[Target, _Mapping]] = ..., success: _Optional[_Union[Success, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., expires_at_ms: _Optional[int] = ..., is_started: _Optional[bool] = ..., id: _Optional[bytes] = ...) -> None: ...
 
 class FindKeyHolder(_message.Message):
     __slots__ = ("partition", "digest")

@@ -71,9 +71,12 @@ class ServiceOptions(Options, frozen=True, kw_only=True):
     Args:
         concurrency: The maximum number of this service's steps that each worker runs concurrently.
             By default, only the worker's overall limit applies.
+        reusable: If True, a workflow's key can be started again once its previous use has
+            completed. Only workflows accept this option. Defaults to False.
     """
 
     concurrency: int | None = None
+    reusable: bool = False
 
     def __post_init__(self) -> None:
         super().__post_init__()

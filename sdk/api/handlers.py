@@ -277,7 +277,7 @@ class Service:
     def __init__(self, name: str, *, elsewhere: bool = False, **options: Any) -> None:
         self.service_name = name
         self.handlers: dict[str, Handler[..., Any]] = {}
-        self.service_options = make_options(ServiceOptions, options)
+        self.service_options = _make_service_options(SERVICE, options)
         self.documentation = ""
         if not elsewhere:
             declared.append(self)
@@ -507,6 +507,13 @@ def handler(function: Any = None, /, *, shared: bool = False, **options: Any) ->
     return Method(function, shared, options)
 
 
+def _make_service_options(kind: str, options: dict[str, Any]) -> ServiceOptions:
+    service_options = make_options(ServiceOptions, options)
+    if service_options.reusable and kind != WORKFLOW:
+        raise TypeError("reusable=True is only for workflows: subclass Workflow, or remove it")
+    return service_options
+
+
 class Object:
     """Base class for virtual objects, which have durable state for each key.
 
@@ -549,7 +556,7 @@ class Object:
     ) -> None:
         super().__init_subclass__()
         cls.service_name = name or cls.__name__
-        cls.service_options = make_options(ServiceOptions, options)
+        cls.service_options = _make_service_options(cls.service_kind, options)
         cls.documentation = inspect.cleandoc(cls.__dict__.get("__doc__") or "")
         members = {
             key: value for base in reversed(cls.__mro__) for key, value in vars(base).items()
@@ -637,6 +644,9 @@ class Workflow(Object):
 
     Start the workflow by calling ``Signup("ada").run``. Calling it again with the same key raises
     ``AlreadyRunning``; use ``Client.lookup`` to get the result of the existing run.
+
+    To start a key again after it has completed, declare ``class Deploy(Workflow, reusable=True)``.
+    Each use then has its own ID, state and promises.
 
     Workflows accept the same class keywords as objects. See ``Object``.
     """

@@ -582,7 +582,7 @@ class ClientCall:
             _ENTROPY.bits, buckets.get(handler.service_name, 0)
         )
         headers = {**self._headers, "idempotency-key": idempotency_key}
-        if handler.kind == "WORKFLOW":
+        if handler.kind == "WORKFLOW" and not handler.service.service_options.reusable:
             del headers["idempotency-key"]  # the workflow key already deduplicates
         if self._scope is not None:
             parts = ["restate", "scope", self._scope, "send" if is_send else "call", *parts]

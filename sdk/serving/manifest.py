@@ -21,6 +21,7 @@ CONTENT_TYPE = "application/vnd.restate.endpointmanifest.v{}+json"
 VERSIONS = (1, 2, 3, 4)
 PROTOCOL_MIN, PROTOCOL_MAX = 5, 7
 
+_REUSABLE = "perdure.reusable"
 _STICKY = "perdure.sticky"
 _EAGER_STATE = "perdure.eager-state"
 _UNLIMITED = 2**31 - 1  # if the field is omitted, the server applies its own limit
@@ -71,6 +72,8 @@ def _service(service: ServiceLike, version: int) -> dict[str, Any]:
     if version >= 2 and (keys := _eager_state_keys(service)) is not None:
         declared = {_EAGER_STATE: msgspec.json.encode(keys).decode()}
         options["metadata"] = {**options.get("metadata", {}), **declared}
+    if version >= 2 and service.service_options.reusable:
+        options["metadata"] = {**options.get("metadata", {}), _REUSABLE: "true"}
     return found | options
 
 

@@ -45,7 +45,7 @@ from perdure.engine.split_rows import DIVISIONS, Split, divide_rows
 from perdure.engine.state_machine import Origin
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.futures import Combinator, Future
-from perdure.engine.tables.invocations import FlowControl, Invoked, Source, SourceKind
+from perdure.engine.tables.invocations import FlowControl, Invoked, Source, SourceKind, Target
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.keys import outbox_key, split_outbox_key, split_timer_key
 from perdure.engine.tables.ruleset import Rule, Subscription, rule_key, subscription_key
@@ -68,6 +68,7 @@ from perdure.engine.tables.streams import (
 from perdure.engine.tables.table_rows import TableId
 from perdure.engine.tables.timers import TimerKind
 from perdure.engine.tables.unique import OnConflict
+from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.storage.memory import MemoryStore, MemoryTables
 
 _HOUR_MS = 3_600_000
@@ -165,6 +166,8 @@ class Program:
         sleep = e.sleep(2, self.harness.now_ms + _HOUR_MS)
         waiting = Suspend(Future(Combinator.UNKNOWN, (1, 2), (), (), ()), 0)
         self._effects(run, e.get_promise(1, "p"), sleep, waiting)
+        for kind in (ReusableKind.START, ReusableKind.MESSAGE):
+            self.harness.invoke(Target("Deploy", kind.name, key, kind.value), id=self._id(key))
 
     def _calls(self) -> None:
         caller, key = self.harness.invoke(id=self._id()), self._name()

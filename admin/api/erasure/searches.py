@@ -170,14 +170,15 @@ def _owners(sender: InvocationId, target: str | None) -> list[tuple[str, str]]:
 def _link(search: SearchContext, id: InvocationId, row: Invocation) -> ErasureLink:
     spec, label = row.spec, search.step.label
     sender, is_completed = spec.source.invocation, isinstance(row, Completed)
-    origins = (sender, row.rerun_as if isinstance(row, Completed) else None)
     is_workflow_call = spec.target.kind == HandlerKind.WORKFLOW_SHARED
+    use = search.store.workflow_uses.get(id) if is_workflow_call else None
+    origins = (sender, row.rerun_as if isinstance(row, Completed) else None, use and use.id)
     sinks = [] if is_completed else [sink for _, sink in search.store.attachers.scan(id)]
     link = ErasureLink(
         format_invocation_id(id),
         origins=tuple(format_invocation_id(each) for each in origins if each not in (None, id)),
         owners=() if sender is None else tuple(_owners(sender, spec.source.target)),
-        workflow=object_called_by(spec) if is_workflow_call else None,
+        workflow=object_called_by(spec) if is_workflow_call and use is None else None,
         is_spared=label is not None and any(name == label[0] for name, _ in spec.labels),
         has_started=not isinstance(row, Scheduled | Inboxed),
         is_awaited=(spec.sink is not None and not is_completed)

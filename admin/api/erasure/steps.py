@@ -30,6 +30,7 @@ from perdure.engine.erasure import (
     is_selected,
     object_selector,
 )
+from perdure.engine.invocations.workflow_uses import is_superseded
 from perdure.engine.tables.invocations import (
     TIME_AND_ID_BYTES,
     Completed,
@@ -149,9 +150,11 @@ def _describe(search: SearchContext, id: InvocationId, row: Invocation) -> None:
     if spec.source.kind == SourceKind.RESTART and spec.source.invocation is not None:
         page.callees.add(format_invocation_id(spec.source.invocation))
     if spec.target.kind == HandlerKind.WORKFLOW_RUN and spec.target.key:
-        page.workflow_keys.add(spec.target.key)
-        page.workflows.add(object_called_by(spec))
-    if _leaves_data_in_object(search.store, id, row):
+        if not is_superseded(search.store, id, spec):
+            page.workflow_keys.add(spec.target.key)
+        if search.store.workflow_uses.get(id) is None:  # otherwise, its calls are linked to its id
+            page.workflows.add(object_called_by(spec))
+    if _leaves_data_in_object(search.store, id, row) and not _is_use_erased(search, id):
         page.objects.add(object_called_by(spec))
     if spec.flow is not None:
         paths = [*map(path_of, spec.flow.pools), pools_of(spec.flow) if spec.flow.scope else ()]
@@ -165,11 +168,20 @@ def _describe(search: SearchContext, id: InvocationId, row: Invocation) -> None:
     _describe_calls(search, id)
 
 
+def _is_use_erased(search: SearchContext, id: InvocationId) -> bool:
+    """Returns whether the label selects the use of a reusable workflow that a call belongs to."""
+    use = search.store.workflow_uses.get(id)
+    row = None if use is None else search.store.invocations.get(use.id)
+    return row is not None and search.step.label in row.spec.labels
+
+
 def _leaves_data_in_object(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
     spec = row.spec
     if spec.target.kind == HandlerKind.EXCLUSIVE:
         return not store.state.is_empty(object_of(spec))
     if spec.target.kind != HandlerKind.WORKFLOW_SHARED or store.promises.is_empty(object_of(spec)):
+        return False
+    if is_superseded(store, id, spec):
         return False
     if spec.run is not None or (isinstance(row, Completed) and not row.progress.journal_length):
         return True  # the journal that would show its promises is gone

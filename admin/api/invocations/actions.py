@@ -191,8 +191,8 @@ async def restart(
     spec = row.spec
     if spec.target.kind in _WORKFLOWS:
         raise Unprocessable(
-            f"{text} belongs to a workflow, which runs once per key. To replace its run, pass "
-            "from_step, or from_entry=0 to run it from the start"
+            f"{text} belongs to a workflow, which can't be restarted as new. To replace its run, "
+            "pass from_step, or from_entry=0 to run it from the start"
         )
     entry = store.journal.get(target, index_suffix(0))
     if entry is None:
@@ -265,8 +265,8 @@ async def rerun(
     command = msgspec.structs.replace(command, is_retry=is_retry, input=input)
     outcome = await context.propose(command, key)
     is_outdated = outcome in (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED)
-    if is_retry and is_outdated:
-        return None  # another request was first
+    if is_retry and (is_outdated or outcome is OperatorResult.SUPERSEDED):
+        return None  # another request was first, or the workflow has been started again
     if command.interrupts and is_outdated:
         raise Conflict(f"the run of {text} has just ended: look at it again before you rerun it")
     if outcome is OperatorResult.JOURNAL_TOO_SHORT:
@@ -488,6 +488,11 @@ def _rejection(target: InvocationId, verb: str, verdict: OperatorResult) -> Perd
         case OperatorResult.NOT_COMPLETED:
             return Conflict(
                 f"{text} has not completed yet: {verb} applies only to completed invocations"
+            )
+        case OperatorResult.SUPERSEDED:
+            return Conflict(
+                f"{text} can't be rerun, because its workflow key has been used again since: "
+                "start the workflow again instead"
             )
         case OperatorResult.KEY_HELD:
             return Conflict(f"{text} can't be restarted: another invocation holds its unique key")

@@ -17,9 +17,10 @@ from perdure.admin.api.invocations.repeated_calls import (
     has_been_stopped,
 )
 from perdure.core.ids import InvocationId, partition_key_of
+from perdure.engine.invocations import workflow_uses
 from perdure.engine.invocations.shared_calls import find_summary, is_superseded
 from perdure.engine.tables.calls import HandlerCall
-from perdure.engine.tables.invocations import Completed
+from perdure.engine.tables.invocations import Completed, HandlerKind
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.proto import service_pb2 as pb
@@ -62,6 +63,9 @@ async def retry(context: Context, target: InvocationId, deployment: str) -> Retr
             return Retry(target, None, reason, caller_ids)
         if is_all:
             return Retry(target, skip_reason="a rerun of its caller has repeated the call")
+        is_workflow = row.spec.target.kind == HandlerKind.WORKFLOW_RUN
+        if is_workflow and workflow_uses.is_superseded(store, target, row.spec):
+            return Retry(target, skip_reason="its key has been used again")
         if is_superseded(store, target, row.spec):
             return Retry(target, skip_reason="a newer call with its unique key has replaced it")
         input = _input_without(store, target, [each.span for each in repeated if each.span])

@@ -12,6 +12,7 @@ from perdure.admin.api.openapi.invocation_paths import (
 )
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.registry.model import Handler, Service
+from perdure.node.registry.reusable import reusable_kind
 
 Document = dict[str, Any]
 
@@ -58,7 +59,8 @@ def _paths(service: Service, handler: Handler) -> Document:
     key = "/{key}" if service.type.is_keyed else ""
     is_run = handler.kind == HandlerKind.WORKFLOW_RUN
     parameters = [_parameter("key")] if key else []
-    callable_with = parameters if is_run else [*parameters, _parameter("idempotencyKeyHeader")]
+    runs_once = is_run and not reusable_kind(service, handler)
+    callable_with = parameters if runs_once else [*parameters, _parameter("idempotencyKeyHeader")]
     where = f"{service.name}{key}/{name}"
     call = _operation(name, handler, callable_with)
     call["responses"] = {"200": _success(handler), "default": _response("GenericError")}

@@ -25,7 +25,7 @@ from perdure.core.limits import ROUTE_RESULT_WAIT_MS, ROUTE_RETRY_MS_MAX, ROUTE_
 from perdure.engine.commands.actions import Accepted, Existing, OperatorResult
 from perdure.engine.commands.apply_version import FLOW_CONTROL
 from perdure.engine.commands.commands import Kill, Signal
-from perdure.engine.tables.invocations import Completed, Result
+from perdure.engine.tables.invocations import Completed, Result, Target
 from perdure.node.partition.gateway import FoundInvocation, LocalPartition
 from perdure.node.partition.rpc_messages import (
     Applied,
@@ -494,3 +494,28 @@ def test_lost_session_leaves_no_watches_at_leader() -> None:
 
 def has_ended(led: LocalPartition, invocation: InvocationId) -> bool:
     return isinstance(led.processor.store.invocations.get(invocation), Completed)
+
+
+def test_remote_leader_resolves_a_workflow_key() -> None:
+    latest, target = InvocationId(b"\1" * 24), Target("Deploy", "run", "web", 3)
+
+    async def check(harness: FabricHarness) -> None:
+        one, two = await harness.start(peer(1)), harness.make(peer(2))
+
+        def look_up(_: Peer, request: FindInvocation, respond: Respond) -> None:
+            respond(InvocationFound(target, None, 0, True, latest if request.is_key else None))
+
+        two.fabric.serve(FindInvocation, look_up)
+        two.peer_address = type(two.peer_address)(address=await two.fabric.listen())
+        harness.connect(one, two)
+        await until(lambda: one.fabric.session(TWO) is not None)
+        leaders = Leaders()
+        leaders.leader = TWO
+        gateway = RoutedGateway(NodeId(1), [], 1, leaders, one.fabric)
+        found: list[FoundInvocation | PerdureError | None] = []
+        gateway.look_up(InvocationId(bytes(24)), found.append, is_key=True)
+        await until(lambda: found)
+        assert found == [FoundInvocation(target, None, 0, True, latest)]
+        await gateway.aclose()
+
+    on_sim(check)

@@ -79,7 +79,9 @@ def generated() -> set[str]:
     _, call_options, _ = program.program_for(setup, release).prepare(s.Call(1), "tenant")
     step_options, defaults = map(msgspec.structs.asdict, (program.work.options, StepOptions()))
     return _qualify(
-        declared=[*program.SERVICE_OPTIONS, *(name for options in by_handler for name in options)],
+        declared=[
+            name for options in (*by_handler, program.workflow_options(setup)) for name in options
+        ],
         step=[name for name, value in step_options.items() if value != defaults[name]],
         call=call_options,
         client=["codec"],

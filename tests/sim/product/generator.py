@@ -44,6 +44,7 @@ FEATURES = {
     # Handlers
     "object": Feature(0.1),
     "workflow": Feature(),
+    "reusable": Feature(0.08, needs=("workflow",)),
     "pooled": Feature(0.3),
     "metered": Feature(0.1),
     "batch": Feature(0.2, needs=("send",)),
@@ -115,6 +116,7 @@ class _Generator:
             has_hook=self._has("hook"),
             has_lazy_state=self._maybe("state", 0.3),
             has_pooled_workflows=self._has("pooled"),
+            has_reusable_workflows=self._has("reusable"),
             has_brief_journals=self._has("brief journals"),
             awaits_expiry=self._has("expiry"),
         )
@@ -243,7 +245,7 @@ class _Generator:
             return [self._apply(dice.choice(verbs), call)]
 
         return self._pick(
-            (2 if root.unique else 0.6, lambda: [self._start(pause())]),
+            (2 if root.unique or has("reusable") else 0.6, lambda: [self._start(pause())]),
             (has("cancel"), lambda: apply("cancel")),
             (has("kill") * 1.5, lambda: apply("kill")),
             (has("pause") * has_own_id, lambda: apply("pause", "pause", "resume")),

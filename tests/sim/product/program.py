@@ -274,6 +274,11 @@ _LABELS = {"tenant": "{input:/tenant}"}
 SERVICE_OPTIONS: dict[str, Any] = {"inactivity_timeout": 5, "retention": RETENTION_S}
 
 
+def workflow_options(setup: s.Setup) -> dict[str, Any]:
+    """Returns the options that the workflow's class declares."""
+    return {**SERVICE_OPTIONS, "reusable": setup.has_reusable_workflows}
+
+
 def handler_options(setup: s.Setup, release: Release) -> dict[str, dict[str, Any]]:
     """Returns the options that each handler declares."""
     one_slot = Pool("pooled", concurrency=1, queue=1)
@@ -302,7 +307,7 @@ class Program:
         options = handler_options(setup, release)
         self._jobs = Service("Jobs", **SERVICE_OPTIONS)
         self.handlers = self._declare_jobs(options)
-        self.classes = self._declare_classes(options)
+        self.classes = self._declare_classes(options, workflow_options(setup))
         self._elsewhere = Service("Jobs", elsewhere=True).handler(name="plain")(self._interpreter())
         self._services = self._jobs, *self.classes.values()
         self._discover = cache(perdure.App(*self._services, codec=self.codec).discover)
@@ -365,7 +370,9 @@ class Program:
             for name, function in functions.items()
         }
 
-    def _declare_classes(self, options: dict[str, dict[str, Any]]) -> dict[str, Any]:
+    def _declare_classes(
+        self, options: dict[str, dict[str, Any]], of_workflow: dict[str, Any]
+    ) -> dict[str, Any]:
         program = self
 
         class Thing(perdure.Object, **SERVICE_OPTIONS):
@@ -375,7 +382,7 @@ class Program:
             async def run(self, job: Job) -> str:
                 return await _Interpreter(program, job, self).run()
 
-        class Flow(perdure.Workflow, **SERVICE_OPTIONS):
+        class Flow(perdure.Workflow, **of_workflow):
             value = perdure.state("")
             approval = perdure.promise(str)
 

@@ -220,6 +220,7 @@ class Setup(Value):
     has_hook: bool = False
     has_lazy_state: bool = False
     has_pooled_workflows: bool = False
+    has_reusable_workflows: bool = False
     has_brief_journals: bool = False  # for objects only
     awaits_expiry: bool = False  # the run goes on until all retention periods have ended
 

@@ -45,11 +45,11 @@ export function Playground({ service, handler, onCalled }) {
   const sample = schema ? JSON.stringify(example(schema), null, 2) : "";
   const body = typed ?? (input && !input.is_cut ? input.value : undefined) ?? settings.value.inputs[name] ?? sample;
   const isKeyed = service.ty !== "Service";
-  const isWorkflowRun = handler.ty === "Workflow";
+  const runsOnce = handler.ty === "Workflow" && service.metadata?.["perdure.reusable"] !== "true";
 
   const target = isKeyed ? path`${service.name}/${key}/${handler.name}` : path`${service.name}/${handler.name}`;
   /** @type {Record<string, string>} */
-  const headers = idempotency && !isWorkflowRun ? { "idempotency-key": idempotency } : {};
+  const headers = idempotency && !runsOnce ? { "idempotency-key": idempotency } : {};
 
   /** @param {boolean} isSent */
   async function call(isSent) {
@@ -91,7 +91,7 @@ export function Playground({ service, handler, onCalled }) {
       <label class="field">Input<textarea name="input" rows=${Math.min(Math.max(body.split("\n").length, 3), 16)} spellcheck=${false} value=${body} onInput=${field(setBody)}></textarea></label>
       ${sample && body !== sample && html`<p><button type="button" class="link" onClick=${() => setBody(sample)}>Use example</button></p>`}
       <details><summary>Options</summary><div class="options">
-        ${!isWorkflowRun && html`<label class="field">Idempotency key<input type="text" value=${idempotency} onInput=${field(setIdempotency)} /></label>`}
+        ${!runsOnce && html`<label class="field">Idempotency key<input type="text" value=${idempotency} onInput=${field(setIdempotency)} /></label>`}
         <label class="field">Delay<input type="text" placeholder="10m" value=${delay} onInput=${field(setDelay)} /></label>
       </div></details>
       <div class="actions">

@@ -1,0 +1,114 @@
+"""Admits calls to workflows whose keys can be used again. See ``workflow_uses.py``.
+
+The option may have been turned on or off since a key was last used, so all calls to workflows pass
+through here.
+"""
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import Accepted, Existing, OperatorResult, Rejected
+from perdure.engine.commands.commands import Complete, Invoke
+from perdure.engine.invocations import notifications
+from perdure.engine.invocations.admission import ALREADY_INVOKED
+from perdure.engine.invocations.callers import encode_completion
+from perdure.engine.invocations.workflow_uses import (
+    NOT_RUNNING,
+    key_id_of,
+    reject_pending_promises,
+    resolve_key,
+)
+from perdure.engine.objects import drop_object
+from perdure.engine.tables.invocations import (
+    Completed,
+    Failure,
+    HandlerKind,
+    filed_service,
+)
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.workflow_uses import ReusableKind, Use, handler_kind, latest_key
+
+Admission = Accepted | Existing | Rejected | OperatorResult
+"""The outcome of a call. ``NOT_FOUND`` means that the workflow it is for isn't running."""
+Admit = Callable[[ApplyContext, Invoke], Admission]
+
+
+def accept_start(context: ApplyContext, command: Invoke, admit: Admit) -> Admission:
+    """Passes a call that starts a workflow to ``admit``, unless its key is taken."""
+    store, target = context.store, command.target
+    if store.invocations.get(command.id) is not None:
+        return admit(context, command)
+    key_id = key_id_of(target, command.flow)
+    if target.kind == HandlerKind.WORKFLOW_RUN:
+        latest = store.workflow_uses.get(latest_key(key_id))
+        return admit(context, command) if latest is None else _refuse(context, command, latest.id)
+    previous = resolve_key(store, key_id)
+    if previous is not None and not _has_completed(store, previous):
+        return _refuse(context, command, previous)
+    outcome = admit(context, _with_handler_kind(command))
+    if isinstance(outcome, Accepted):
+        _adopt(store, key_id, previous)
+        group = context.object(filed_service(target.service, command.flow), target.key or "")
+        reject_pending_promises(context, group)
+        drop_object(store, group)
+        _set_latest(store, key_id, Use(command.id, context.lsn))
+    return outcome
+
+
+def accept_shared_call(context: ApplyContext, command: Invoke, admit: Admit) -> Admission:
+    """Passes a call of a shared handler to ``admit``, and binds it to the key's latest use."""
+    store, kind = context.store, command.target.kind
+    if store.invocations.get(command.id) is not None or store.joined.get(command.id) is not None:
+        return admit(context, _with_handler_kind(command))
+    key_id = key_id_of(command.target, command.flow)
+    if kind != HandlerKind.WORKFLOW_SHARED:
+        latest = resolve_key(store, key_id)
+        if latest is None or (kind == ReusableKind.MESSAGE and _has_completed(store, latest)):
+            _fail_caller(context, command, NOT_RUNNING)
+            return OperatorResult.NOT_FOUND
+        _adopt(store, key_id, latest)
+    outcome = admit(context, _with_handler_kind(command))
+    use = store.workflow_uses.get(latest_key(key_id))
+    if use is not None and store.invocations.get(command.id) is not None:
+        store.workflow_uses.put(command.id, use)
+    return outcome
+
+
+def _adopt(store: PartitionStore, key_id: InvocationId, latest: InvocationId | None) -> None:
+    """Makes a completed workflow that started before the option was turned on the first use."""
+    if latest == key_id and _has_completed(store, key_id):
+        _set_latest(store, key_id, Use(key_id, 0))
+
+
+def _set_latest(store: PartitionStore, key_id: InvocationId, use: Use) -> None:
+    store.workflow_uses.put(latest_key(key_id), use)
+    store.workflow_uses.put(use.id, use)
+
+
+def _has_completed(store: PartitionStore, id: InvocationId) -> bool:
+    return isinstance(store.invocations.get(id), Completed)
+
+
+def _with_handler_kind(command: Invoke) -> Invoke:
+    kind = handler_kind(command.target.kind)
+    if kind == command.target.kind:
+        return command
+    return replace(command, target=replace(command.target, kind=kind))
+
+
+def _refuse(context: ApplyContext, command: Invoke, holder: InvocationId) -> Existing:
+    _fail_caller(context, command, ALREADY_INVOKED)
+    row = context.store.invocations.get(holder)
+    assert row is not None, "the latest use exists"
+    return Existing(row.spec.execute_at_ms, ALREADY_INVOKED, 0, run=holder)
+
+
+def _fail_caller(context: ApplyContext, command: Invoke, failure: Failure) -> None:
+    if command.coalescing is not None and (sink := command.coalescing.notified) is not None:
+        payload = notifications.invocation_id(sink.completion_id, format_invocation_id(command.id))
+        context.send(sink.caller, Complete(sink, payload, False))
+    if command.sink is not None:
+        context.send(command.sink.caller, encode_completion(command.sink, failure))

@@ -1,0 +1,46 @@
+"""Uses of reusable workflow keys. Workflows that run once per key have no rows here.
+
+| table | key | row |
+| --- | --- | --- |
+| ``workflow_uses`` | id that is derived from a workflow's key, ``k`` | the key's latest ``Use`` |
+| | id of a workflow or of a call to its shared handler | the ``Use`` that it belongs to |
+"""
+
+from enum import IntEnum
+
+import msgspec
+
+from perdure.core.ids import InvocationId
+from perdure.engine.tables.invocations import HandlerKind
+
+
+class ReusableKind(IntEnum):
+    """The ``kind`` of a call to a reusable workflow. Its invocation has a ``HandlerKind``."""
+
+    START = 5
+    QUERY = 6
+    """A call of a shared handler whose caller waits for the result, so it may only want to read."""
+    MESSAGE = 7
+    """A one-way call of a shared handler."""
+
+
+class Use(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One use of a key: an invocation with all of its runs.
+
+    ``lsn`` is that of its first run, because an idempotency key can yield the same id again.
+    """
+
+    id: InvocationId
+    lsn: int
+
+
+def handler_kind(kind: int) -> int:
+    """Returns the ``HandlerKind`` that the kind of a call stands for."""
+    if kind < ReusableKind.START:
+        return kind
+    return HandlerKind.WORKFLOW_RUN if kind == ReusableKind.START else HandlerKind.WORKFLOW_SHARED
+
+
+def latest_key(key_id: InvocationId) -> bytes:
+    """Returns the key of the row that has a workflow key's latest use."""
+    return key_id + b"k"

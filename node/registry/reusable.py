@@ -1,0 +1,34 @@
+"""The metadata with which a workflow declares that its keys can be used again."""
+
+from collections.abc import Iterable
+
+from perdure.core.errors import BadRequest
+from perdure.engine.tables.invocations import HandlerKind
+from perdure.engine.tables.workflow_uses import ReusableKind
+from perdure.node.registry.model import Handler, Service, ServiceType
+
+METADATA = "perdure.reusable"
+FEATURE = "reusable workflows"
+NEEDS_UPGRADE = f"{FEATURE} need release 0.7.0 or later on all nodes: upgrade them"
+
+
+def reusable_kind(service: Service, handler: Handler) -> int:
+    """Returns the ``ReusableKind`` of a one-way call, or 0 unless this is a reusable workflow."""
+    if service.type is not ServiceType.WORKFLOW or service.metadata.get(METADATA) != "true":
+        return 0
+    return ReusableKind.START if handler.kind == HandlerKind.WORKFLOW_RUN else ReusableKind.MESSAGE
+
+
+def check_declared(services: Iterable[Service]) -> None:
+    """Checks the metadata of services that are being registered.
+
+    Raises:
+        BadRequest: The value is invalid, or isn't set on a workflow.
+    """
+    for service in services:
+        value = service.metadata.get(METADATA)
+        if value not in (None, "true", "false"):
+            raise BadRequest(f'{service.name}: {METADATA} must be "true" or "false", not {value!r}')
+        is_misplaced = value == "true" and service.type is not ServiceType.WORKFLOW
+        if is_misplaced or any(METADATA in each.metadata for each in service.handlers.values()):
+            raise BadRequest(f"{service.name}: {METADATA} can only be set on a whole workflow")
