@@ -1,0 +1,21 @@
+"""Every invariant of the whole-product simulator notices a rule that the product has lost."""
+
+import pytest
+from tests.sim.product.invariants import INVARIANTS
+from tests.sim.product.mutations import MUTATIONS, Mutation
+from tests.sim.product.simulation import simulate
+
+
+def test_every_invariant_has_a_mutation() -> None:
+    assert {mutation.invariant for mutation in MUTATIONS} == INVARIANTS.keys()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.rule)
+def test_mutation_is_noticed(mutation: Mutation) -> None:
+    intact = simulate(mutation.scenario)
+    assert not intact.violations, intact.ledger.format()
+    assert intact.cases[mutation.invariant], "the scenario doesn't reach the precondition"
+    with mutation.patch:
+        mutated = simulate(mutation.scenario)
+    assert mutation.invariant in mutated.violations, mutated.ledger.format()
