@@ -154,7 +154,8 @@ def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool
         return False
     if not command.is_joined:
         is_rerun = isinstance(row, Completed) and row.rerun_as == parent
-        return is_rerun or row.spec.source.invocation == parent
+        source = row.spec.source
+        return is_rerun or parent in (source.invocation, source.lineage and source.lineage.origin)
     calls = calls_of(store, command.id)
     erased = [suffix for suffix, sink in calls.items() if sink.caller == parent]
     if len(erased) == len(calls):

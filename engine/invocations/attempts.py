@@ -47,10 +47,12 @@ from perdure.engine.invocations.journal_writer import (
 from perdure.engine.invocations.pausing import set_paused
 from perdure.engine.invocations.pools import back_off
 from perdure.engine.invocations.workflow_uses import group_of
-from perdure.engine.outcomes import cancellation_of, guess_outcome
+from perdure.engine.outcomes import DEADLINE_EXCEEDED, cancellation_of, guess_outcome
 from perdure.engine.pools.shared_pools import request_hold
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import (
+    Cancellation,
+    CancelReason,
     InvocationOutcome,
     Invoked,
     Pin,
@@ -152,12 +154,7 @@ def _terminate(
                 context.store.invocations.put(target, running)
                 return NoOutput(recorded)
         case Fail():
-            if effect.event is not None:
-                journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
-            outcome = InvocationOutcome.FAILED
-            if effect.is_cancellation:
-                outcome = InvocationOutcome.CANCELLED
-            end(context, target, row, journal.progress(), effect.failure, outcome)
+            _fail(context, target, row, journal, effect)
         case PauseAttempt() | Yield():
             if isinstance(effect, PauseAttempt) and context.store.ruleset.hooks:
                 hooks.on_paused(context, target, spec, effect.event)
@@ -168,6 +165,18 @@ def _terminate(
             retry = (effect.retry_at_ms, effect.retries, effect.failures)
             back_off(context, target, spec, journal.progress(), retry)
     return recorded
+
+
+def _fail(
+    context: ApplyContext, target: InvocationId, row: Invoked, journal: JournalWriter, effect: Fail
+) -> None:
+    if effect.event is not None:
+        journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
+    outcome = InvocationOutcome.CANCELLED if effect.is_cancellation else InvocationOutcome.FAILED
+    if effect.is_cancellation and effect.failure == DEADLINE_EXCEEDED and not journal.cancellation:
+        # The leader has noticed the deadline before its timer could fire.
+        journal.cancellation = Cancellation(CancelReason.DEADLINE, context.now_ms)
+    end(context, target, row, journal.progress(), effect.failure, outcome)
 
 
 def _suspend(

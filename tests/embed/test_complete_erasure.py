@@ -100,6 +100,11 @@ async def label_on_rerun(text: str) -> None:
         send("delayed", text)
 
 
+class Welcome(Workflow, name="ErasedWelcome"):
+    @handler
+    async def run(self, name: str) -> None: ...
+
+
 class Customer(Object, name="ErasedCustomer"):
     address = state("")
 
@@ -132,6 +137,10 @@ class Customer(Object, name="ErasedCustomer"):
     async def through_expired_child(self, kind: str) -> None:
         await forgetful_relay(kind, self.key)
 
+    @handler(journal_retention=0)
+    async def start_workflow(self) -> None:
+        Welcome("w").run.send(self.key)
+
     @handler
     async def share(self, kind: str) -> None:
         send(kind, "report", customer="shared")
@@ -163,7 +172,7 @@ def durable(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> Durable:
     monkeypatch.setattr(engine_in_test, "_CONFIG", config)
     monkeypatch.setattr(searches, "SEARCH_PAGE_ROWS", 2)
     SENT.clear()
-    durable.serve(mail, Customer, Review, replay="never")
+    durable.serve(mail, Customer, Review, Welcome, replay="never")
     return durable
 
 
@@ -208,6 +217,14 @@ def test_pending_send_of_an_object_is_erased(durable: Durable, sender: str, kind
     assert not tables_with_marker(durable)
     durable.advance(hours=3)
     assert not SENT
+
+
+def test_child_workflow_is_erased_after_its_rerun(durable: Durable) -> None:
+    start(durable, Customer(MARKER).start_workflow)
+    durable.client.lookup(Welcome("w").run).restart()
+    durable.advance(seconds=1)
+    durable.client.erase(objects=[Customer(MARKER)])
+    assert not tables_with_marker(durable)
 
 
 def test_sends_of_other_objects_are_kept(durable: Durable) -> None:

@@ -172,7 +172,9 @@ def _link(search: SearchContext, id: InvocationId, row: Invocation) -> ErasureLi
     sender, is_completed = spec.source.invocation, isinstance(row, Completed)
     is_workflow_call = spec.target.kind == HandlerKind.WORKFLOW_SHARED
     use = search.store.workflow_uses.get(id) if is_workflow_call else None
-    origins = (sender, row.rerun_as if isinstance(row, Completed) else None, use and use.id)
+    rerun = row.rerun_as if isinstance(row, Completed) else None
+    # In a workflow's rerun, only the lineage still says who started the workflow.
+    origins = (sender, rerun, use and use.id, spec.source.lineage and spec.source.lineage.origin)
     sinks = [] if is_completed else [sink for _, sink in search.store.attachers.scan(id)]
     link = ErasureLink(
         format_invocation_id(id),

@@ -34,6 +34,7 @@ KINDS = {
     "invocations": "invocation",
 }
 NOT_FOUND = {
+    "internal/invocations/{id}/repeats": "only other nodes request it",
     "perdure/jobs": "they have no names",
     "perdure/partitions": "they are numbers",
     "perdure/logs": "they are numbers",

@@ -10,7 +10,7 @@ export const KINDS = { Service: "service", VirtualObject: "object", Workflow: "w
 
 /** @param {string | undefined} kind  Of a handler: `ty` of the admin API. @returns {string} */
 export function handlerKind(kind) {
-  return kind === "Exclusive" ? "one at a time per key" : kind === "Shared" ? "concurrently" : kind === "Workflow" ? "once per key" : "concurrently";
+  return kind === "Exclusive" ? "one at a time per key" : kind === "Shared" ? "concurrently" : kind === "Workflow" ? "one run per key" : "concurrently";
 }
 
 /** Where a deployment is: its address, or the version of a program whose processes connect by themselves.
