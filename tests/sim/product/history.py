@@ -96,6 +96,9 @@ class History:
     def is_brief(self, site: Site) -> bool:
         return self.setup.has_brief_journals and site.call.target == "object"
 
+    def is_reusable(self, site: Site) -> bool:
+        return self.setup.has_reusable_workflows and site.call.target == "workflow"
+
     def is_rerun(self, site: Site) -> bool:
         """Returns whether the call was rerun or retried before the repair phase."""
         return bool(self.requests(site, "rerun", "retry"))

@@ -6,7 +6,7 @@ the manual excuses. The number of verdicts shows how often a run really put it t
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from itertools import combinations
+from itertools import combinations, takewhile
 from math import inf
 from typing import NamedTuple
 
@@ -18,6 +18,7 @@ from tests.sim.product.program import (
     METERED_BURST,
     METERED_INTERVAL_S,
     SCHEDULED_TOKEN,
+    SHARED,
     Release,
 )
 
@@ -104,11 +105,25 @@ def records_are_retained(history: History) -> Verdicts:
             or history.may_be_cancelled_by_caller(site)
             for site in sites
         )
-        if not is_removable and not any(map(history.is_deleted, sites)):
+        # A handler isn't told if its send is dropped because the workflow is still running.
+        may_be_dropped = id not in started and history.is_reusable(sites[0]) and sites[0].parent
+        if not (is_removable or may_be_dropped or any(map(history.is_deleted, sites))):
             yield id in history.records, (id, sites[0].token)
 
 
-@invariant("Once every question is answered and nothing is paused, every invocation ends.")
+@invariant("Calls with the same idempotency key share one invocation while it is retained.")
+def idempotent_calls_run_once(history: History) -> Verdicts:
+    for site in history.tree.sites:
+        accepted = history.find(Kind.ACCEPTED, token=site.token)
+        is_removed = history.requests(site, "cancel", "kill") or history.is_deleted(site)
+        if site.call.is_idempotent and len(accepted) > 1 and not is_removed:
+            yield len({event.invocation for event in accepted}) == 1, accepted
+
+
+@invariant(
+    "Every invocation ends, unless it is paused or waits for a signal, promise or awakeable that "
+    "never arrives."
+)
 def everything_ends(history: History) -> Verdicts:
     # An awakeable's id refers to the invocation that created it, so that one has to be retained.
     orphaned = [
@@ -240,6 +255,36 @@ def compensations_finish(history: History) -> Verdicts:
 
 
 @invariant(
+    "Once it is cancelled, an invocation starts no more work, unless it catches the error.",
+    _without_faults,
+)
+def cancellations_stop_work(history: History) -> Verdicts:
+    for step in history.steps:
+        site = history.site_of(step.token)
+        is_work = isinstance(history.tree.operations[step.token], s.Work)
+        is_excused = (
+            _catches_cancellation(site) or history.is_rerun(site) or history.is_deleted(site)
+        )
+        if not is_work or is_excused or step.began >= history.retried_at:
+            continue
+        started = {event.invocation: event.at for event in _first_entries(history, site)}
+        for cancel in history.single(site, "cancel"):
+            if cancel.invocation == step.invocation and started[step.invocation] < cancel.at:
+                yield step.began <= cancel.at + _SLACK_S, step
+
+
+def _catches_cancellation(site: Site) -> bool:
+    return any(getattr(each, "catches_cancellation", False) for each in site.operations)
+
+
+@invariant("A deadline never cancels an invocation early.")
+def deadlines_are_not_early(history: History) -> Verdicts:
+    for record in history.records.values():
+        if record.cancel_reason == "deadline":
+            yield record.completed >= record.deadline, record
+
+
+@invariant(
     "After its deadline, an invocation starts no more work, unless it catches the error.",
     _without_faults,
 )
@@ -247,8 +292,7 @@ def deadlines_stop_work(history: History) -> Verdicts:
     for step in history.steps:
         record, site = history.records.get(step.invocation), history.site_of(step.token)
         is_work = isinstance(history.tree.operations[step.token], s.Work)
-        is_caught = any(getattr(each, "catches_cancellation", False) for each in site.operations)
-        if record and record.deadline < inf and is_work and not is_caught:
+        if record and record.deadline < inf and is_work and not _catches_cancellation(site):
             yield step.began <= record.deadline + _SLACK_S, step
 
 
@@ -342,6 +386,35 @@ def reruns_start_afresh(history: History) -> Verdicts:
             yield record.outcome != "cancelled" and record.deadline == inf, record
 
 
+@invariant("A rerun doesn't execute the steps that it keeps.")
+def kept_steps_do_not_run_again(history: History) -> Verdicts:
+    for rerun in history.find(Kind.RERUN_FROM):
+        site = history.site_of(rerun.token)
+        restarts = [
+            *history.requests(site, "rerun", "retry", "purge"),
+            *history.find(Kind.RETRYING),
+        ]
+        later = history.ledger.events[history.ledger.events.index(rerun) :]
+        until = min((event.at for event in restarts if event in later), default=inf)
+        if (
+            site.contains(s.Continue)
+            or history.is_deleted(site)
+            or history.has_unknown_outcome(site)
+        ):
+            continue
+        # These come before the chosen step, unless that is one of them.
+        leading = takewhile(lambda each: isinstance(each, s.Work), site.call.body)
+        kept = [each.token for each in leading if not each.in_background]
+        for token in () if rerun.detail.startswith("work") else kept:
+            steps = (step for step in history.steps_of(site) if step.token == token)
+            repeats = [
+                step
+                for step in steps
+                if step.invocation == rerun.invocation and rerun.at <= step.began < until
+            ]
+            yield not repeats, repeats
+
+
 @invariant(
     "A workflow's state and promises hold what its earlier runs and the kept steps of a rerun have "
     "put there."
@@ -354,20 +427,19 @@ def workflows_remember(history: History) -> Verdicts:
 
 
 @invariant(
-    "An invocation's stream contains its messages in order, once each. A workflow's rerun keeps "
-    "the messages of the steps that it keeps."
+    "An invocation's stream contains its messages in order, once each. A rerun keeps the "
+    "messages of the steps that it keeps."
 )
 def streams_are_complete(history: History) -> Verdicts:
     published = {event.invocation: event.detail for event in history.find(Kind.RETURNED)}
     for event in history.find(Kind.STREAM):
-        site, is_rerun = history.site_of(event.token), history.records[event.invocation].is_rerun
-        has_new_stream = is_rerun and site.call.target != "workflow"
-        if has_new_stream or history.is_brief(site) or history.requests(site, "purge-journal"):
+        site = history.site_of(event.token)
+        if history.is_brief(site) or history.requests(site, "purge-journal"):
             continue
         remaining = iter(event.detail)
         # Repeated or interrupted operations may have published further messages in between.
         is_in_order = all(message in remaining for message in published[event.invocation])
-        yield is_in_order and (is_rerun or len(set(event.detail)) == len(event.detail)), event
+        yield is_in_order and len(set(event.detail)) == len(event.detail), event
 
 
 @invariant("A rerun of a parent attaches to the child workflows that its earlier runs started.")
@@ -388,7 +460,11 @@ def reruns_attach_to_child_workflows(history: History) -> Verdicts:
 )
 def retries_repeat_every_failure(history: History) -> Verdicts:
     for record, site in _failed_calls(history, history.ledger.before_retry):
-        is_superseded = site.call.unique == "replace" or history.is_erased(site)
+        has_newer_use = history.is_reusable(site) and any(
+            other.handler == record.handler and other.created > record.created
+            for other in history.records.values()
+        )
+        is_superseded = site.call.unique == "replace" or has_newer_use or history.is_erased(site)
         is_excused = is_superseded or any(
             history.is_rerun(each)
             or history.is_brief(each)
@@ -449,6 +525,14 @@ def declarations_take_effect(history: History) -> Verdicts:
             is_new_call = start < record.created < end and not record.is_rerun
             if record.handler == "Jobs/tuned" and is_new_call:
                 yield record.labels.get("release") == str(release.number), record
+
+
+@invariant("Every invocation has the labels that its handler declares, even with a codec.")
+def declared_labels_apply(history: History) -> Verdicts:
+    for id, (site, *_) in history.sites_by_invocation.items():
+        if id in history.records and site.call.target not in s.GATHERED:
+            tenant = SHARED if site.call.is_shared else site.story.tenant
+            yield history.records[id].labels.get("tenant") == tenant, history.records[id]
 
 
 @invariant(
@@ -520,7 +604,7 @@ def backfills_run_in_turn(history: History) -> Verdicts:
 
 
 @invariant(
-    "After an erasure, no row mentions the tenant, except for what the report lists.",
+    "After an erasure, no stored data mentions the tenant, except for what the report lists.",
     _without_faults,
 )
 def erasure_leaves_nothing(history: History) -> Verdicts:
@@ -554,7 +638,7 @@ def _hides_descendants(history: History, site: Site) -> bool:
     )
 
 
-@invariant("With a codec, no row contains a payload in plain text.")
+@invariant("With a codec, no stored data contains a payload in plain text.")
 def codecs_hide_payloads(history: History) -> Verdicts:
     for event in history.find(Kind.PLAINTEXT):
         yield not event.detail, event.detail

@@ -45,6 +45,7 @@ class Kind(StrEnum):
     ACCEPTED = auto()
     LOOKED_UP = auto()  # whether the invocation existed just after its call was accepted
     RERUN = auto()  # when the rerun was requested (the invocation is the new one)
+    RERUN_FROM = auto()  # the step, if the rerun has one
     ERASED = auto()  # the report, and the tables that still mention the tenant
     DEPLOYED = auto()  # the release
     UPGRADED = auto()  # (only if the run began on the previous apply version)
@@ -91,6 +92,7 @@ class Record(NamedTuple):
     status: str
     outcome: str | None
     reason: str
+    cancel_reason: str | None
     is_rerun: bool
     labels: dict[str, str]
     created: float

@@ -5,6 +5,7 @@ Each comes with its own small scenario, because any change to the generator chan
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from itertools import count
 from operator import attrgetter
 from typing import Any, NamedTuple
 from unittest.mock import patch
@@ -12,6 +13,7 @@ from unittest.mock import patch
 from tests.sim.product import scenario as s
 
 from perdure.admin.api.invocations import actions, repeated_calls, retries
+from perdure.core import hashing
 from perdure.core.ids import InvocationId
 from perdure.engine import erasure, hooks, schedules
 from perdure.engine.apply_context import ApplyContext
@@ -31,6 +33,7 @@ from perdure.engine.tables.invocations import Status
 from perdure.engine.tables.timers import TimerKind
 from perdure.node.invoker import step_owners
 from perdure.node.partition import pending_admissions
+from perdure.node.registry import call_options
 from perdure.node.workers import registration
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.invocation import Invocation
@@ -70,6 +73,10 @@ def _without_cell(column: str, resource: str) -> Patch:
     del rows[resource]
     cells = [*map(attrgetter(column), rows.values())]
     return patch.object(transitions, column, transitions.Column(cells))
+
+
+def _expire_early(self: ApplyContext, at_ms: int, kind: TimerKind, *args: Any) -> None:
+    _set_timer(self, self.now_ms + 500 if kind is TimerKind.DEADLINE else at_ms, kind, *args)
 
 
 def _start_early(self: ApplyContext, at_ms: int, kind: TimerKind, *args: Any) -> None:
@@ -125,6 +132,12 @@ _KILL = s.Manage("kill", 1, after=2)
 _CHILD_MISSES_DEADLINE = _handler(s.Call(2, body=(s.Sleep(9),), is_awaited=True, deadline=2))
 
 _CALLS = [
+    Mutation(
+        "idempotent-calls-run-once",
+        "an idempotency key determines the id",
+        patch.object(hashing, "idempotent_uuid", side_effect=count(1)),
+        _scenario(s.Call(1, body=(s.Work(2, 1),), is_idempotent=True), s.Start(after=3)),
+    ),
     Mutation(
         "accepted-calls-exist",
         "a call that joins another waits for the pool's decision",
@@ -213,6 +226,18 @@ _STEPS = [
 
 _CANCELLATION = [
     Mutation(
+        "cancellations-stop-work",
+        "the handler is told that it was cancelled",
+        patch.object(cancellation, "_deliver", _nothing),
+        _scenario(_handler(s.Work(2), s.Sleep(4), s.Work(3)), s.Manage("cancel", 1, after=1)),
+    ),
+    Mutation(
+        "deadlines-are-not-early",
+        "a deadline's timer is set for the deadline",
+        patch.object(ApplyContext, "set_timer", _expire_early),
+        _scenario(s.Call(1, body=(s.Work(2, 8),), deadline=4)),
+    ),
+    Mutation(
         "compensations-finish",
         "only an explicit request cancels an invocation again",
         patch.object(cancellation, "cancellation_of", _nothing),
@@ -257,6 +282,12 @@ _CANCELLATION = [
 ]
 
 _RERUNS = [
+    Mutation(
+        "kept-steps-do-not-run-again",
+        "a rerun begins at the chosen step",
+        patch.object(actions, "find_cut", _returning(1)),
+        _scenario(_handler(s.Work(2, 1), s.Gate(3)), s.Rerun(1, "gate", after_fix=True, after=3)),
+    ),
     Mutation(
         "reruns-start-afresh",
         "a rerun drops the deadline",
@@ -307,6 +338,12 @@ _RERUNS = [
 ]
 
 _DECLARATIONS = [
+    Mutation(
+        "declared-labels-apply",
+        "a declared label is evaluated for each call",
+        patch.object(call_options, "evaluate_label", _nothing),
+        _scenario(s.Call(1)),
+    ),
     Mutation(
         "declarations-take-effect",
         "declarations are compared by content",

@@ -103,6 +103,7 @@ class Operator:
             status=row["status"],
             outcome=row["reason"]["code"] if "completed_at" in row else None,
             reason=row["reason"]["short"],
+            cancel_reason=row.get("cancel_reason"),
             is_rerun=row["invoked_by"] == "restart_as_new",
             labels=row.get("labels", {}),
             created=time("created_at"),
@@ -191,6 +192,8 @@ class Operator:
             self.ledger.record(Kind.MANAGING, token, id, verb)
         started = await self.handle(id).restart(from_step=from_step, interrupt=interrupt)
         self.ledger.record(Kind.RERUN, token, started.id, requested)
+        if from_step is not None:
+            self.ledger.record(Kind.RERUN_FROM, token, started.id, from_step)
 
     async def answer(self, question: Event, *, in_bulk: bool = False) -> None:
         """Resolves the awakeable, signal or promise that a handler is waiting for."""
