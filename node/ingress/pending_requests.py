@@ -197,6 +197,12 @@ class PendingSend(Pending):
         assert self.id is not None
         id_text = format_invocation_id(self.id)
         self.is_new = isinstance(outcome, Accepted) or outcome.is_repeat
+        is_taken = isinstance(outcome, Existing) and outcome.result == ALREADY_INVOKED
+        if is_taken and outcome.run is not None and not self.is_new:
+            # A reusable workflow is running. Retries have an idempotency key, so this is a new
+            # call, which would be lost if it were accepted.
+            self._close(responses.failure(ALREADY_INVOKED, id_text, 0), True)
+            return
         self.respond(responses.sent(id_text, outcome.execute_at_ms, self.is_new))
 
 

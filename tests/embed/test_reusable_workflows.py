@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from perdure import (
+    AlreadyRunning,
     Embedded,
     Object,
     Schedule,
@@ -68,9 +69,9 @@ def test_key_is_used_again(durable: Durable) -> None:
             deliver(web.approve)
         assert raised.value.code == 404
     second = durable.start(web.run, "2", needs_approval=True)
-    with pytest.raises(TerminalError, match="already invoked") as raised:
-        client.call(web.run, "3")
-    assert raised.value.code == 409
+    for deliver in (client.call, client.send):
+        with pytest.raises(AlreadyRunning):
+            deliver(web.run, "3")
     assert client.lookup(web.run).id == second.id != first.id
     client.send(web.approve)
     assert (second.result, client.invocation(web.run, first.id).result()) == ("2", "1")
