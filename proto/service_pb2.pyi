@@ -355,7 +355,7 @@ class SleepCommandMessage(_message.Message):
     def __init__(self, wake_up_time: _Optional[int] = ..., result_completion_id: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
 
 class CallCommandMessage(_message.Message):
-    __slots__ = ("service_name", "handler_name", "parameter", "headers", "key", "idempotency_key", "scope", "limit_key", "invocation_id_notification_idx", "result_completion_id", "name")
+    __slots__ = ("service_name", "handler_name", "parameter", "headers", "key", "idempotency_key", "scope", "limit_key", "invocation_id_notification_idx", "result_completion_id", "name", "is_compensation")
     SERVICE_NAME_FIELD_NUMBER: _ClassVar[int]
     HANDLER_NAME_FIELD_NUMBER: _ClassVar[int]
     PARAMETER_FIELD_NUMBER: _ClassVar[int]
@@ -367,6 +367,7 @@ class CallCommandMessage(_message.Message):
     INVOCATION_ID_NOTIFICATION_IDX_FIELD_NUMBER: _ClassVar[int]
     RESULT_COMPLETION_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    IS_COMPENSATION_FIELD_NUMBER: _ClassVar[int]
     service_name: str
     handler_name: str
     parameter: bytes
@@ -378,10 +379,11 @@ class CallCommandMessage(_message.Message):
     invocation_id_notification_idx: int
     result_completion_id: int
     name: str
-    def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., result_completion_id: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
+    is_compensation: bool
+    def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., result_completion_id: _Optional[int] = ..., name: _Optional[str] = ..., is_compensation: _Optional[bool] = ...) -> None: ...
 
 class OneWayCallCommandMessage(_message.Message):
-    __slots__ = ("service_name", "handler_name", "parameter", "invoke_time", "headers", "key", "idempotency_key", "scope", "limit_key", "invocation_id_notification_idx", "name")
+    __slots__ = ("service_name", "handler_name", "parameter", "invoke_time", "headers", "key", "idempotency_key", "scope", "limit_key", "invocation_id_notification_idx", "name", "is_compensation")
     SERVICE_NAME_FIELD_NUMBER: _ClassVar[int]
     HANDLER_NAME_FIELD_NUMBER: _ClassVar[int]
     PARAMETER_FIELD_NUMBER: _ClassVar[int]
@@ -393,6 +395,7 @@ class OneWayCallCommandMessage(_message.Message):
     LIMIT_KEY_FIELD_NUMBER: _ClassVar[int]
     INVOCATION_ID_NOTIFICATION_IDX_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    IS_COMPENSATION_FIELD_NUMBER: _ClassVar[int]
     service_name: str
     handler_name: str
     parameter: bytes
@@ -404,7 +407,8 @@ class OneWayCallCommandMessage(_message.Message):
     limit_key: str
     invocation_id_notification_idx: int
     name: str
-    def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., invoke_time: _Optional[int] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
+    is_compensation: bool
+    def __init__(self, service_name: _Optional[str] = ..., handler_name: _Optional[str] = ..., parameter: _Optional[bytes] = ..., invoke_time: _Optional[int] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., key: _Optional[str] = ..., idempotency_key: _Optional[str] = ..., scope: _Optional[str] = ..., limit_key: _Optional[str] = ..., invocation_id_notification_idx: _Optional[int] = ..., name: _Optional[str] = ..., is_compensation: _Optional[bool] = ...) -> None: ...
 
 class SendSignalCommandMessage(_message.Message):
     __slots__ = ("target_invocation_id", "idx", "name", "void", "value", "failure", "entry_name", "is_propagated")

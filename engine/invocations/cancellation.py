@@ -48,6 +48,8 @@ def cancel(
         return rejection_for(row)
     if store.apply_version < LIFECYCLE and legacy.is_repeated_cancel(store, target, reason):
         return OperatorResult.ACCEPTED
+    if reason == CancelReason.BULK and row.spec.source.is_cleanup:
+        return OperatorResult.ACCEPTED  # it has inherited the labels of the work that it undoes
     request = Cancellation(reason, context.now_ms, is_awaited)
     if isinstance(row, Scheduled | Inboxed) or _has_expired_unused(store, target, row, reason):
         progress = msgspec.structs.replace(progress_of(context, row), cancellation=request)

@@ -300,7 +300,18 @@ def _invoke_child(
         payload = notifications.invocation_id(completion_id, format_invocation_id(call.child))
         invocation.journal.complete(T.CALL_INVOCATION_ID_COMPLETION, completion_id, payload)
     child = make_child(invocation.id, invocation.spec, call, message, sink, execute_at_ms)
+    # A send is independent of its sender, unless a saga has made it to undo something.
+    is_cleaning_up = invocation.journal.cancellation or invocation.spec.source.is_cleanup
+    if (message.is_compensation or (is_cleaning_up and sink)) and call.coalescing is None:
+        child = _as_cleanup(invocation.context, child)
     invocation.context.send(call.child, child)
+
+
+def _as_cleanup(context: ApplyContext, call: Invoke) -> Invoke:
+    if context.store.apply_version < LIFECYCLE:
+        return call
+    source = msgspec.structs.replace(call.source, is_cleanup=True)
+    return msgspec.structs.replace(call, source=source)
 
 
 def _send_signal(invocation: CommandContext, command: Append) -> None:

@@ -105,6 +105,7 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
             twice, or 0 if the invocation ID is enough to detect that.
         lineage: The run that made the call, if ``invocation`` is not enough to tell: either the
             caller is a rerun, or this is the rerun of a workflow that a handler had started.
+        is_cleanup: The call is part of its caller's cleanup.
     """
 
     kind: int
@@ -112,6 +113,7 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
     target: str | None = None
     request: int = 0
     lineage: Lineage | None = None
+    is_cleanup: bool = False
 
     def caller_lineage(self) -> Lineage | None:
         """Returns the run that made the call, or None if it didn't come from a handler."""

@@ -213,7 +213,8 @@ class CallOptions(Generic[P, R]):
         if invocation.payloads.codec is not None:
             read = partial(read, payloads=payloads_of(self._handler, invocation.payloads))
         invocation.expect_into(made, read)
-        journal.add(commands.call(request, id_completion=id_completion, completion=completion))
+        command = commands.call(request, id_completion=id_completion, completion=completion)
+        journal.add(commands.as_compensation(command) if invocation.shields else command)
         made.place = journal.last_place
         if strict_mode.is_enabled:
             watch_future(made, self._handler.name, can_be_sent=True)
@@ -231,7 +232,8 @@ class CallOptions(Generic[P, R]):
         identity = invocation.expect(completion, lambda found: found.content.decode())
         payloads = payloads_of(self._handler, invocation.payloads)
         sent: Sent[R] = Sent(invocation, identity, self._handler.signature.result, payloads)
-        invocation.journal.add(commands.send(request, id_completion=completion, due_ms=due_ms))
+        command = commands.send(request, id_completion=completion, due_ms=due_ms)
+        invocation.journal.add(commands.as_compensation(command) if invocation.shields else command)
         return sent
 
     def _request(

@@ -19,7 +19,7 @@ _CALLEE_ID_COMPLETION, _RESULT_COMPLETION, _NAME = 10, 11, 12
 _VOID, _VALUE, _FAILURE = 13, 14, 15  # the result in an output, or in an eager read of state
 # These belong to particular commands:
 _STATE_VALUE = 3
-_ENDING = 1000
+_ENDING = _IS_COMPENSATION = 1000
 _WAKE_UP_TIME = 1
 _CALLED_AT = 1000  # perdure's SDK only. Servers store a command as it is, and replay it
 _COMPLETION_VALUE, _COMPLETION_FAILURE = 2, 3  # of a promise or awakeable
@@ -325,6 +325,11 @@ def complete_awakeable(awakeable: str, result: bytes | Failure) -> Command:
 
 def output(result: bytes | Failure) -> Command:
     return Command(MessageType.OUTPUT_COMMAND, _encode_result(result, _VALUE, _FAILURE))
+
+
+def as_compensation(call: Command) -> Command:
+    """Marks a call or send, so that a bulk cancellation doesn't select what it starts."""
+    return Command(call.kind, call.payload + wire.number(_IS_COMPENSATION, 1))
 
 
 def with_ending(output: Command, ending: bytes) -> Command:

@@ -82,7 +82,7 @@ class Invocation:
     next_declaration: str | None = None  # of the next run's input, if the handler continues as new
     appends: set[int] | None = None  # the completion ids of unfinished `stream` calls
     undone: tuple[tuple[int, int], ...] = ()  # compensated by sagas: see ``Ending``
-    _shields = 0  # the number of sagas that are compensating
+    shields = 0  # the number of sagas that are compensating
     _holds_cancel = False  # a cancellation waits for them
     _cancels_seen = 0  # cancel signals, including any that earlier runs received
     _received: Counter[int | str] | None = None  # signals that were delivered, by name
@@ -461,12 +461,12 @@ class Invocation:
 
     def raise_shield(self) -> None:
         """Holds back a first cancellation until ``lower_shield``, so that cleanup can finish."""
-        self._shields += 1
+        self.shields += 1
 
     def lower_shield(self) -> None:
         """Delivers a cancellation that was held back, the next time that the handler waits."""
-        self._shields -= 1
-        if self._holds_cancel and not self._shields:
+        self.shields -= 1
+        if self._holds_cancel and not self.shields:
             self._holds_cancel = False
             self.journal.put_back_cancel()
 
@@ -474,7 +474,7 @@ class Invocation:
         if self._is_obsolete_cancel():
             return
         # The server sends a second signal only for an explicit request, which may interrupt.
-        is_shielded = self._shields and not (self._is_cancelled or self._holds_cancel)
+        is_shielded = self.shields and not (self._is_cancelled or self._holds_cancel)
         # Earlier releases interrupted the compensation, so the journal records the decision.
         if is_shielded and self.record_if_new("defer cancellation", lambda: b"true") is not None:
             self._holds_cancel = True

@@ -86,6 +86,16 @@ def test_second_explicit_cancellation_interrupts_a_compensation(durable, fails: 
     assert done == ["refund flight"]
 
 
+@pytest.mark.parametrize("fails", [False, True])
+def test_bulk_cancellation_spares_the_calls_of_a_cleanup(durable, fails: bool) -> None:
+    durable.client.using(labels={"trip": "1"}).send(book, fails)
+    for _ in range(3):
+        durable.advance(seconds=4)
+        durable.client.list(labels={"trip": "1"}).cancel()
+    durable.advance(seconds=60)
+    assert done == ["refund hotel", "refund flight"]
+
+
 def test_journal_without_a_shield_replays_as_it_was_recorded(durable, monkeypatch) -> None:
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(Invocation, "raise_shield", lambda _: None)

@@ -201,9 +201,12 @@ class _Generator:
             (0.7 * (has("continue") and is_top_level), s.Continue),
             (has("call") * nesting, lambda: self._call(depth + 1, is_awaited=True)),
             (has("send") * nesting, lambda: self._call(depth + 1)),
-            (has("saga") * nesting, lambda: s.Compensated(token(), self._body(block, 2))),
+            (has("saga") * nesting, lambda: self._saga(block)),
             (has("timeout") * nesting, lambda: s.Timeout(dice.randint(1, 6), self._body(block, 2))),
         )
+
+    def _saga(self, block: _Position) -> s.Compensated:
+        return s.Compensated(self._token(), self._body(block, 2), self._dice.random() < 0.5)
 
     def _work(self) -> s.Work:
         return s.Work(

@@ -226,6 +226,14 @@ _STEPS = [
 
 _CANCELLATION = [
     Mutation(
+        "compensations-finish",
+        "a bulk cancellation spares the calls of a cleanup",
+        patch.object(journal_commands, "_as_cleanup", lambda _, call: call),
+        _scenario(
+            _handler(s.Compensated(2, (s.Gate(3),), calls_handler=True)), s.Bulk("cancel", after=1)
+        ),
+    ),
+    Mutation(
         "cancellations-stop-work",
         "the handler is told that it was cancelled",
         patch.object(cancellation, "_deliver", _nothing),

@@ -215,8 +215,8 @@ class _Interpreter:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(seconds):
                         await self._perform_all(body)
-            case s.Compensated(token, body):
-                await self._run_saga(token, body)
+            case s.Compensated():
+                await self._run_saga(operation)
             case s.Call():
                 await self._call(operation)
             case s.Continue():
@@ -242,13 +242,16 @@ class _Interpreter:
         self._instance.value = value = f"{token} {self._job.secret}"
         self._remember(stored=value)
 
-    async def _run_saga(self, token: int, body: s.Operations) -> None:
+    async def _run_saga(self, operation: s.Compensated) -> None:
+        token = operation.token
         async with perdure.Saga() as saga:
             saga.undo(_record, Kind.SAGA_ENDED, token)
-            saga.undo(compensate, token)
+            saga.undo(
+                self._program.handlers["undo"] if operation.calls_handler else compensate, token
+            )
             await book()
             _record(Kind.SAGA_BEGAN, token)
-            await self._perform_all(body)
+            await self._perform_all(operation.body)
         _record(Kind.SAGA_ENDED, token)
 
     async def _call(self, call: s.Call) -> None:
@@ -356,6 +359,9 @@ class Program:
                     _record(Kind.RAISED, job.token, str(error))
                 raise
 
+        async def undo(token: int) -> None:
+            await asyncio.sleep(_COMPENSATION_S)
+
         async def yearly() -> None:
             await work(s.Work(SCHEDULED_TOKEN, seconds=2), "")
 
@@ -364,7 +370,7 @@ class Program:
 
         names = ("plain", "pooled", "metered", "tuned", "debounced")
         functions = {name: self._interpreter() for name in names}
-        functions |= {"batch": batch, "yearly": yearly, "on_failure": on_failure}
+        functions |= {"batch": batch, "undo": undo, "yearly": yearly, "on_failure": on_failure}
         return {
             name: self._jobs.handler(name=name, **options.get(name, {}))(function)
             for name, function in functions.items()

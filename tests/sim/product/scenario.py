@@ -88,6 +88,7 @@ class Compensated(Value):
 
     token: int
     body: "Operations" = ()
+    calls_handler: bool = False  # the compensation is a handler rather than a step
 
 
 Target = Literal[
