@@ -78,6 +78,11 @@ class ServerConnection(asyncio.Protocol):
         return self._transport is not None
 
     @property
+    def may_get_streams(self) -> bool:
+        """True if an HTTP/2 request may still arrive, which ``drain`` doesn't stop immediately."""
+        return self.is_http2 and self._transport is not None and not self._is_lingering
+
+    @property
     def is_reading(self) -> bool:
         return not self._is_read_paused
 

@@ -30,6 +30,7 @@ from perdure.web.exchange import Exchange
 
 if TYPE_CHECKING:
     from perdure.web.server import HttpServer
+    from perdure.web.server_connection import ServerConnection
 
 # The server learns what a handler waits for if that takes longer.
 AWAITING_ON_DELAY_MS = 100
@@ -42,6 +43,7 @@ CREDENTIALS = "/credentials"
 """The path at which the server periodically checks the credentials of a connected worker."""
 _CLEAN_UP_S = 2.0  # for steps that are cancelled by a shutdown
 _CLOSE_S = 1.0  # for connections without requests
+_CLOSE_POLL_S = 0.005  # a connection usually closes after one round trip
 _FRAMES, _FRAMES_VERSION = stream_frames.HEADER.encode(), stream_frames.VERSION.encode()
 _SERVER: tuple[bytes, bytes] = (b"x-restate-server", SERVER.encode())
 
@@ -112,7 +114,9 @@ class Endpoint:
         """
         self._is_stopping = True
         server: HttpServer | None = vars(self).get("server")
+        drained: list[ServerConnection] = []
         if server is not None:
+            drained += server.connections
             server.drain()
         self._offers.answer_all()
         for attempt in [*self._attempts]:
@@ -121,6 +125,7 @@ class Endpoint:
             self.on_drain(True)
         with suppress(TimeoutError):
             async with asyncio.timeout(None if grace_s == inf else grace_s):
+                await self._wait_for_attempts_in_transit(drained)
                 await self._wait_until_idle()
         # Cancel while still connected, or the server would assume that the steps have already
         # stopped.
@@ -143,6 +148,13 @@ class Endpoint:
     def is_idle(self) -> bool:
         """True if there is no attempt, and no step or result that a later one could adopt."""
         return not self._attempts and not self._app.live_steps
+
+    async def _wait_for_attempts_in_transit(self, drained: "list[ServerConnection]") -> None:
+        """Waits for attempts that the server sent before it learned of the shutdown."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CLOSE_S):
+                while any(each.may_get_streams for each in drained):  # noqa: ASYNC110
+                    await asyncio.sleep(_CLOSE_POLL_S)
 
     async def _wait_until_idle(self) -> None:
         while self._attempts or (self.is_worker and self.has_running_steps):

@@ -8,7 +8,7 @@ import pytest
 from tests.rooms import ROOT
 from tests.sim.product import coverage, scenario
 from tests.sim.product.generator import generate
-from tests.sim.product.scenario import Call, Gate, Scenario, Start, Story, Work
+from tests.sim.product.scenario import Call, Deploy, Gate, Scenario, Start, Story, Work
 from tests.sim.product.shrinker import shrink
 from tests.sim.product.simulation import simulate
 from tests.sim.seeds import chosen, repeatable
@@ -39,6 +39,14 @@ def test_the_repair_phase_retries_a_failure() -> None:
     assert not report.violations
     assert report.cases["retries-repeat-every-failure"] == 1
     assert [record.outcome for record in report.ledger.at_end.values()] == ["failed", "succeeded"]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_draining_worker_waits_for_an_attempt_in_transit(seed: int) -> None:
+    story = Story(Call(1, body=(Work(2, 8),)), (Start(after=0.91),))
+    report = simulate(Scenario((story,), (Deploy(after=0.91),)), seed)
+    assert not report.violations
+    assert len(report.ledger.executions) == 1
 
 
 @pytest.mark.slow

@@ -27,7 +27,6 @@ Verdicts = Iterator[tuple[bool, object]]
 
 Check = Callable[[History], Verdicts]
 Precondition = Callable[[History], bool]
-_IN_TRANSIT_S = 0.1
 _SLACK_S = 1  # for a message to reach another partition or a worker
 
 
@@ -164,12 +163,8 @@ def requests_are_served(history: History) -> Verdicts:
 
 @invariant("Without faults, a step that succeeds is executed only once.", _without_faults)
 def steps_run_once(history: History) -> Verdicts:
-    deploys = [event.at for event in history.find(Kind.DEPLOYING)]
     counts = Counter(
-        (step.token, step.idempotency_key)
-        for step in history.steps
-        # An idle worker exits without waiting for an attempt that is already on its way there.
-        if step.is_complete and not any(0 <= step.began - at < _IN_TRANSIT_S for at in deploys)
+        (step.token, step.idempotency_key) for step in history.steps if step.is_complete
     )
     for (token, key), count in counts.items():
         if not history.is_deleted(history.site_of(token)):
