@@ -20,7 +20,7 @@ from perdure.engine.invocations.pools import take_granted
 from perdure.engine.invocations.unique_keys import accept_unique_call
 from perdure.engine.invocations.workflow_calls import Admission, accept_shared_call, accept_start
 from perdure.engine.outcomes import QUEUE_FULL
-from perdure.engine.pools.shared_pools import prevent_rejection
+from perdure.engine.pools.shared_pools import confirm_call, prevent_rejection
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import (
     HandlerKind,
@@ -81,7 +81,7 @@ def apply_slot_decision(context: ApplyContext, command: SlotDecision) -> None:
         take_granted(context, target, row, ticket)
     elif not command.rejected_by:
         store.pool_tickets.put(target, replace(ticket, may_reject=False))
-        context.actions.append(CallDecided(target, None))
+        confirm_call(context, target, row.spec)
     elif isinstance(row, Inboxed):
         rejection = Rejected(command.pool, command.rejected_by, command.retry_after_ms)
         context.refusal = rejection

@@ -19,7 +19,7 @@ from perdure.engine.invocations.kept_entries import (
 from perdure.engine.invocations.key_holders import is_key_contested
 from perdure.engine.invocations.runs import begin_run, inherited
 from perdure.engine.invocations.transition_types import RerunHandover
-from perdure.engine.invocations.workflow_uses import is_superseded
+from perdure.engine.invocations.workflow_uses import is_reserved, is_superseded
 from perdure.engine.tables.invocations import (
     Completed,
     HandlerKind,
@@ -111,7 +111,9 @@ def _find_obstacle(
     if not has_valid_id:
         return OperatorResult.NOT_RESTARTABLE
     is_workflow = row.spec.target.kind == HandlerKind.WORKFLOW_RUN
-    if is_workflow and is_superseded(context.store, command.id, row.spec):
+    if is_workflow and (
+        is_superseded(context.store, command.id, row.spec) or is_reserved(context.store, row.spec)
+    ):
         return OperatorResult.SUPERSEDED
     return OperatorResult.KEY_HELD if is_key_contested(context, row) else None
 

@@ -17,19 +17,26 @@ from perdure.engine.invocations.admission import ALREADY_INVOKED
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.workflow_uses import (
     NOT_RUNNING,
+    adopt,
+    begin_use,
     key_id_of,
-    reject_pending_promises,
     resolve_key,
 )
-from perdure.engine.objects import drop_object
+from perdure.engine.pools.shared_pools import prevent_rejection
 from perdure.engine.tables.invocations import (
     Completed,
     Failure,
     HandlerKind,
-    filed_service,
+    SourceKind,
 )
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.workflow_uses import ReusableKind, Use, handler_kind, latest_key
+from perdure.engine.tables.workflow_uses import (
+    ReusableKind,
+    Use,
+    handler_kind,
+    latest_key,
+    pending_key,
+)
 
 Admission = Accepted | Existing | Rejected | OperatorResult
 """The outcome of a call. ``NOT_FOUND`` means that the workflow it is for isn't running."""
@@ -42,6 +49,10 @@ def accept_start(context: ApplyContext, command: Invoke, admit: Admit) -> Admiss
     if store.invocations.get(command.id) is not None:
         return admit(context, command)
     key_id = key_id_of(target, command.flow)
+    if (pending := store.workflow_uses.get(pending_key(key_id))) is not None:
+        if command.source.kind != SourceKind.INGRESS:  # only a client can share its rejection
+            prevent_rejection(context, pending.id)
+        return _refuse(context, command, pending.id)
     if target.kind == HandlerKind.WORKFLOW_RUN:
         latest = store.workflow_uses.get(latest_key(key_id))
         return admit(context, command) if latest is None else _refuse(context, command, latest.id)
@@ -50,11 +61,14 @@ def accept_start(context: ApplyContext, command: Invoke, admit: Admit) -> Admiss
         return _refuse(context, command, previous)
     outcome = admit(context, _with_handler_kind(command))
     if isinstance(outcome, Accepted):
-        _adopt(store, key_id, previous)
-        group = context.object(filed_service(target.service, command.flow), target.key or "")
-        reject_pending_promises(context, group)
-        drop_object(store, group)
-        _set_latest(store, key_id, Use(command.id, context.lsn))
+        use, row = Use(command.id, context.lsn), store.invocations.get(command.id)
+        assert row is not None
+        store.workflow_uses.put(command.id, use)
+        ticket = store.pool_tickets.get(command.id)
+        if ticket is not None and ticket.may_reject:
+            store.workflow_uses.put(pending_key(key_id), use)
+        else:
+            begin_use(context, use, row.spec)
     return outcome
 
 
@@ -69,23 +83,12 @@ def accept_shared_call(context: ApplyContext, command: Invoke, admit: Admit) -> 
         if latest is None or (kind == ReusableKind.MESSAGE and _has_completed(store, latest)):
             _fail_caller(context, command, NOT_RUNNING)
             return OperatorResult.NOT_FOUND
-        _adopt(store, key_id, latest)
+        adopt(store, key_id)
     outcome = admit(context, _with_handler_kind(command))
     use = store.workflow_uses.get(latest_key(key_id))
     if use is not None and store.invocations.get(command.id) is not None:
         store.workflow_uses.put(command.id, use)
     return outcome
-
-
-def _adopt(store: PartitionStore, key_id: InvocationId, latest: InvocationId | None) -> None:
-    """Makes a completed workflow that started before the option was turned on the first use."""
-    if latest == key_id and _has_completed(store, key_id):
-        _set_latest(store, key_id, Use(key_id, 0))
-
-
-def _set_latest(store: PartitionStore, key_id: InvocationId, use: Use) -> None:
-    store.workflow_uses.put(latest_key(key_id), use)
-    store.workflow_uses.put(use.id, use)
 
 
 def _has_completed(store: PartitionStore, id: InvocationId) -> bool:

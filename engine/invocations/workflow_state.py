@@ -63,6 +63,8 @@ def drop_unless_retained(end: Termination) -> None:
     if end.is_retained or target.kind != HandlerKind.WORKFLOW_RUN:
         return
     if context.store.workflow_uses.get(end.id) is not None:
+        if is_superseded(context.store, end.id, end.spec):
+            return  # it was still pending, so the state belongs to the previous use
         reject_pending_promises(context, context.object_of(end.spec))
     elif end.is_removed:
         return  # its promises are kept for the next start

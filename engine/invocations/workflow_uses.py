@@ -4,6 +4,9 @@ State and promises are stored by key, and belong to the latest use. Every invoca
 workflow is bound to the use that it was accepted for, and loses access to them when a later use
 begins. In a workflow that runs once per key there is neither a binding nor a latest use, so the two
 always match.
+
+A start that a shared pool may still reject is pending: it reserves the key, but the previous use
+remains the latest until the start is accepted.
 """
 
 from perdure.core.hashing import workflow_invocation_id
@@ -11,6 +14,7 @@ from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.transition_types import Removal, RerunHandover, Termination
+from perdure.engine.objects import drop_object
 from perdure.engine.tables.invocations import (
     Completed,
     Failure,
@@ -22,7 +26,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.objects import listeners_group
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.workflow_uses import latest_key
+from perdure.engine.tables.workflow_uses import Use, latest_key, pending_key
 
 NOT_RUNNING = Failure(404, "the workflow is not running")
 NO_OBJECT = object_group("", "")
@@ -55,6 +59,40 @@ def is_superseded(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
         return False
     latest = store.workflow_uses.get(latest_key(key_id_of(spec.target, spec.flow)))
     return store.workflow_uses.get(id) != latest
+
+
+def is_reserved(store: PartitionStore, spec: Spec) -> bool:
+    """Returns whether a pending start is about to use a workflow's key."""
+    return store.workflow_uses.get(pending_key(key_id_of(spec.target, spec.flow))) is not None
+
+
+def adopt(store: PartitionStore, key_id: InvocationId) -> None:
+    """Makes a completed workflow that started before the option was turned on the first use."""
+    latest = resolve_key(store, key_id)
+    if latest == key_id and isinstance(store.invocations.get(key_id), Completed):
+        use = Use(key_id, 0)
+        store.workflow_uses.put(key_id, use)
+        store.workflow_uses.put(latest_key(key_id), use)
+
+
+def begin_use(context: ApplyContext, use: Use, spec: Spec) -> None:
+    """Makes an accepted start the latest use of its key, with empty state and promises."""
+    store, key_id, group = context.store, key_id_of(spec.target, spec.flow), context.object_of(spec)
+    adopt(store, key_id)
+    reject_pending_promises(context, group)
+    drop_object(store, group)
+    store.workflow_uses.put(latest_key(key_id), use)
+
+
+def begin_if_pending(context: ApplyContext, id: InvocationId, spec: Spec) -> None:
+    """Begins the use of a pending start, once no pool can reject it."""
+    uses = context.store.workflow_uses
+    if spec.target.kind != HandlerKind.WORKFLOW_RUN or (use := uses.get(id)) is None:
+        return
+    key = pending_key(key_id_of(spec.target, spec.flow))
+    if uses.get(key) == use:
+        uses.delete(key)
+        begin_use(context, use, spec)
 
 
 def group_of(context: ApplyContext, id: InvocationId, spec: Spec) -> bytes:
@@ -101,6 +139,7 @@ def close(end: Termination) -> None:
     if not end.is_retained:
         forget(Removal(context, end.id, end.spec, None))
     elif kind == HandlerKind.WORKFLOW_RUN:
+        begin_if_pending(context, end.id, end.spec)  # its deadline has passed
         reject_pending_promises(context, context.object_of(end.spec))
 
 
@@ -110,6 +149,7 @@ def forget(removal: Removal) -> None:
     if spec.target.kind < HandlerKind.WORKFLOW_RUN or (use := uses.get(removal.id)) is None:
         return
     uses.delete(removal.id)
-    key = latest_key(key_id_of(spec.target, spec.flow))
-    if use.id == removal.id and uses.get(key) == use:
-        uses.delete(key)
+    key_id = key_id_of(spec.target, spec.flow)
+    for key in (latest_key(key_id), pending_key(key_id)):
+        if use.id == removal.id and uses.get(key) == use:
+            uses.delete(key)

@@ -21,6 +21,7 @@ from perdure.engine.commands.actions import CallDecided
 from perdure.engine.commands.apply_version import ACCOUNTED_CALLS
 from perdure.engine.commands.effects import HoldBack
 from perdure.engine.commands.pool_commands import AcquireSlot, HoldPool, ReleaseSlot, SlotDecision
+from perdure.engine.invocations.workflow_uses import begin_if_pending
 from perdure.engine.pools.queue import PoolTree
 from perdure.engine.pools.rules import rule_of
 from perdure.engine.tables.invocations import SourceKind, Spec
@@ -77,8 +78,14 @@ def request_next_slot(
         return True
     context.store.pool_tickets.put(target, replace(ticket, granted=granted, may_reject=False))
     if ticket.may_reject:
-        context.actions.append(CallDecided(target, None))
+        confirm_call(context, target, spec)
     return False
+
+
+def confirm_call(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
+    """Accepts a client's call that a pool could have rejected until now."""
+    begin_if_pending(context, target, spec)
+    context.actions.append(CallDecided(target, None))
 
 
 def prevent_rejection(context: ApplyContext, target: InvocationId) -> None:
@@ -95,7 +102,7 @@ def prevent_rejection(context: ApplyContext, target: InvocationId) -> None:
     context.leave_shared_pools(target, row.spec.flow)
     renewed = PoolTicket(new_number(store), 0, context.now_ms, False, ticket.order)
     request_slot(context, target, row.spec, renewed, is_new=True)
-    context.actions.append(CallDecided(target, None))
+    confirm_call(context, target, row.spec)
 
 
 def new_number(store: PartitionStore) -> int:

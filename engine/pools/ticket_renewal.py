@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId, partition_key_of, partition_of
 from perdure.core.limits import POOLS_PER_RECORD_MAX
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.actions import CallDecided
 from perdure.engine.commands.apply_version import SHARED_POOLS
 from perdure.engine.commands.pool_commands import AcquireSlot, ForgetMembers, ReleaseSlot
 from perdure.engine.pools.shared_pools import (
+    confirm_call,
     entry_order,
     last_number,
     new_number,
@@ -100,7 +100,7 @@ def _enter_in_order(
     pools = ticket.pools(spec.flow)
     if ticket.granted < len(pools) and entry_order(context.store.ruleset, pools) != pools:
         context.leave_shared_pools(target, spec.flow)
-        _accept(context, target, ticket)
+        _accept(context, target, spec, ticket)
         request_first_slot(context, target, spec, is_new)
 
 
@@ -122,7 +122,7 @@ def _report(
         context.send_by_key(home_key(pool), ReleaseSlot(target, ticket.number, pool))
     renewed = replace(ticket, number=new_number(context.store), may_reject=False)
     context.store.pool_tickets.put(target, renewed)
-    _accept(context, target, ticket)
+    _accept(context, target, spec, ticket)
     service = spec.target.service
     for pool in pools[: ticket.granted]:
         held = AcquireSlot(target, renewed.number, pool, service, 0, is_new, False, is_held=True)
@@ -131,7 +131,7 @@ def _report(
         request_slot(context, target, spec, renewed, is_new)
 
 
-def _accept(context: ApplyContext, target: InvocationId, ticket: PoolTicket) -> None:
+def _accept(context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket) -> None:
     """Answers the client of a call, if a pool could have refused it until now."""
     if ticket.may_reject:
-        context.actions.append(CallDecided(target, None))
+        confirm_call(context, target, spec)

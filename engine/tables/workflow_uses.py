@@ -3,6 +3,7 @@
 | table | key | row |
 | --- | --- | --- |
 | ``workflow_uses`` | id that is derived from a workflow's key, ``k`` | the key's latest ``Use`` |
+| | the same id, ``p`` | the ``Use`` of a start that a shared pool may still reject |
 | | id of a workflow or of a call to its shared handler | the ``Use`` that it belongs to |
 """
 
@@ -44,3 +45,8 @@ def handler_kind(kind: int) -> int:
 def latest_key(key_id: InvocationId) -> bytes:
     """Returns the key of the row that has a workflow key's latest use."""
     return key_id + b"k"
+
+
+def pending_key(key_id: InvocationId) -> bytes:
+    """Returns the key of the row that has a workflow key's pending use."""
+    return key_id + b"p"

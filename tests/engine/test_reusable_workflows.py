@@ -8,7 +8,13 @@ from tests.engine import entries as e
 from tests.engine.engine_harness import PIN, EngineHarness
 
 from perdure.core.hashing import workflow_invocation_id
-from perdure.core.ids import InvocationId, make_invocation_id, parse_invocation_id, partition_key_of
+from perdure.core.ids import (
+    InvocationId,
+    make_invocation_id,
+    parse_invocation_id,
+    partition_key_of,
+    partition_of,
+)
 from perdure.core.labels import Labels
 from perdure.engine.commands.actions import Accepted, Existing, OperatorResult, Outcome
 from perdure.engine.commands.apply_version import APPLY_VERSION, REUSABLE_WORKFLOWS, VERSIONS
@@ -29,6 +35,8 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.labels import label_prefix
+from perdure.engine.tables.pools import home_key
+from perdure.engine.tables.ruleset import Rule
 from perdure.engine.tables.workflow_uses import ReusableKind
 
 KEY_ID = workflow_invocation_id("Deploy", "web")
@@ -266,6 +274,64 @@ def test_rerun_of_a_parent_attaches_to_each_use_in_turn(h: Harness, cut: int) ->
     assert [h.start_child(rerun, number) for number in (2, 4, 6)] == [first, second, third]
     h.end(third, e.output(b"third"))
     assert h.last(rerun) == "value third"
+
+
+def pool_with(h: Harness, call_count: int, is_local: bool = False) -> FlowControl:
+    """Submits calls to a pool that runs one and queues one. ``is_local``: next to the workflow."""
+    home = h.partition_for(KEY_ID).number
+    pools = (f"@pool{number}" for number in range(100))
+    pool = next(each for each in pools if (partition_of(home_key(each), 2) == home) == is_local)
+    h.set_rules(**{pool: Rule(1, queue=1)})
+    flow = FlowControl("", pools=(pool,))
+    for _ in range(call_count):
+        h.submit(e.SERVICE, h.new_id(0), flow=flow)
+        h.deliver_messages()
+    return flow
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+@pytest.mark.parametrize("first_target", [START, ONCE])
+def test_start_that_a_pool_rejects_leaves_no_trace(
+    h: Harness, first_target: Target, is_local: bool
+) -> None:
+    first = h.start(first_target)
+    h.end(first, e.set_state(b"owner", first), e.resolve_promise(1, "p", b"yes"), e.output())
+    uses = h.partition_for(KEY_ID).store.workflow_uses
+    before, rejected = uses.scan(b"", 10), h.make(START, flow=pool_with(h, 2, is_local))
+    h.call(rejected)
+    h.deliver_messages()
+    assert (h.row(rejected.id), h.latest, h.owner) == (None, first, first)
+    assert uses.scan(b"", 10) == before
+    query = h.start(QUERY)
+    h.effects(query, e.get_promise(1, "p"))
+    assert h.last(query) == "value yes"
+
+
+@pytest.mark.parametrize("call_count", [0, 1])
+def test_pending_start_reserves_the_key_until_its_pool_accepts_it(
+    h: Harness, call_count: int
+) -> None:
+    first = h.complete()
+    second = h.start(flow=pool_with(h, call_count))
+    assert (h.latest, h.owner) == (first, first)
+    assert h.call(h.make(START)) == Existing(0, ALREADY_INVOKED, 0, run=second)
+    assert h.rerun(first) is OperatorResult.SUPERSEDED
+    assert (h.latest, h.owner) == (second, None)
+
+
+def test_pending_start_that_refuses_a_handler_is_not_rejected(h: Harness) -> None:
+    h.complete()
+    second = h.start(flow=pool_with(h, 2))
+    assert isinstance(h.call(h.make(START, source=Source(SourceKind.SCHEDULE))), Existing)
+    h.deliver_messages()
+    assert (h.status(second), h.latest, h.owner) == ("inboxed", second, None)
+
+
+def test_pending_start_that_expires_is_a_use(h: Harness) -> None:
+    h.complete()
+    second = h.start(flow=pool_with(h, 2), deadline_ms=h.now_ms + 10)
+    h.advance(10)
+    assert (h.status(second), h.latest, h.owner) == ("completed", second, None)
 
 
 def test_calls_need_the_apply_version(h: Harness) -> None:
