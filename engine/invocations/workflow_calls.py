@@ -15,10 +15,12 @@ from perdure.engine.commands.commands import Complete, Invoke
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.admission import ALREADY_INVOKED
 from perdure.engine.invocations.callers import encode_completion
+from perdure.engine.invocations.shared_calls import find_joined
 from perdure.engine.invocations.workflow_uses import (
     NOT_RUNNING,
     adopt,
     begin_use,
+    group_in_latest_use,
     key_id_of,
     resolve_key,
 )
@@ -75,7 +77,7 @@ def accept_start(context: ApplyContext, command: Invoke, admit: Admit) -> Admiss
 def accept_shared_call(context: ApplyContext, command: Invoke, admit: Admit) -> Admission:
     """Passes a call of a shared handler to ``admit``, and binds it to the key's latest use."""
     store, kind = context.store, command.target.kind
-    if store.invocations.get(command.id) is not None or store.joined.get(command.id) is not None:
+    if store.invocations.get(command.id) is not None or find_joined(store, command.id) is not None:
         return admit(context, _with_handler_kind(command))
     key_id = key_id_of(command.target, command.flow)
     if kind != HandlerKind.WORKFLOW_SHARED:
@@ -84,6 +86,9 @@ def accept_shared_call(context: ApplyContext, command: Invoke, admit: Admit) -> 
             _fail_caller(context, command, NOT_RUNNING)
             return OperatorResult.NOT_FOUND
         adopt(store, key_id)
+    if (options := command.coalescing) is not None:
+        group = group_in_latest_use(store, key_id, options.group)
+        command = replace(command, coalescing=replace(options, group=group))
     outcome = admit(context, _with_handler_kind(command))
     use = store.workflow_uses.get(latest_key(key_id))
     if use is not None and store.invocations.get(command.id) is not None:

@@ -9,6 +9,8 @@ A start that a shared pool may still reject is pending: it reserves the key, but
 remains the latest until the start is accepted.
 """
 
+from hashlib import blake2b
+
 from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
@@ -59,6 +61,14 @@ def is_superseded(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
         return False
     latest = store.workflow_uses.get(latest_key(key_id_of(spec.target, spec.flow)))
     return store.workflow_uses.get(id) != latest
+
+
+def group_in_latest_use(store: PartitionStore, key_id: InvocationId, group: bytes) -> bytes:
+    """Returns the digest of a unique key or a coalescing group within a workflow's latest use."""
+    use = store.workflow_uses.get(latest_key(key_id))
+    if use is None or not use.lsn:  # an adopted use keeps the groups that it already has
+        return group
+    return blake2b(group + use.id + use.lsn.to_bytes(8), digest_size=len(group)).digest()
 
 
 def is_reserved(store: PartitionStore, spec: Spec) -> bool:

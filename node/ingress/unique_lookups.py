@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from perdure.core.errors import BadRequest, NotFound, PerdureError
+from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.node.access.authenticator import check_permission
@@ -62,7 +63,10 @@ def look_up(
     partition_key, digest = locate_key(
         target.service, target.handler, target.key, target.scope or "", (target.unique_key,)
     )
-    gateway.look_up_holder(partition_key, digest, on_found)
+    workflow = None
+    if target.key is not None:  # for an object, this id refers to nothing
+        workflow = workflow_invocation_id(target.service, target.key, target.scope or None)
+    gateway.look_up_holder(partition_key, digest, on_found, workflow)
 
 
 def _not_found(target: ByUniqueKey) -> NotFound:

@@ -18,7 +18,7 @@ from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partit
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import Command
 from perdure.engine.invocations.admission import expires_at_ms
-from perdure.engine.invocations.workflow_uses import resolve_key
+from perdure.engine.invocations.workflow_uses import group_in_latest_use, resolve_key
 from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Result, Scheduled, Target
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.invocation_session import InvocationSession
@@ -151,7 +151,13 @@ class Gateway(Protocol):
         """
         ...
 
-    def look_up_holder(self, partition_key: int, digest: bytes, on_found: OnHolderFound) -> None:
+    def look_up_holder(
+        self,
+        partition_key: int,
+        digest: bytes,
+        on_found: OnHolderFound,
+        workflow: InvocationId | None = None,
+    ) -> None:
         """Calls ``on_found`` with the invocation that has a unique key. See ``find_holder``."""
         ...
 
@@ -222,8 +228,14 @@ class LocalGateway:
     ) -> None:
         on_found(find_led(self._partition_of(partition_key_of(invocation)), invocation, is_key))
 
-    def look_up_holder(self, partition_key: int, digest: bytes, on_found: OnHolderFound) -> None:
-        on_found(find_holder(self.store(partition_key), digest))
+    def look_up_holder(
+        self,
+        partition_key: int,
+        digest: bytes,
+        on_found: OnHolderFound,
+        workflow: InvocationId | None = None,
+    ) -> None:
+        on_found(find_holder(self.store(partition_key), digest, workflow))
 
     def store(self, partition_key: int) -> PartitionStore:
         return self._partition_of(partition_key).processor.store
@@ -261,11 +273,16 @@ async def propose_and_wait(gateway: Gateway, command: Command, partition_key: in
     return await applied
 
 
-def find_holder(store: PartitionStore, digest: bytes) -> InvocationId | None:
+def find_holder(
+    store: PartitionStore, digest: bytes, workflow: InvocationId | None
+) -> InvocationId | None:
     """Returns the newest unfinished invocation with a unique key, or None if the key is free.
 
     A successor takes precedence, so that a client finds the replacement that it has just sent.
+    For a workflow's handler, ``workflow`` is the id that is derived from the workflow's key.
     """
+    if workflow is not None:
+        digest = group_in_latest_use(store, workflow, digest)
     holder = store.unique.get(digest)
     return None if holder is None else holder.successor or holder.run
 

@@ -83,6 +83,7 @@ class FindKeyHolder(Request[KeyHolderFound], frozen=True, tag=0x0439):
 
     partition: int
     digest: bytes
+    workflow: InvocationId | None = None
 
 
 class Ended(Message, frozen=True, tag=0x0405):

@@ -46,10 +46,12 @@ async def find_confirmed(
     return find_led(local, invocation, is_key)
 
 
-async def find_confirmed_holder(local: LocalPartition, digest: bytes) -> InvocationId | None:
+async def find_confirmed_holder(
+    local: LocalPartition, digest: bytes, workflow: InvocationId | None
+) -> InvocationId | None:
     """Like ``find_confirmed``, but returns the invocation that has a unique key."""
     await local.leader.confirm()
-    return find_holder(local.processor.store, digest)
+    return find_holder(local.processor.store, digest, workflow)
 
 
 def propose_once(

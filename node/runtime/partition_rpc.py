@@ -159,7 +159,8 @@ class PartitionRpc:
         local = self._led(request.partition)
 
         async def look() -> KeyHolderFound:
-            return KeyHolderFound(await find_confirmed_holder(local, request.digest))
+            holder = await find_confirmed_holder(local, request.digest, request.workflow)
+            return KeyHolderFound(holder)
 
         self._replies.start(look(), respond)
 

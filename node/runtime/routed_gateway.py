@@ -241,9 +241,15 @@ class RoutedGateway:
 
         local.leader.check(on_checked)
 
-    def look_up_holder(self, partition_key: int, digest: bytes, on_found: OnHolderFound) -> None:
+    def look_up_holder(
+        self,
+        partition_key: int,
+        digest: bytes,
+        on_found: OnHolderFound,
+        workflow: InvocationId | None = None,
+    ) -> None:
         partition = partition_of(partition_key, self._count)
-        self._start(self._look_up_holder(partition, digest, on_found))
+        self._start(self._look_up_holder(partition, digest, workflow, on_found))
 
     def store(self, partition_key: int) -> PartitionStore:
         return self._local.store(partition_key)
@@ -501,14 +507,18 @@ class RoutedGateway:
             on_found(lookup)
 
     async def _look_up_holder(
-        self, partition: PartitionId, digest: bytes, on_found: OnHolderFound
+        self,
+        partition: PartitionId,
+        digest: bytes,
+        workflow: InvocationId | None,
+        on_found: OnHolderFound,
     ) -> None:
         async def call_node(node: NodeId) -> InvocationId | None:
-            request = FindKeyHolder(partition, digest)
+            request = FindKeyHolder(partition, digest, workflow)
             holder = await self._transport.request(node, request, ROUTE_REQUEST_TIMEOUT_MS / 1000)
             return holder.invocation
 
-        call_local = partial(find_confirmed_holder, digest=digest)
+        call_local = partial(find_confirmed_holder, digest=digest, workflow=workflow)
         try:
             invocation = await self.call_leader(partition, call_local, call_node, may_repeat=True)
         except PerdureError as error:

@@ -119,12 +119,14 @@ class InvocationFound(_message.Message):
     def __init__(self, target: _Optional[_Union[Target, _Mapping]] = ..., success: _Optional[_Union[Success, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., expires_at_ms: _Optional[int] = ..., is_started: _Optional[bool] = ..., id: _Optional[bytes] = ...) -> None: ...
 
 class FindKeyHolder(_message.Message):
-    __slots__ = ("partition", "digest")
+    __slots__ = ("partition", "digest", "workflow")
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
+    WORKFLOW_FIELD_NUMBER: _ClassVar[int]
     partition: int
     digest: bytes
-    def __init__(self, partition: _Optional[int] = ..., digest: _Optional[bytes] = ...) -> None: ...
+    workflow: bytes
+    def __init__(self, partition: _Optional[int] = ..., digest: _Optional[bytes] = ..., workflow: _Optional[bytes] = ...) -> None: ...
 
 class KeyHolderFound(_message.Message):
     __slots__ = ("invocation",)

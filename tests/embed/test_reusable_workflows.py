@@ -12,6 +12,7 @@ from perdure import (
     Schedule,
     Service,
     TerminalError,
+    Unique,
     Workflow,
     handler,
     promise,
@@ -42,6 +43,10 @@ class Rollout(Workflow, reusable=True, elsewhere=True):
     @handler
     async def status(self) -> str:
         return self.version
+
+    @handler(unique=Unique())
+    async def watch(self) -> None:
+        await asyncio.sleep(3600)
 
 
 class Nightly(Workflow, reusable=True, elsewhere=True):
@@ -77,6 +82,18 @@ def test_key_is_used_again(durable: Durable) -> None:
     assert (second.result, client.invocation(web.run, first.id).result()) == ("2", "1")
     with pytest.raises(TerminalError, match="used again"):
         first.restart()
+
+
+def test_unique_key_is_looked_up_in_the_latest_use(durable: Durable) -> None:
+    durable.serve(Rollout)
+    web, client = Rollout("web"), durable.client
+    first = durable.start(web.run, "1", needs_approval=True)
+    old = client.send(web.watch)
+    client.send(web.approve)
+    assert first.result == "1"
+    durable.start(web.run, "2", needs_approval=True)
+    new = client.send(web.watch)
+    assert client.lookup(web.watch, unique="").id == new.id != old.id
 
 
 def test_idempotency_key_identifies_a_use(durable: Durable) -> None:

@@ -25,6 +25,7 @@ from perdure.engine.invocations.admission import ALREADY_INVOKED
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.invocations.workflow_uses import resolve_key
 from perdure.engine.objects import get_state
+from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import (
     Completed,
     FlowControl,
@@ -37,6 +38,7 @@ from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.labels import label_prefix
 from perdure.engine.tables.pools import home_key
 from perdure.engine.tables.ruleset import Rule
+from perdure.engine.tables.unique import OnConflict
 from perdure.engine.tables.workflow_uses import ReusableKind
 
 KEY_ID = workflow_invocation_id("Deploy", "web")
@@ -174,6 +176,32 @@ def test_late_message_never_reaches_the_next_use(h: Harness, retention_ms: int) 
     h.effects(rerun, e.resolve_promise(1, "p", b"late"))
     assert h.last(rerun) == NOT_RUNNING
     h.effects(h.start(MESSAGE), e.resolve_promise(1, "p", b"new"))
+    assert h.last(second) == "value new"
+
+
+@pytest.mark.parametrize("first_target", [START, ONCE])
+@pytest.mark.parametrize(
+    "options",
+    [
+        CoalescingOptions(b"group", 0, 0, 0, on_conflict=OnConflict.JOIN),
+        CoalescingOptions(b"group", 10, 10, 0),
+        CoalescingOptions(b"group", 0, 10, 5),
+    ],
+    ids=["unique", "debounced", "batched"],
+)
+def test_message_never_joins_a_call_of_the_previous_use(
+    h: Harness, first_target: Target, options: CoalescingOptions
+) -> None:
+    first = h.start(first_target)
+    old = h.start(MESSAGE, coalescing=options)
+    h.end(first, e.output())
+    assert h.call(h.make(QUERY, coalescing=options)).run == old
+    second = h.start()
+    h.effects(second, e.get_promise(1, "p"))
+    new = h.start(MESSAGE, coalescing=options)
+    assert h.call(h.make(MESSAGE, coalescing=options)).run == new
+    h.advance(10)
+    h.effects(new, e.resolve_promise(1, "p", b"new"))
     assert h.last(second) == "value new"
 
 
