@@ -196,7 +196,9 @@ def handle_result_request(context: ApplyContext, command: RequestResult) -> None
             context.send(sink.caller, encode_completion(sink, ALREADY_INVOKED))
         case Completed():
             result = context.store.results.get(command.id)
-            completion = encode_completion(sink, result if result is not None else LOST)
+            completion = encode_completion(
+                sink, result if result is not None else LOST, row.outcome
+            )
             context.send(sink.caller, completion)
         case _ if not command.wait:
             payload = notifications.void(sink.completion_id)

@@ -50,7 +50,7 @@ from perdure.engine.commands.commands import (
 )
 from perdure.engine.commands.stored_commands import encode_stored_command
 from perdure.engine.invocations import notifications
-from perdure.engine.tables.invocations import CallerSink, CancelReason, SinkType
+from perdure.engine.tables.invocations import CallerSink, CancelReason, InvocationOutcome, SinkType
 from perdure.engine.tables.schedules import (
     SCHEDULE_COUNTER,
     Overlap,
@@ -196,7 +196,7 @@ def end_run(context: ApplyContext, command: Complete) -> None:
     planned_ms = command.sink.completion_id
     if planned_ms in row.running:
         runs = Runs(context, key, row)
-        runs.end(planned_ms, command.failed)
+        runs.end(planned_ms, command)
         _store(context, key, runs.row())
 
 
@@ -225,6 +225,16 @@ def _store(context: ApplyContext, key: bytes, row: Schedule) -> None:
     size = len(row.definition.input)
     context.store.schedules.put(key, row, size)
     context.actions.append(ScheduleChanged(key))
+
+
+def _final_status(run: ScheduleRun, completion: Complete) -> RunStatus:
+    if not completion.failed:
+        return RunStatus.SUCCEEDED
+    if completion.payload:
+        is_canceled = completion.payload[0] != InvocationOutcome.FAILED
+    else:  # without an outcome, the schedule knows only of its own cancellations
+        is_canceled = run.status == RunStatus.CANCELING
+    return RunStatus.CANCELED if is_canceled else RunStatus.FAILED
 
 
 def _postpone_deadline(call: Invoke, waited_ms: int) -> Invoke:
@@ -368,16 +378,14 @@ class Runs:
         self._forget_oldest()
         return status
 
-    def end(self, planned_ms: int, has_failed: bool) -> None:
+    def end(self, planned_ms: int, completion: Complete) -> None:
         """Notes the end of a run, and starts the next one that waits."""
         self._running.remove(planned_ms)
         run = self._table.get(self._key, run_suffix(planned_ms))
         if run is not None:
-            status = RunStatus.FAILED if has_failed else RunStatus.SUCCEEDED
-            if has_failed and run.status == RunStatus.CANCELING:
-                status = RunStatus.CANCELED
-            else:
-                self._count_failure(has_failed)
+            status = _final_status(run, completion)
+            if status is not RunStatus.CANCELED:
+                self._count_failure(has_failed=status is RunStatus.FAILED)
             now_ms = self._context.now_ms
             ended = msgspec.structs.replace(run, status=status, ended_at_ms=now_ms, unique=b"")
             self._put(planned_ms, ended)
@@ -457,10 +465,7 @@ class Runs:
         self._context.send(call.id, call)
 
     def _note_unique_key(self, planned_ms: int, call: Invoke) -> bytes:
-        """Returns a call's unique key, if any, and marks the runs that the call will replace.
-
-        Their results report only that they have failed, which would count towards a pause.
-        """
+        """Returns a call's unique key, if any, and marks the runs that the call will replace."""
         options, version = call.coalescing, self._context.store.apply_version
         if options is None or not options.on_conflict or version < TRIGGER_OPTIONS:
             return b""

@@ -119,7 +119,11 @@ class SignalOnce(msgspec.Struct, frozen=True, array_like=True, tag=67, gc=False)
 
 
 class Complete(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """Delivers a result to the caller in ``sink``. ``payload`` is the notification to store."""
+    """Delivers a result to the caller in ``sink``. ``payload`` is the notification to store.
+
+    For a schedule, ``payload`` is one byte with the ``InvocationOutcome``. It is empty before apply
+    version 7, and if the call was refused or lost.
+    """
 
     sink: CallerSink
     payload: bytes

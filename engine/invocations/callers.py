@@ -2,17 +2,32 @@
 
 from perdure.engine import hooks
 from perdure.engine.commands.actions import InvocationEnded
+from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.engine.commands.commands import Complete
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.transition_types import RerunHandover, Termination
-from perdure.engine.outcomes import ERASED, QUEUE_FULL
-from perdure.engine.tables.invocations import CallerSink, Completed, Failure, Result
+from perdure.engine.outcomes import DEADLINE_EXCEEDED, ERASED, QUEUE_FULL
+from perdure.engine.tables.invocations import (
+    CallerSink,
+    Completed,
+    Failure,
+    InvocationOutcome,
+    Result,
+    SinkType,
+)
 from perdure.proto.frames import MessageType
 
 
-def encode_completion(sink: CallerSink, result: Result) -> Complete:
-    """Returns the message that delivers a result to a caller."""
-    payload = notifications.result_for(sink, result)
+def encode_completion(sink: CallerSink, result: Result, outcome: int = 0) -> Complete:
+    """Returns the message that delivers a result to a caller.
+
+    A schedule gets the ``InvocationOutcome`` instead, if one is known. To it, an invocation that
+    has missed its deadline has failed.
+    """
+    if outcome and sink.type == SinkType.SCHEDULE:
+        payload = bytes((InvocationOutcome.FAILED if result == DEADLINE_EXCEEDED else outcome,))
+    else:
+        payload = notifications.result_for(sink, result)
     return Complete(sink, payload, isinstance(result, Failure))
 
 
@@ -23,12 +38,13 @@ def send_result(end: Termination) -> None:
     existed = result is not QUEUE_FULL and result is not ERASED
     if existed and context.store.ruleset.hooks:
         hooks.on_ended(context, end.id, spec, result, end.outcome)
+    outcome = end.outcome if context.store.apply_version >= LIFECYCLE else 0
     if spec.sink is not None:
-        context.send(spec.sink.caller, encode_completion(spec.sink, result))
+        context.send(spec.sink.caller, encode_completion(spec.sink, result, outcome))
     if end.progress.has_attachers:
         for _, sink in context.store.attachers.scan(end.id):
             if sink.type != MessageType.CALL_INVOCATION_ID_COMPLETION:  # it only wanted the id
-                context.send(sink.caller, encode_completion(sink, result))
+                context.send(sink.caller, encode_completion(sink, result, outcome))
         context.store.attachers.clear(end.id)
     context.actions.append(InvocationEnded(end.id, result, spec if existed else None, end.outcome))
 

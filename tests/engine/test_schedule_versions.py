@@ -6,7 +6,8 @@ These tests are separate because those of ``test_schedules`` are also run with t
 from tests.engine.entries import output
 from tests.engine.test_schedules import Scheduled, replacing
 
-from perdure.engine.commands.apply_version import TRIGGER_OPTIONS
+from perdure.engine.commands.apply_version import LIFECYCLE, TRIGGER_OPTIONS
+from perdure.engine.commands.commands import Kill
 from perdure.engine.tables.schedules import Overlap
 
 
@@ -26,3 +27,10 @@ def test_replaced_runs_have_failed() -> None:
         harness.trigger(number, coalescing=replacing(b"a"))
     harness.fail(harness.id(1), 409, "canceled")
     assert harness.statuses() == "failed running"
+
+
+def test_killed_run_has_failed() -> None:
+    harness = Scheduled(Overlap.SKIP, apply_version=LIFECYCLE - 1)
+    harness.plan(1)
+    harness.operate(Kill, harness.id(1))
+    assert harness.statuses() == "failed"

@@ -3,16 +3,17 @@
 import pytest
 from msgspec.structs import replace
 from tests.engine.engine_harness import FIRST_MS, EngineHarness
-from tests.engine.entries import SERVICE, output
+from tests.engine.entries import SERVICE, output, output_failure
 from tests.engine.test_data_loss_recovery import LossyWorld
 
 from perdure.core.ids import InvocationId
 from perdure.core.labels import DEADLINE_HEADER
 from perdure.core.limits import SCHEDULE_RUNS_KEPT, SCHEDULE_RUNS_TRIM_COUNT
 from perdure.engine.commands.actions import OperatorResult
-from perdure.engine.commands.apply_version import SCHEDULES, TRIGGER_OPTIONS, VERSIONS
+from perdure.engine.commands.apply_version import LIFECYCLE, SCHEDULES, TRIGGER_OPTIONS, VERSIONS
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import (
+    Cancel,
     Invoke,
     Kill,
     PauseSchedule,
@@ -166,11 +167,35 @@ def test_failures_in_a_row_pause() -> None:
     harness.check()
 
 
-def test_killed_run_has_failed() -> None:
-    harness = Scheduled(Overlap.SKIP)
-    harness.plan(1)
-    harness.operate(Kill, harness.id(1))
+@pytest.mark.parametrize("partition_count", [1, 3])
+def test_runs_stopped_by_an_operator_have_not_failed(partition_count: int) -> None:
+    harness = Scheduled(Overlap.ALLOW, partition_count, 2, LIFECYCLE)
+    harness.plan(1, 2, 3)
+    harness.trigger(4, coalescing=replacing(b"a"))
+    harness.fail(harness.id(1), 500, "no")
+    harness.operate(Kill, harness.id(2))
+    harness.operate(Cancel, harness.id(3))
+    harness.end(harness.id(3), output_failure(409, "canceled"))
+    harness.operate(Kill, harness.id(4))
+    assert harness.statuses() == "failed canceled canceled canceled"
+    assert (harness.schedule.failures, harness.schedule.paused_at_ms) == (1, 0)
+
+
+def test_cancelled_run_that_fails_in_its_cleanup_has_failed() -> None:
+    harness = Scheduled(Overlap.CANCEL, failures_max=1, apply_version=LIFECYCLE)
+    harness.plan(1, 2)
+    harness.end(harness.id(1), output_failure(500, "the refund failed"))
+    assert harness.statuses() == "failed queued"
+    assert harness.schedule.paused_at_ms
+
+
+def test_run_that_misses_its_deadline_has_failed() -> None:
+    harness = Scheduled(Overlap.SKIP, failures_max=1, apply_version=LIFECYCLE)
+    harness.trigger(1, deadline_ms=harness.now_ms + 10)
+    harness.advance(10)
+    harness.end(harness.id(1), output_failure(409, "canceled"))
     assert harness.statuses() == "failed"
+    assert harness.schedule.paused_at_ms
 
 
 def test_backfill_runs_each_time_once_and_new_times_wait() -> None:
@@ -215,7 +240,7 @@ def test_runs_replaced_through_a_unique_key_have_not_failed(partition_count: int
     harness = Scheduled(Overlap.ALLOW, partition_count, 1, TRIGGER_OPTIONS)
     for number, key in enumerate((b"a", b"b", b"a", b"a"), 1):
         harness.trigger(number, coalescing=replacing(key))
-    harness.fail(harness.id(1), 409, "canceled")
+    harness.end(harness.id(1), output_failure(409, "canceled"))
     assert harness.statuses() == "canceled running canceled running"
     assert not harness.schedule.paused_at_ms
     harness.fail(harness.id(2), 500, "no")
@@ -227,7 +252,7 @@ def test_runs_ended_by_the_overlap_policy_have_not_failed(overlap: Overlap) -> N
     harness = Scheduled(overlap, failures_max=1, apply_version=TRIGGER_OPTIONS)
     harness.plan(1, 2)
     if overlap is Overlap.CANCEL:
-        harness.fail(harness.id(1), 409, "canceled")
+        harness.end(harness.id(1), output_failure(409, "canceled"))
     assert harness.statuses() == "canceled running"
     assert not harness.schedule.paused_at_ms
 
